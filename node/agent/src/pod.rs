@@ -14,8 +14,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::{
     accessors::{self, PodStatus},
-    admission::ResourceList,
     k8s::api::core::v1::{Container, Pod, PodSpec},
+    meta::resource_list::ResourceList,
     object::Object,
     pod::node_capacity::is_increase,
     snapshot::Stored,

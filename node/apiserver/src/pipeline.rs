@@ -284,7 +284,7 @@ fn plan_create(
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
-    metadata::create(&mut object, context);
+    metadata::create(strategy, &mut object, context);
     strategy.set_identity_defaults(&mut object);
     txn = node_capacity::reserve(kind, &subject, (None, &object), snapshot, txn)?;
     txn = service_allocator::allocate(&subject, kind, None, &mut object, snapshot, context, txn)?;

@@ -116,6 +116,18 @@ pub trait Strategy: Send + Sync {
         None
     }
 
+    /// Returns whether objects have a `metadata.generation` even without a `spec`. Config maps and
+    /// secrets do, so that a change can be detected without retaining their contents.
+    fn always_has_generation(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a REST delete responds with the object instead of a `Status`. Typed clients
+    /// depend on the difference.
+    fn delete_returns_object(&self) -> bool {
+        false
+    }
+
     /// Returns the fields that a field selector may use, besides the name and namespace.
     fn selectable_fields(&self) -> Vec<&str> {
         Vec::new()

@@ -16,7 +16,11 @@ use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use quorate_objects::{kinds::Kind, object::Object, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::{Kind, Registry},
+    object::Object,
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
@@ -56,6 +60,11 @@ pub(crate) fn settings() -> ApiSettings {
 /// 2027-01-15T08:00:00Z.
 pub(crate) fn wall() -> Timestamp {
     Timestamp::from_second(1_800_000_000).unwrap()
+}
+
+/// Replaces the list of served kinds in a message, so that adding a kind changes no snapshot.
+pub(crate) fn redact_kinds(text: &str) -> String {
+    text.replace(&Registry::builtin().list_served(|kind| &kind.plural), "[served kinds]")
 }
 
 pub(crate) fn document(value: &Value) -> Document {

@@ -32,7 +32,6 @@ use self::{
     pod_security::{SecurityLevel, Violations},
     resource_quota::QuotaUsage,
 };
-pub use crate::meta::resource_list::ResourceList;
 
 /// The reason an object was denied admission.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]

@@ -3,8 +3,7 @@
 //! As in the scheduler, a pod's requests count until the pod has finished.
 
 use quorate_objects::{
-    admission::ResourceList,
-    meta::{age, quantity::Quantity},
+    meta::{age, quantity::Quantity, resource_list::ResourceList},
     object::Object,
 };
 use quorate_proto::clock::Timestamp;

@@ -6,8 +6,8 @@
 //! Invariant: the size is checked before parsing, and every decoded field is known to the schema.
 
 use quorate_objects::{
-    kinds::{Kind, Registry},
-    meta::version_conversion::{self, OLDER_VERSIONS},
+    kinds::{Kind, OLDER_VERSIONS, Registry},
+    meta::version_conversion,
     object::{Object, ObjectError},
     patch::MANAGED_FIELDS,
     snapshot::Snapshot,

@@ -3,15 +3,11 @@
 //! Invariant: user input never changes `status`, `uid`, timestamps or `generation`. The stored
 //! values are preserved.
 
-use quorate_objects::{
-    kinds::{CONFIGMAPS, SECRETS},
-    object::Object,
-    patch::MANAGED_FIELDS,
-};
+use quorate_objects::{object::Object, patch::MANAGED_FIELDS};
 use quorate_proto::{clock::rfc3339, random::Random};
 use serde_json::Value;
 
-use crate::pipeline::RequestContext;
+use crate::{pipeline::RequestContext, strategy::Strategy};
 
 /// Annotation that holds the last applied manifest.
 pub(crate) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -32,13 +28,11 @@ pub(crate) fn strip(object: &mut Object) {
 }
 
 /// Sets the server-managed metadata of a new object.
-pub(crate) fn create(object: &mut Object, context: &RequestContext<'_>) {
+pub(crate) fn create(strategy: &dyn Strategy, object: &mut Object, context: &RequestContext<'_>) {
     object.set(&["metadata", "uid"], context.rng().uid());
     object.set(&["metadata", "creationTimestamp"], rfc3339(context.wall));
     normalize_managed_fields(object, context);
-    // Config maps and secrets also get a generation, so a change can be detected without retaining
-    // their contents.
-    if object.at(&["spec"]).is_some() || [&*CONFIGMAPS.kind, &*SECRETS.kind].contains(&object.kind()) {
+    if object.at(&["spec"]).is_some() || strategy.always_has_generation() {
         object.set(&["metadata", "generation"], 1);
     }
 }
@@ -80,15 +74,15 @@ fn normalize_managed_fields(object: &mut Object, context: &RequestContext<'_>) {
 }
 
 /// Increments the generation if anything other than `metadata` and `status` changed.
-pub(crate) fn bump_generation(stored: &Object, next: &mut Object) {
+pub(crate) fn bump_generation(strategy: &dyn Strategy, stored: &Object, next: &mut Object) {
     let desired_state = |object: &Object| {
         let mut map = object.as_map().clone();
         map.retain(|field, _| field != "metadata" && field != "status");
         map
     };
     // Config maps and secrets from earlier versions have no generation yet.
-    let counted = stored.at(&["metadata", "generation"]).and_then(Value::as_i64).is_some()
-        || [&*CONFIGMAPS.kind, &*SECRETS.kind].contains(&stored.kind());
+    let counted =
+        stored.at(&["metadata", "generation"]).and_then(Value::as_i64).is_some() || strategy.always_has_generation();
     if counted && desired_state(stored) != desired_state(next) {
         next.set(&["metadata", "generation"], stored.generation() + 1);
     }

@@ -8,7 +8,8 @@ use serde_json::json;
 
 use super::*;
 use crate::testing::{
-    TestCluster, autoscaler, budget, config_map, cronjob, daemonset, deployment, document, job, node, pod, service,
+    TestCluster, autoscaler, budget, config_map, cronjob, daemonset, deployment, document, job, node, pod,
+    redact_kinds, service,
 };
 
 mod defaults;
@@ -170,13 +171,8 @@ fn generate_name_is_unique_and_truncated() {
 #[test]
 fn replanning_a_request_is_idempotent() {
     let world = TestCluster::new();
-    let settings = crate::testing::settings();
-    let context = RequestContext {
-        wall: world.wall,
-        request: RequestId(99),
-        settings: &settings,
-        registry: crate::ResourceRegistry::builtin(),
-    };
+    let (settings, registry) = (crate::testing::settings(), ResourceRegistry::builtin());
+    let context = RequestContext { wall: world.wall, request: RequestId(99), settings: &settings, registry };
     let manifest = document(&service("web"));
     for decide in [create, apply] {
         let mut snapshot = world.snapshot.clone();
@@ -559,11 +555,7 @@ fn validation_errors_have_cause_and_hint() {
         let shown: String = value.to_string().chars().take(60).collect();
         format!("{kind} {path}: {shown}\n{}\n", apply_error(kind, &path, value))
     });
-    assert_snapshot!(
-        texts
-            .join("\n")
-            .replace(&quorate_objects::kinds::Registry::builtin().list_served(|kind| &kind.plural), "[served kinds]")
-    );
+    assert_snapshot!(redact_kinds(&texts.join("\n")));
 }
 
 #[test]
@@ -624,12 +616,7 @@ fn invalid_changes_report_the_cause() {
         world.delete("event", "e", None).unwrap_err(),
         world.delete("jointoken", "t", None).unwrap_err(),
     ];
-    assert_snapshot!(
-        texts
-            .map(|error| error.to_string())
-            .join("\n\n")
-            .replace(&quorate_objects::kinds::Registry::builtin().list_served(|kind| &kind.plural), "[served kinds]")
-    );
+    assert_snapshot!(redact_kinds(&texts.map(|error| error.to_string()).join("\n\n")));
 }
 
 #[test]

@@ -62,7 +62,7 @@ pub(crate) fn plan(
         return Err(subject.invalid(&problems));
     }
     admission::check_single_default_class(kind, subject, &next, snapshot)?;
-    metadata::bump_generation(&known, &mut next);
+    metadata::bump_generation(strategy, &known, &mut next);
     let txn = if delete::completes_deletion(kind, &stored.object, &next) {
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified)
     } else {

@@ -101,6 +101,10 @@ impl Strategy for PodStrategy {
         validation::pod_update::update(stored, next, errors);
     }
 
+    fn delete_returns_object(&self) -> bool {
+        true
+    }
+
     fn selectable_fields(&self) -> Vec<&str> {
         vec![
             "spec.hostNetwork",
@@ -154,6 +158,10 @@ impl Strategy for ServiceStrategy {
         validation::core::limitation_warning(object)
     }
 
+    fn delete_returns_object(&self) -> bool {
+        true
+    }
+
     fn selectable_fields(&self) -> Vec<&str> {
         vec!["spec.clusterIP", "spec.type"]
     }
@@ -186,6 +194,10 @@ impl Strategy for ConfigMapStrategy {
         validation::core::immutable(stored, next, errors);
     }
 
+    fn always_has_generation(&self) -> bool {
+        true
+    }
+
     fn columns(&self) -> Vec<Column> {
         vec![Column::name(), Column::computed("DATA", columns::data_count), Column::age()]
     }
@@ -214,6 +226,10 @@ impl Strategy for SecretStrategy {
         validation::core::immutable(stored, next, errors);
     }
 
+    fn always_has_generation(&self) -> bool {
+        true
+    }
+
     fn selectable_fields(&self) -> Vec<&str> {
         vec!["type"]
     }
@@ -231,6 +247,10 @@ impl Strategy for SecretStrategy {
 pub(super) struct ServiceAccountStrategy;
 
 impl Strategy for ServiceAccountStrategy {
+    fn delete_returns_object(&self) -> bool {
+        true
+    }
+
     fn columns(&self) -> Vec<Column> {
         vec![Column::name(), Column::computed("SECRETS", |account| account.items(&["secrets"]).len()), Column::age()]
     }
@@ -241,6 +261,10 @@ pub(super) struct ResourceQuotaStrategy;
 impl Strategy for ResourceQuotaStrategy {
     fn validate(&self, object: &Object, registry: &Registry, errors: &mut Vec<FieldError>) {
         typed(object, errors, |quota, errors| validation::quota::quota(quota, registry, errors));
+    }
+
+    fn delete_returns_object(&self) -> bool {
+        true
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -284,6 +308,10 @@ impl Strategy for PersistentVolumeClaimStrategy {
         validation::storage::claim_change(stored, next, errors);
     }
 
+    fn delete_returns_object(&self) -> bool {
+        true
+    }
+
     fn columns(&self) -> Vec<Column> {
         vec![
             Column::name(),
@@ -308,6 +336,10 @@ impl Strategy for PersistentVolumeStrategy {
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
         validation::storage::volume_change(stored, next, errors);
+    }
+
+    fn delete_returns_object(&self) -> bool {
+        true
     }
 
     fn columns(&self) -> Vec<Column> {

@@ -31,6 +31,10 @@ impl Strategy for StorageClassStrategy {
         }
     }
 
+    fn delete_returns_object(&self) -> bool {
+        true
+    }
+
     fn columns(&self) -> Vec<Column> {
         vec![
             Column::computed("NAME", columns::storage::class_name),

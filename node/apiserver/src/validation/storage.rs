@@ -1,9 +1,8 @@
 //! Validation of persistent volume claims and volumes.
 
 use quorate_objects::{
-    admission::ResourceList,
     k8s::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
-    meta::quantity::Quantity,
+    meta::{quantity::Quantity, resource_list::ResourceList},
     object::Object,
 };
 

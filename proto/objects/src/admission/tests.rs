@@ -4,7 +4,7 @@ use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::kinds::SERVICES;
+use crate::{kinds::SERVICES, meta::resource_list::ResourceList};
 
 fn object(value: Value) -> Object {
     Object::from_value(value).unwrap()

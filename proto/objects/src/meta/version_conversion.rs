@@ -9,8 +9,7 @@
 use quorate_proto::kv::txn::Document;
 use serde_json::{Map, Value, json};
 
-pub use crate::kinds::OLDER_VERSIONS;
-use crate::kinds::{HORIZONTALPODAUTOSCALERS, KINDS, Kind};
+use crate::kinds::{HORIZONTALPODAUTOSCALERS, KINDS, Kind, OLDER_VERSIONS};
 
 /// The `autoscaling/v1` field for target CPU usage as a percentage of the request.
 const CPU_TARGET_FIELD: &str = "targetCPUUtilizationPercentage";

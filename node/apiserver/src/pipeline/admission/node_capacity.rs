@@ -9,8 +9,8 @@
 //! capacity conflicts.
 
 use quorate_objects::{
-    admission::ResourceList,
     kinds::{Kind, NODES, PODS},
+    meta::resource_list::ResourceList,
     object::Object,
     pod::node_capacity::{NodeCapacity, is_increase},
     snapshot::Snapshot,

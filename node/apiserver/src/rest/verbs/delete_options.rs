@@ -2,13 +2,7 @@
 //!
 //! Invariant: a request with an invalid option deletes nothing.
 
-use quorate_objects::{
-    kinds::{
-        Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, RESOURCEQUOTAS, SERVICEACCOUNTS, SERVICES,
-        STORAGECLASSES,
-    },
-    object::Object,
-};
+use quorate_objects::{kinds::Kind, object::Object};
 use quorate_proto::{
     kv::txn::Revision,
     rpc::{
@@ -19,12 +13,10 @@ use quorate_proto::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::rest::{query::Query, status::HttpError};
-
-/// Kinds whose delete response is the object. Other kinds return a `Status`, and typed clients
-/// depend on the difference.
-const RETURNS_OBJECT: [&Kind; 7] =
-    [&PODS, &SERVICES, &SERVICEACCOUNTS, &PERSISTENTVOLUMECLAIMS, &PERSISTENTVOLUMES, &RESOURCEQUOTAS, &STORAGECLASSES];
+use crate::{
+    registry::ResourceRegistry,
+    rest::{query::Query, status::HttpError},
+};
 
 /// Parses the options, and whether the request is a dry run. The body takes precedence over the
 /// query.
@@ -83,8 +75,8 @@ fn parse_preconditions(preconditions: &Value) -> Result<Preconditions, HttpError
 }
 
 /// Builds the response body for a deleted object.
-pub(crate) fn response_body(kind: &Kind, object: Object) -> Value {
-    if RETURNS_OBJECT.contains(&kind) {
+pub(crate) fn response_body(kind: &Kind, object: Object, registry: &ResourceRegistry) -> Value {
+    if registry.strategy(kind).delete_returns_object() {
         return object.into_value();
     }
     // `kubectl` waits until the object with this UID is deleted.
@@ -99,7 +91,7 @@ pub(crate) fn success(details: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::DEPLOYMENTS;
+    use quorate_objects::kinds::{DEPLOYMENTS, PODS};
 
     use super::*;
 
@@ -135,8 +127,8 @@ mod tests {
 
     #[test]
     fn delete_returns_pod_but_status_for_deployment() {
-        assert_eq!(response_body(&PODS, object("Pod"))["kind"], "Pod");
-        let status = response_body(&DEPLOYMENTS, object("Deployment"));
+        assert_eq!(response_body(&PODS, object("Pod"), ResourceRegistry::builtin())["kind"], "Pod");
+        let status = response_body(&DEPLOYMENTS, object("Deployment"), ResourceRegistry::builtin());
         assert_eq!((&status["status"], &status["details"]["uid"]), (&json!("Success"), &json!("u-1")));
     }
 }

@@ -149,7 +149,8 @@ impl RestHandler {
             Mutation::Delete => {
                 let (options, dry_run) = delete_options::parse(&parse_body(body)?, query)?;
                 let result = self.submit(WriteOperation::Delete(target.reference(), options), query, dry_run).await?;
-                let response = delete_options::response_body(kind, parse_object(&result.object)?);
+                let response =
+                    delete_options::response_body(kind, parse_object(&result.object)?, &self.backend.registry());
                 Ok(response::with_warnings(response::json(StatusCode::OK, &response), &result.warnings))
             }
             Mutation::DeleteAll => {

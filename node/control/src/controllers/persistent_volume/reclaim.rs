@@ -4,8 +4,8 @@
 //! deleted.
 
 use quorate_objects::{
-    admission::ResourceList,
     kinds::PERSISTENTVOLUMECLAIMS,
+    meta::resource_list::ResourceList,
     object::Object,
     persistent_volume::{self, DATA_FINALIZER, VOLUME_IN_USE},
     snapshot::{Snapshot, Stored},
