@@ -105,9 +105,9 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         );
         let discovered = discovered.map_err(|error| error.to_api_error("failed to save the discovered endpoints"));
         let renewed = renewed.map_err(|error| error.to_api_error("failed to renew the context's certificate"));
-        for refusal in [discovered, renewed].into_iter().filter_map(Result::err) {
+        for api_error in [discovered, renewed].into_iter().filter_map(Result::err) {
             // A failure to write to stderr cannot be reported.
-            let _ = writeln!(io::stderr(), "{refusal}");
+            let _ = writeln!(io::stderr(), "{api_error}");
         }
     };
     discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin())).await

@@ -141,11 +141,11 @@ pub async fn up(
             daemon.check_service_range(daemon.settings.service_range).await?;
             let (record, administrator) = daemon.bootstrap()?;
             let (cluster, endpoints) = (record.cluster.cluster_id, daemon.addresses.clone());
-            if let Err(refusal) = on_bootstrap(BootstrapCredentials { cluster, endpoints, administrator }) {
+            if let Err(api_error) = on_bootstrap(BootstrapCredentials { cluster, endpoints, administrator }) {
                 // Otherwise the next start would resume a cluster for which no administrator has
                 // credentials.
                 daemon.data_dir.remove_node().map_err(|error| error.to_api_error(NOT_STARTED))?;
-                return Err(refusal);
+                return Err(api_error);
             }
             record
         }

@@ -75,7 +75,7 @@ impl MetricsReader {
         let response = response.map_err(|_| format!("no response within {} s", PEER_TIMEOUT.as_secs()))?;
         match response.map_err(|error: LinkError| chain(&error))? {
             Response::Usage(document) => serde_json::from_slice(&document.0).map_err(|error| error.to_string()),
-            Response::Error(refusal) => Err(refusal.because),
+            Response::Error(api_error) => Err(api_error.because),
             _ => Err("unexpected response".to_owned()),
         }
     }

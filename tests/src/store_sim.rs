@@ -289,10 +289,10 @@ impl StoreSim {
                 }
             }
             Err(_) if host.sync_fault_persists => {
-                self.record_event("a store failed to start because its syncs still failed", node)
+                self.record_event("a store failed to start because its syncs still failed", node);
             }
             Err(error) => {
-                self.violations.push(format!("tick {}: {node} failed to start: {error}", self.recorder.now()))
+                self.violations.push(format!("tick {}: {node} failed to start: {error}", self.recorder.now()));
             }
         }
     }

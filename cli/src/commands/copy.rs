@@ -241,14 +241,14 @@ async fn receive<T: Send + 'static>(
             },
             Ok(Response::End) => None,
             Ok(response) => Some(unexpected(&request, &response)),
-            Err(refusal) => Some(refusal),
+            Err(api_error) => Some(api_error),
         };
         break;
     }
     drop(sender);
     let read = reading.await.map_err(io::Error::other).flatten();
     match lost {
-        Some(refusal) => Err(refusal),
+        Some(api_error) => Err(api_error),
         None => read.map_err(|error| ApiError::new(Reason::Invalid, undone, error.to_string())),
     }
 }

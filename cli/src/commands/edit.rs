@@ -97,7 +97,7 @@ async fn edit(
         let saved = strip_header(&saved);
         match last_error.take() {
             _ if saved.trim().is_empty() => return Ok(None),
-            Some(refusal) if saved == text || !status.success() => return Err(preserve_file(file, refusal)),
+            Some(api_error) if saved == text || !status.success() => return Err(preserve_file(file, api_error)),
             None if !status.success() => {
                 let because = format!("the editor `{}` failed: {status}", editor.0);
                 return Err(edit_error(Reason::BadRequest, &title, because).hint("set EDITOR to use another editor"));
@@ -112,11 +112,11 @@ async fn edit(
                     Err(edit_error(Reason::Timeout, &title, "interrupted before the cluster responded"))
                 }
             },
-            Err(refusal) => Err(refusal),
+            Err(api_error) => Err(api_error),
         };
         match done {
-            Err(refusal) if is_correctable(&refusal) => last_error = Some(refusal),
-            Err(refusal) => return Err(preserve_file(file, refusal)),
+            Err(api_error) if is_correctable(&api_error) => last_error = Some(api_error),
+            Err(api_error) => return Err(preserve_file(file, api_error)),
             Ok(changed) => return Ok(changed),
         }
     }
@@ -160,7 +160,7 @@ fn read(text: &str, title: &str) -> Result<Object, ApiError> {
         manifest::parse_value(&padded, title)
             .map_err(|error| ApiError { what: format!("failed to edit {title}"), ..error.to_api_error("edit") })
     };
-    let value = value(0).or_else(|refusal| value(render_header(Some(&refusal)).lines().count()))?;
+    let value = value(0).or_else(|api_error| value(render_header(Some(&api_error)).lines().count()))?;
     let mut object =
         Object::from_value(value).map_err(|error| edit_error(Reason::Invalid, title, error.to_string()))?;
     object.unset(&["metadata", "resourceVersion"]);

@@ -89,18 +89,18 @@ async fn send(
             Err(CliError::Api(mut errors)) if errors.len() == 1 => Err(errors.remove(0)),
             Err(failure) => return Err(failure),
         };
-        let refusal = match sent {
+        let api_error = match sent {
             Ok(images) => return Ok(images),
-            Err(refusal) => refusal,
+            Err(api_error) => api_error,
         };
-        let lost = refusal.reason == Reason::Conflict || is_retryable(&refusal);
+        let lost = api_error.reason == Reason::Conflict || is_retryable(&api_error);
         match &mut rewindable {
             Some(rewindable) if lost && attempt < MAX_ATTEMPTS => {
-                writeln!(session.console.err, "{name}: retrying upload: {}", refusal.because)?;
+                writeln!(session.console.err, "{name}: retrying upload: {}", api_error.because)?;
                 rewindable.seek(SeekFrom::Start(0)).map_err(|error| read_error(name, &error))?;
                 sleep(RETRY_DELAY).await;
             }
-            _ => return Err(refusal.into()),
+            _ => return Err(api_error.into()),
         }
         attempt += 1;
     }

@@ -32,9 +32,9 @@ const NO_CONTEXT_HINT: &str = "run `quorate context renew` as root on a node to 
 pub(crate) fn run(global: &Global, path: &Path, output: &impl AsFd, console: &mut Console<'_>) -> Result<(), CliError> {
     let config = Config::read(path).map_err(|error| error.to_api_error(EXPORT_FAILED))?;
     let named = global.context();
-    let (name, context) = config.select(named).map_err(|refusal| match named {
-        None if config.contexts.is_empty() => refusal.hint(NO_CONTEXT_HINT),
-        _ => refusal,
+    let (name, context) = config.select(named).map_err(|api_error| match named {
+        None if config.contexts.is_empty() => api_error.hint(NO_CONTEXT_HINT),
+        _ => api_error,
     })?;
     let user = UserIdentity::from_pem(&context.identity).map_err(|error| {
         ApiError::new(Reason::Invalid, EXPORT_FAILED, format!("invalid `identity` in the context: {}", chain(&error)))
@@ -44,8 +44,8 @@ pub(crate) fn run(global: &Global, path: &Path, output: &impl AsFd, console: &mu
     let nodes: Vec<&str> =
         known.iter().map(String::as_str).filter(|node| !node.starts_with(socket_url::SCHEME)).collect();
     if nodes.is_empty() {
-        let refusal = ApiError::new(Reason::Invalid, EXPORT_FAILED, "no node endpoint has a network address");
-        return Err(refusal.hint("specify one with --endpoint HOST:PORT").into());
+        let api_error = ApiError::new(Reason::Invalid, EXPORT_FAILED, "no node endpoint has a network address");
+        return Err(api_error.hint("specify one with --endpoint HOST:PORT").into());
     }
     let namespace = global.namespace.as_deref().or(context.namespace.as_deref());
     restrict_to_owner(output)?;

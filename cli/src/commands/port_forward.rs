@@ -83,7 +83,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Re
     let (mut incoming, mut open) = (stream::select_all(listeners), FuturesUnordered::new());
     loop {
         tokio::select! {
-            refusal = &mut ended => return Err(refusal.into()),
+            api_error = &mut ended => return Err(api_error.into()),
             Some((ports, result)) = incoming.next() => match result {
                 Ok(connection) => {
                     writeln!(session.console.out, "Handling connection for {}", ports.local)?;
@@ -94,8 +94,8 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Re
                 Err(error) => writeln!(session.console.err, "note: failed to accept a connection: {error}")?,
             },
             Some(outcome) = open.next(), if !open.is_empty() => {
-                if let Err(refusal) = outcome {
-                    writeln!(session.console.err, "{refusal}")?;
+                if let Err(api_error) = outcome {
+                    writeln!(session.console.err, "{api_error}")?;
                 }
             }
         }

@@ -74,9 +74,9 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
     TableWriter::default().print(&rows, out)?;
     if overview.standing == MemberState::Removed {
         let because = "the node was deleted while it was running, and its peers now reject it";
-        let refusal =
+        let api_error =
             ApiError::new(Reason::Conflict, format!("{} is not a cluster member", overview.answered), because);
-        return Err(refusal.hint("stop its daemon, then run `quorate join TOKEN --fresh` on it").into());
+        return Err(api_error.hint("stop its daemon, then run `quorate join TOKEN --fresh` on it").into());
     }
     Ok(())
 }

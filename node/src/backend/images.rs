@@ -317,7 +317,7 @@ impl Shared {
         let responses = stream::try_unfold((streams, what), |((writer, mut reader), what)| async move {
             match peer::receive::<Response>(&mut reader, cap::API).await {
                 Ok(Response::Image(response)) => Ok(Some((response, ((writer, reader), what)))),
-                Ok(Response::Error(refusal)) => Err(refusal),
+                Ok(Response::Error(api_error)) => Err(api_error),
                 Ok(_) => Err(ApiError::new(Reason::Internal, what, "the node sent an unexpected response")
                     .hint("the nodes may be running different versions")),
                 Err(LinkError::Ended) => Ok(None),

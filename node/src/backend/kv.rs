@@ -53,7 +53,7 @@ impl KeyValue for KvBackend {
     async fn execute(&self, command: Command) -> Result<CommandOutcome, ApiError> {
         match self.0.execute(command).await {
             Ok(outcome) => Ok(outcome),
-            Err(CommandError::Rejected(refusal)) => Ok(CommandOutcome::Rejected(refusal)),
+            Err(CommandError::Rejected(api_error)) => Ok(CommandOutcome::Rejected(api_error)),
             Err(error) => Err(command_error(&error)),
         }
     }

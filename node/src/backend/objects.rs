@@ -187,9 +187,9 @@ mod tests {
     #[test]
     fn write_interrupted_by_shutdown_has_unknown_outcome() {
         for error in [ProposeError::Unknown, ProposeError::Stopped] {
-            let refusal = propose_error(&error);
-            assert_eq!((refusal.reason, refusal.what.as_str()), (Reason::Timeout, "the change was not confirmed"));
-            assert!(refusal.hint.unwrap().contains("the outcome is unknown"));
+            let api_error = propose_error(&error);
+            assert_eq!((api_error.reason, api_error.what.as_str()), (Reason::Timeout, "the change was not confirmed"));
+            assert!(api_error.hint.unwrap().contains("the outcome is unknown"));
         }
         assert_eq!(propose_error(&ProposeError::NoLeader).reason, Reason::Unavailable);
     }

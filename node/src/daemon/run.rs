@@ -104,7 +104,7 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
             let rejecting = serve_fenced(daemon, &fenced, record);
             let renewed = tokio::select! {
                 renewed = daemon.obtain_new_id(&fenced, record, shutdown) => renewed?,
-                refusal = rejecting => return Err(refusal),
+                api_error = rejecting => return Err(api_error),
             };
             let Some(renewed) = renewed else { return Ok(()) };
             daemon.reset_store(&fenced, &renewed)?;
@@ -205,7 +205,7 @@ async fn run_once(
         }
         Err(LaunchError::Corrupt(because)) => daemon.fence(&identity, &because).map(|_| ExitReason::Fenced),
         Err(LaunchError::Stopped) => Ok(ExitReason::Stopped),
-        Err(LaunchError::Failed(refusal)) => Err(refusal),
+        Err(LaunchError::Failed(api_error)) => Err(api_error),
     };
     handles.wait(shutdown).await;
     result

@@ -252,7 +252,7 @@ impl<'a> Writes<'a> {
     fn check(&self, model: &ReferenceModel, window: &RevisionBounds, violations: &mut Vec<String>) {
         for (request, requested) in &self.by_request {
             let mut report = |message: String| {
-                violations.push(format!("request {request:?} at tick {}: {message}", requested.called))
+                violations.push(format!("request {request:?} at tick {}: {message}", requested.called));
             };
             let floor = window.floor(requested.called);
             let ceiling =

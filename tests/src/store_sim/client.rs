@@ -359,7 +359,7 @@ async fn execute_conditional(
         // The previous rows may be too large to be retained for a retry.
         if let Some(before) = branched.results.and_then(|results| previous_rows(txn, results)) {
             recorder.with_history(|history| {
-                history.previous_rows.push(PreviousRows { revision: branched.revision, before })
+                history.previous_rows.push(PreviousRows { revision: branched.revision, before });
             });
         }
         return Ok(Outcome::Applied(branched.revision));

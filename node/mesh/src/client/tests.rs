@@ -97,7 +97,7 @@ async fn expired_certificate_error_suggests_renewal() {
         Err(error) => error,
     };
     assert!(matches!(refused, ClientError::Rejected { .. }), "{refused:?}");
-    let refusal = refused.to_api_error("x");
-    assert!(refusal.because.contains("the caller's certificate has expired"), "{refusal}");
-    assert!(refusal.hint.unwrap().contains("quorate context renew"));
+    let api_error = refused.to_api_error("x");
+    assert!(api_error.because.contains("the caller's certificate has expired"), "{api_error}");
+    assert!(api_error.hint.unwrap().contains("quorate context renew"));
 }

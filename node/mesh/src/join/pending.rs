@@ -90,8 +90,8 @@ impl PendingJoin {
 
     /// Discards the request after a final rejection. After a rate limit or an internal error, an
     /// earlier attempt may still have been admitted.
-    pub(super) fn discard_if_final(data_dir: &Path, refusal: &ApiError) {
-        if matches!(refusal.reason, Reason::TooManyRequests | Reason::Internal) {
+    pub(super) fn discard_if_final(data_dir: &Path, api_error: &ApiError) {
+        if matches!(api_error.reason, Reason::TooManyRequests | Reason::Internal) {
             return;
         }
         if let Err(error) = clear_pending(data_dir) {

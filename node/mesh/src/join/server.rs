@@ -61,11 +61,11 @@ impl Acceptor {
         let mut stream = Stream::new(connection, TaskTracker::new().token(), streams);
         let response = match timeout(JOIN_TIMEOUT, self.decide(connection, &mut stream, node, source)).await {
             Ok(Ok(grant)) => JoinResponse::Granted(grant),
-            Ok(Err(refusal)) => JoinResponse::Rejected(refusal),
+            Ok(Err(api_error)) => JoinResponse::Rejected(api_error),
             Err(_) => JoinResponse::Rejected(errors::timed_out()),
         };
-        if let JoinResponse::Rejected(refusal) = &response {
-            tracing::info!(%source, because = refusal.because, "rejected join request");
+        if let JoinResponse::Rejected(api_error) = &response {
+            tracing::info!(%source, because = api_error.because, "rejected join request");
         }
         let deliver = async {
             stream.write_frame(&response, cap::CONTROL).await?;

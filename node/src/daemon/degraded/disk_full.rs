@@ -227,10 +227,10 @@ mod tests {
     fn full_disk_at_open_is_not_corruption_or_fatal() {
         for full in [Errno::ENOSPC, Errno::EDQUOT] {
             let error = OpenError::Io { path: "/data/store".into(), source: full.into() };
-            let LaunchError::Failed(refusal) = LaunchError::from(error) else {
+            let LaunchError::Failed(api_error) = LaunchError::from(error) else {
                 panic!("a full disk must not be reported as corruption")
             };
-            assert_eq!(refusal.reason, Reason::StorageFull, "{refusal}");
+            assert_eq!(api_error.reason, Reason::StorageFull, "{api_error}");
         }
     }
 

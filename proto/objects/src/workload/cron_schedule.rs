@@ -130,57 +130,57 @@ impl Schedule {
         }
     }
 
-    /// Aligns an `@every` schedule to `moment` instead of the Unix epoch. Other schedules are
+    /// Aligns an `@every` schedule to `instant` instead of the Unix epoch. Other schedules are
     /// unchanged.
     #[must_use]
-    pub fn with_origin(mut self, moment: Timestamp) -> Self {
+    pub fn with_origin(mut self, instant: Timestamp) -> Self {
         if let Recurrence::Every { from, .. } = &mut self.times {
-            *from = moment.as_second();
+            *from = instant.as_second();
         }
         self
     }
 
-    /// Returns the first scheduled time after `moment`.
+    /// Returns the first scheduled time after `instant`.
     #[must_use]
-    pub fn next_after(&self, moment: Timestamp) -> Option<Timestamp> {
+    pub fn next_after(&self, instant: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Recurrence::Fields(cron) => {
-                let from = moment.to_zoned(self.zone.clone());
+                let from = instant.to_zoned(self.zone.clone());
                 cron.find_next_occurrence(&from, false).ok().map(|due| due.timestamp())
             }
             Recurrence::Every { interval, from } => {
-                Timestamp::from_second(last_boundary(*interval, *from, moment).checked_add(*interval)?).ok()
+                Timestamp::from_second(last_boundary(*interval, *from, instant).checked_add(*interval)?).ok()
             }
         }
     }
 
-    /// Returns the last scheduled time at or before `moment`.
+    /// Returns the last scheduled time at or before `instant`.
     #[must_use]
-    pub fn last_at_or_before(&self, moment: Timestamp) -> Option<Timestamp> {
+    pub fn last_at_or_before(&self, instant: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Recurrence::Fields(cron) => {
-                let from = Timestamp::from_second(moment.as_second()).ok()?.to_zoned(self.zone.clone());
+                let from = Timestamp::from_second(instant.as_second()).ok()?.to_zoned(self.zone.clone());
                 cron.find_previous_occurrence(&from, true).ok().map(|due| due.timestamp())
             }
             Recurrence::Every { interval, from } => {
-                Timestamp::from_second(last_boundary(*interval, *from, moment)).ok()
+                Timestamp::from_second(last_boundary(*interval, *from, instant)).ok()
             }
         }
     }
 
     /// Formats a time as RFC 3339 with the offset of the schedule's zone.
     #[must_use]
-    pub fn format_time(&self, moment: Timestamp) -> String {
+    pub fn format_time(&self, instant: Timestamp) -> String {
         if self.zone == TimeZone::UTC {
-            return moment.to_string();
+            return instant.to_string();
         }
-        moment.display_with_offset(self.zone.to_offset(moment)).to_string()
+        instant.display_with_offset(self.zone.to_offset(instant)).to_string()
     }
 }
 
-/// Returns the last interval boundary at or before `moment` as a Unix timestamp.
-fn last_boundary(apart: i64, from: i64, moment: Timestamp) -> i64 {
-    from.saturating_add((moment.as_second() - from).div_euclid(apart) * apart)
+/// Returns the last interval boundary at or before `instant` as a Unix timestamp.
+fn last_boundary(apart: i64, from: i64, instant: Timestamp) -> i64 {
+    from.saturating_add((instant.as_second() - from).div_euclid(apart) * apart)
 }
 
 /// Looks up a time zone by name, such as `Europe/Berlin`.
@@ -335,30 +335,30 @@ mod tests {
     #[test]
     fn finds_last_scheduled_time() {
         let schedule = Schedule::parse("30 8 * * *", None).unwrap();
-        for (moment, last) in [
+        for (instant, last) in [
             ("2027-01-15T08:30:00Z", "2027-01-15T08:30:00Z"),
             ("2027-01-15T08:30:00.9Z", "2027-01-15T08:30:00Z"),
             ("2027-01-15T08:29:59.9Z", "2027-01-14T08:30:00Z"),
             ("2027-01-16T00:00:00Z", "2027-01-15T08:30:00Z"),
         ] {
-            assert_eq!(schedule.last_at_or_before(at(moment)), Some(at(last)), "{moment}");
+            assert_eq!(schedule.last_at_or_before(at(instant)), Some(at(last)), "{instant}");
         }
     }
 
     #[test]
     fn interval_schedule_counts_from_origin() {
         let schedule = Schedule::parse("@every 1h30m", None).unwrap().with_origin(at("2027-01-15T08:10:20Z"));
-        for (moment, last, next) in [
+        for (instant, last, next) in [
             ("2027-01-15T08:10:20Z", "2027-01-15T08:10:20Z", "2027-01-15T09:40:20Z"),
             ("2027-01-15T09:40:19.9Z", "2027-01-15T08:10:20Z", "2027-01-15T09:40:20Z"),
             ("2027-01-15T12:00:00Z", "2027-01-15T11:10:20Z", "2027-01-15T12:40:20Z"),
             ("2027-01-15T08:10:19Z", "2027-01-15T06:40:20Z", "2027-01-15T08:10:20Z"),
         ] {
-            let moment = at(moment);
+            let instant = at(instant);
             assert_eq!(
-                (schedule.last_at_or_before(moment), schedule.next_after(moment)),
+                (schedule.last_at_or_before(instant), schedule.next_after(instant)),
                 (Some(at(last)), Some(at(next))),
-                "{moment}"
+                "{instant}"
             );
         }
     }
@@ -383,17 +383,17 @@ mod tests {
         fn backward_search_matches_forward_search(
             schedule in prop::sample::select(vec!["30 2 * * *", "0 * * * *", "*/7 1-3 * * *", "15 3 * 3,10 0", "@monthly", "@every 100s"]),
             zone in prop::sample::select(vec!["UTC", "Europe/Berlin", "America/New_York", "Australia/Lord_Howe"]),
-            moment in 1_800_000_000_i64..1_900_000_000,
+            instant in 1_800_000_000_i64..1_900_000_000,
             near in prop::sample::select(vec![None, Some("2027-03-28T01:00:00Z"), Some("2027-10-31T00:00:00Z"), Some("2027-03-14T06:00:00Z")]),
         ) {
             let schedule = Schedule::parse(schedule, Some(zone)).unwrap();
-            let moment = near.map_or(moment, |near| at(near).as_second() + moment % 10_000 - 5_000);
-            let moment = Timestamp::from_second(moment).unwrap();
-            let due = schedule.next_after(moment).unwrap();
-            prop_assert!(due > moment);
+            let instant = near.map_or(instant, |near| at(near).as_second() + instant % 10_000 - 5_000);
+            let instant = Timestamp::from_second(instant).unwrap();
+            let due = schedule.next_after(instant).unwrap();
+            prop_assert!(due > instant);
             prop_assert_eq!(schedule.last_at_or_before(due), Some(due));
             let before = Timestamp::from_second(due.as_second() - 1).unwrap();
-            prop_assert!(schedule.last_at_or_before(before).unwrap() <= moment, "nothing is due in between");
+            prop_assert!(schedule.last_at_or_before(before).unwrap() <= instant, "nothing is due in between");
         }
     }
 

@@ -31,7 +31,7 @@ pub fn check_watches(watches: &[WatchHistory], ledger: &Ledger, end: Revision) -
             match expected.next() {
                 Some((_, right)) if right == changes => {}
                 _ if revision <= last => {
-                    violations.push(format!("watch {watcher}: revision {revision} arrived after {last}"))
+                    violations.push(format!("watch {watcher}: revision {revision} arrived after {last}"));
                 }
                 Some((next_expected, _)) if *next_expected != revision => {
                     violations.push(format!("watch {watcher}: received revision {revision}, expected {next_expected}"));
