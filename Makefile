@@ -16,12 +16,12 @@ NEXTEST := cargo nextest run --workspace $(FEATURES)
 
 check: lint nextest ## Formatting, clippy, unit tests and scenarios; needs neither root nor Docker
 	@. tools/env
-	$(NEXTEST) --profile check
+	$(NEXTEST) --profile check $(ARGS)
 
 test: install lint build-tests ## `check`, plus simulations and tests of real processes, Docker and hosts; needs root
 	@tools/engine
 	. tools/env
-	$(NEXTEST)
+	$(NEXTEST) $(ARGS)
 
 test-long: install build-tests ## The slow tests, then mutants, fuzzing and chaos; needs root
 	@. tools/env
