@@ -254,8 +254,8 @@ impl Config {
         let what = "failed to select a cluster";
         let Some(name) = named.or(self.current.as_deref()) else {
             return Err(ApiError::new(Reason::NotFound, what, "no current context is set").hint(
-                "run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap one; `quorate context \
-                 list` shows the contexts",
+                "run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap one; \
+                 `quorate context list` shows the contexts",
             ));
         };
         match self.contexts.get_key_value(name) {

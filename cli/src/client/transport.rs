@@ -368,8 +368,7 @@ fn connection_lost(error: &dyn std::error::Error) -> ApiError {
 /// Builds the error for an oversized request. It is permanent, because every node has the same
 /// limit.
 fn request_too_large(error: &WireError) -> ApiError {
-    ApiError::new(Reason::TooLarge, "failed to send the request", error.to_string())
-        .hint("make it smaller, or split it")
+    ApiError::new(Reason::TooLarge, "failed to send the request", error.to_string()).hint("reduce its size or split it")
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::{
     socket_url,
 };
 
-const START_FAILED: &str = "the daemon did not start";
+const START_FAILED: &str = "failed to start the daemon";
 const BOOTSTRAP_FAILED: &str = "failed to bootstrap the cluster";
 
 /// The cluster's DNS domain.

@@ -157,7 +157,7 @@ pub(crate) fn propose_error(error: &ProposeError) -> ApiError {
         ProposeError::Unknown | ProposeError::Stopped => {
             (Reason::Timeout, "the outcome is unknown; it is safe to repeat the same command")
         }
-        ProposeError::TooLarge { .. } => (Reason::TooLarge, "make it smaller, or split it"),
+        ProposeError::TooLarge { .. } => (Reason::TooLarge, "reduce its size or split it"),
         ProposeError::DiskFull { .. } => (
             Reason::StorageFull,
             "free up space on that disk, or delete objects or keys; deletes are still accepted, and writes resume \

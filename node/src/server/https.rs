@@ -1,6 +1,6 @@
 //! HTTPS server for `kubectl`, on the TCP port with the same number as the node's QUIC port.
 //!
-//! Every node serves it. `node/gateway` implements HTTP and translates requests, and the mesh
+//! Every node serves it. The API server implements HTTP and translates requests, and the mesh
 //! provides TLS. This module admits connections and passes requests to the API, as the QUIC port
 //! does.
 //!

@@ -219,7 +219,7 @@ async fn oversized_transaction_is_rejected_before_proposal() {
     let cluster = Cluster::three_nodes(StorageKind::Memory).await;
     let large = Txn::new().put(key("a"), document(&"x".repeat(MAX_TXN)));
     let many = (0..=MAX_OPERATIONS).fold(Txn::new(), |txn, _| txn.delete(key("a")));
-    for (txn, expected) in [(large, "bytes"), (many, "129 operations exceeds the limit of 128")] {
+    for (txn, expected) in [(large, "bytes"), (many, "129 operations, exceeding the limit of 128")] {
         let error = cluster.store(1).propose(RequestId(1), txn).await.unwrap_err();
         assert!(error.to_string().contains(expected), "{error}");
     }

@@ -144,8 +144,8 @@ fn connect_error(error: &ClientError) -> ApiError {
         }
         ClientError::OtherCluster { .. } => (
             Reason::Unauthorized,
-            "run `quorate context renew` as root on that node to create a context for its cluster; `quorate context \
-             list` shows the contexts",
+            "run `quorate context renew` as root on that node to create a context for its cluster; \
+             `quorate context list` shows the contexts",
         ),
         _ => (Reason::Unavailable, UNREACHABLE_HINT),
     };

@@ -179,8 +179,8 @@ pub(crate) fn fenced_error(fenced: &FenceRecord, alone: bool) -> ApiError {
     let hint = match alone {
         true => format!("its containers continue to run; {NO_REPLICA_HINT}"),
         false => "its containers continue to run; it rejoins automatically once the other nodes have a quorum (see \
-            `quorate status` on one of them); if it was the only voter, as in a two-node cluster, run `quorate \
-            cluster recover` on another node"
+            `quorate status` on one of them); if it was the only voter, as in a two-node cluster, run \
+            `quorate cluster recover` on another node"
             .to_owned(),
     };
     ApiError::new(Reason::Unavailable, "failed to handle the request", because).hint(hint)

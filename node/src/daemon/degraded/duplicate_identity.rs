@@ -48,8 +48,9 @@ pub(crate) fn copy_error(original: SocketAddr) -> ApiError {
     let because =
         format!("duplicate node identity: its data directory was copied, and the original node runs at {original}");
     ApiError::new(Reason::Unavailable, "failed to handle the request", because).hint(
-        "this copy did not start; to add this machine as another node, stop this daemon and run `quorate join TOKEN \
-         --fresh`; to move that node here, stop the original permanently, then start this daemon again",
+        "this copy did not start; to add this machine as another node, stop this daemon and run \
+         `quorate join TOKEN --fresh`; to move that node here, stop the original permanently, then start this \
+         daemon again",
     )
 }
 

@@ -95,12 +95,12 @@ fn read_that_misses_acknowledged_write_is_stale() {
 #[test]
 fn watch_gap_or_duplicate_is_reported() {
     let gap = audit_with(|history, _| drop(history.watches[0].delivered.remove(1)));
-    assert_eq!(gap.watches, ["watch 0: revision 17 came when 14 was due"]);
+    assert_eq!(gap.watches, ["watch 0: received revision 17, expected 14"]);
     let twice = audit_with(|history, _| {
         let again = Arc::clone(&history.watches[0].delivered[1]);
         history.watches[0].delivered.insert(1, again);
     });
-    assert_eq!(twice.watches[0], "watch 0: revision 14 came after 14");
+    assert_eq!(twice.watches[0], "watch 0: revision 14 arrived after 14");
 }
 
 #[test]
