@@ -1,7 +1,5 @@
 //! Tests of `quorate dev up --simulated`, which needs neither root nor a Docker Engine.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_tests::{
     e2e::{
         output::CommandOutput,
