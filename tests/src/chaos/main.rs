@@ -13,12 +13,11 @@ use quorate_tests::{
         run,
         schedule::FaultKind,
     },
+    error::BoxError,
     launch, program,
     progress::print_progress,
     stores::{cluster::StoreCluster, etcd, quorate},
 };
-
-use crate::error::BoxError;
 
 const USAGE: &str = "usage: chaos [--minutes N] [--only NAME,NAME...] [--seed S] [--directory DIR] [--etcd]\n--minutes      Inject faults for this long (default: 5)\n--only         Inject only these faults: kill, pause, partition, disk, damage, sync, clock, files\n--seed         Seed the schedule; a seed repeats the same faults, order and target roles\n--directory    Store the nodes' data here; use a real disk\n--etcd         Also run the same load and the applicable faults against Debian's etcd";
 
