@@ -167,11 +167,15 @@ fn assert_pods_start_on_every_host(cluster: &DevCluster) {
 /// Returns every object, with its resource version, and the join tokens.
 ///
 /// Events are left out, because the checks cause new ones. So is the status of nodes, which
-/// reports the daemon's version.
+/// reports the daemon's version. A restarting node is briefly not ready, which a DaemonSet's status
+/// follows, so the resource version of DaemonSets is left out too.
 fn objects(cluster: &DevCluster) -> String {
     let state = cluster.dump_state();
     let mut documents = serde_json::Deserializer::from_str(&state).into_iter::<Value>();
-    let list = documents.next().unwrap().unwrap();
+    let mut list = documents.next().unwrap().unwrap();
+    for set in list["items"].as_array_mut().unwrap().iter_mut().filter(|item| item["kind"] == "DaemonSet") {
+        set["metadata"]["resourceVersion"].take();
+    }
     let items = list["items"].as_array().unwrap().iter().filter(|item| item["kind"] != "Event");
     let by_uid: BTreeMap<_, _> = items.map(|item| (item["metadata"]["uid"].as_str().unwrap(), item)).collect();
     assert!(by_uid.len() > 20, "{list:#}");
