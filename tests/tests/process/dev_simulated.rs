@@ -1,5 +1,7 @@
 //! Tests of `quorate dev up --simulated`, which needs neither root nor a Docker Engine.
 
+use std::sync::{Mutex, PoisonError};
+
 use quorate_tests::{
     e2e::{
         output::CommandOutput,
@@ -10,6 +12,9 @@ use quorate_tests::{
 };
 
 const SHOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/shop");
+
+/// Serialises the tests under `cargo test`, because a dev cluster has fixed addresses.
+static ADDRESSES: Mutex<()> = Mutex::new(());
 
 /// A home directory with its simulated dev cluster.
 struct DevHome(LoopbackCluster);
@@ -29,6 +34,7 @@ impl Drop for DevHome {
 
 #[test]
 fn simulated_dev_cluster_is_created_repaired_and_removed() {
+    let _addresses = ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner);
     let home = DevHome(LoopbackCluster::new());
     let _ = home.run("dev up --simulated").expect_success();
     let _ = home.0.run(&["apply", "-f", SHOP]).expect_success();
@@ -57,6 +63,7 @@ fn simulated_dev_cluster_is_created_repaired_and_removed() {
 /// A slow exit makes a restart outlast the heartbeat timeout, and the node loses its pods.
 #[test]
 fn daemon_exits_without_waiting_for_draining_connections() {
+    let _addresses = ADDRESSES.lock().unwrap_or_else(PoisonError::into_inner);
     let home = DevHome(LoopbackCluster::new());
     let _ = home.run("dev up --simulated").expect_success();
     let status = home.run("dev status --simulated").expect_success();
