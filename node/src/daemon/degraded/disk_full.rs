@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn node_waits_while_inodes_are_exhausted_then_starts() {
+    async fn root_node_waits_while_inodes_are_exhausted_then_starts() {
         let directory = tempfile::tempdir().unwrap();
         let disk = LowInodeDisk::new(directory.path().join("disk"));
         let data = disk.0.join("data");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn node_waiting_for_space_stops_on_shutdown() {
+    async fn root_node_waiting_for_space_stops_on_shutdown() {
         let directory = tempfile::tempdir().unwrap();
         let disk = LowInodeDisk::new(directory.path().join("disk"));
         let data = disk.0.join("data");

@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_mount_contents_survive_volume_removal() {
+    fn root_nested_mount_contents_survive_volume_removal() {
         let dir = tempfile::tempdir().unwrap();
         let share = dir.path().join("share");
         fs::create_dir(&share).unwrap();
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_dir_gets_fs_group_and_keeps_changed_modes() {
+    fn root_empty_dir_gets_fs_group_and_keeps_changed_modes() {
         let dir = tempfile::tempdir().unwrap();
         for memory in [false, true] {
             let result = || {
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn userns_remap_shifts_volume_owner_and_group() {
+    fn root_userns_remap_shifts_volume_owner_and_group() {
         let dir = tempfile::tempdir().unwrap();
         let engine = |option: &str| SystemInfo {
             docker_root_dir: Some("/var/lib/docker/100000.200000".into()),
@@ -565,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn fs_group_is_applied_once_per_pod_per_policy() {
+    fn root_fs_group_is_applied_once_per_pod_per_policy() {
         let dir = tempfile::tempdir().unwrap();
         let mounted_by = |uid: &str, always: bool| {
             let source = VolumeSource::Persistent { volume: "kept".into() };

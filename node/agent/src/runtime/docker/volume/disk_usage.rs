@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn volume_usage_counts_each_file_once() {
+    fn root_volume_usage_counts_each_file_once() {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("pods/uid-1/data");
         fs::create_dir_all(volume.join("sub")).unwrap();

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn fs_group_applies_recursively_without_following_links() {
+    fn root_fs_group_applies_recursively_without_following_links() {
         let dir = tempfile::tempdir().unwrap();
         let (outside, volume) = (dir.path().join("outside"), dir.path().join("volume"));
         fs::create_dir_all(volume.join("sub")).unwrap();

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_volume_does_not_unmount_shared_source() {
+    fn root_removing_volume_does_not_unmount_shared_source() {
         let dir = tempfile::tempdir().unwrap();
         let [share, disk, volume] = ["share", "disk", "volume"].map(|name| dir.path().join(name));
         for made in [&share.join("disk"), &disk, &volume.join("share")] {

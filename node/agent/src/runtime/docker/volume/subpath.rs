@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_sub_path_is_created_and_survives_unmount() {
+    fn root_missing_sub_path_is_created_and_survives_unmount() {
         let dir = tempfile::tempdir().unwrap();
         let volume = volume(dir.path());
         for _ in 0..2 {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn removing_data_dir_does_not_empty_external_volume() {
+    fn root_removing_data_dir_does_not_empty_external_volume() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, data) = (volume(dir.path()), dir.path().join("data"));
         let mount_point = mount_sub_path(&data, &volume, "a", false).unwrap();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_with_only_external_volumes_is_listed() {
+    fn root_pod_with_only_external_volumes_is_listed() {
         let dir = tempfile::tempdir().unwrap();
         let (volume, data) = (volume(dir.path()), dir.path().join("data"));
         let mount_point = mount_sub_path(&data, &volume, "a", false).unwrap();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn links_cannot_escape_the_volume() {
+    fn root_links_cannot_escape_the_volume() {
         let dir = tempfile::tempdir().unwrap();
         let volume = volume(dir.path());
         let links = [
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn later_mounts_follow_propagation_mode() {
+    fn root_later_mounts_follow_propagation_mode() {
         let dir = tempfile::tempdir().unwrap();
         let volume = volume(dir.path());
         let mounted =
