@@ -15,6 +15,7 @@ mod parse;
 #[cfg(test)]
 mod reference;
 mod rollout;
+mod service;
 mod streaming;
 mod top;
 mod values;
@@ -43,6 +44,7 @@ pub(crate) use self::kv::{
 
 pub(crate) use self::parse::parse;
 pub(crate) use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
+pub(crate) use self::service::{Daemon, FlagValues, Init, Reset, WithExplicit};
 pub(crate) use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward};
 pub(crate) use self::top::{SortResource, Top, TopNodes, TopPods};
 use self::values::{dry_run, duration, endpoint, field, host_port, output, time, voters};
@@ -97,10 +99,18 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Bootstrap a cluster on this machine, or restart its node
-    Up(Up),
+    /// Create a cluster on this machine, and run its node as a systemd service
+    Init(Init),
     /// Join this machine to a cluster as a node
     Join(Join),
+    /// Bootstrap a cluster on this machine, or restart its node, in the foreground
+    Up(Up),
+    /// Run this machine's existing node with the flags in its config file, as the service does
+    Daemon(Daemon),
+    /// Check this machine's Docker Engine, cgroups, ports, firewall, clock, MTU and disk
+    Doctor(Daemon),
+    /// Remove the node, its containers and its service from this machine
+    Reset(Reset),
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(Token),
@@ -197,6 +207,20 @@ pub(crate) enum Verb {
     /// Print a kubeconfig that connects kubectl to any node
     #[command(after_help = KUBECONFIG)]
     Kubeconfig,
+    /// Print the version of this binary and of the connected node
+    Version {
+        /// Do not contact the cluster
+        #[arg(long)]
+        client: bool,
+    },
+    /// Print a shell completion script
+    Completion {
+        /// Shell to print the script for
+        shell: clap_complete::Shell,
+    },
+    /// Write the man pages to a directory
+    #[command(hide = true)]
+    Man { directory: PathBuf },
     /// Run as the init process of a host created by `quorate dev up`
     #[command(hide = true)]
     DevInit(DevInit),
@@ -261,8 +285,14 @@ pub(crate) struct Join {
     /// Discard this machine's previous node identity and join as a new node
     #[arg(long)]
     pub(crate) fresh: bool,
+    /// Run the node as a systemd service instead of in the foreground, and return when it is Ready
+    #[arg(long)]
+    pub(crate) service: bool,
+    /// Wait at most this long for the node to become Ready; 0s waits indefinitely
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration, requires = "service")]
+    pub(crate) timeout: Duration,
     #[command(flatten)]
-    pub(crate) node: Node,
+    pub(crate) node: WithExplicit<Node>,
 }
 
 #[derive(Debug, Subcommand)]

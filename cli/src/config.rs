@@ -254,7 +254,7 @@ impl Config {
         let what = "failed to select a cluster";
         let Some(name) = named.or(self.current.as_deref()) else {
             return Err(ApiError::new(Reason::NotFound, what, "no current context is set").hint(
-                "run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap one; \
+                "run `quorate dev up` for a local test cluster, or `quorate init` to create one; \
                  `quorate context list` shows the contexts",
             ));
         };
@@ -357,7 +357,7 @@ mod tests {
           hint: `quorate context list` shows the contexts
         error: failed to select a cluster
           because: no current context is set
-          hint: run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap one; `quorate context list` shows the contexts
+          hint: run `quorate dev up` for a local test cluster, or `quorate init` to create one; `quorate context list` shows the contexts
         ");
     }
 

@@ -22,14 +22,18 @@ use crate::{
     },
     commands::{
         apply::{self, WriteMode},
-        attach, backup, check, context, copy, cordon, create, delete, describe, diff, drain, edit, events, exec,
-        explain, get, image, kinds, kubeconfig, kv, label, leave, logs, patch, port_forward, recover, rollout, scale,
-        set, status, taint, token, top, up, wait,
+        attach, backup, check, context, copy, cordon, create, daemon, delete, describe, diff, doctor, drain, edit,
+        events, exec, explain, get, image, init, kinds, kubeconfig, kv, label, leave, logs, manual, patch,
+        port_forward, recover, reset, rollout, scale, set, status, taint, token, top, up, version, wait,
     },
     config::{self, Config},
     dev,
     error::CliError,
-    output::Console,
+    output::{
+        Console,
+        progress::{self, AboveProgress},
+    },
+    service::config_file,
     session::Session,
     socket_url,
     terminal::InputSource,
@@ -59,11 +63,16 @@ pub fn run() -> ExitCode {
 }
 
 fn execute(arguments: Arguments) -> Result<(), CliError> {
-    let (mut out, mut err) = (io::stdout().lock(), io::stderr());
-    let console = Console { out: &mut out, err: &mut err };
+    progress::enable_on_terminal();
+    let (mut out, mut err) = (AboveProgress(io::stdout().lock()), AboveProgress(io::stderr()));
+    let mut console = Console { out: &mut out, err: &mut err };
     match arguments.verb {
         Verb::Up(up) => up::up(&arguments.global, up),
-        Verb::Join(join) => up::join(join),
+        Verb::Join(join) if !join.service => up::join(join),
+        Verb::Daemon(daemon) => daemon::run(&daemon),
+        Verb::Version { client: true } => Ok(version::print_client(&mut console)?),
+        Verb::Completion { shell } => manual::completion(shell, &mut console),
+        Verb::Man { directory } => manual::man(&directory),
         Verb::DevInit(init) => Ok(dev::init::run(&init)?),
         verb => block_on(client_verb(arguments.global, verb, console)),
     }
@@ -84,18 +93,29 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         return done;
     }
     match verb {
+        Verb::Init(arguments) => return Box::pin(init::init(&global, &path, arguments, &mut console)).await,
+        Verb::Join(arguments) => return Box::pin(init::join(&global, &path, arguments, &mut console)).await,
+        Verb::Doctor(arguments) => return Box::pin(doctor::run(&arguments, &mut console)).await,
+        Verb::Reset(arguments) => {
+            return Box::pin(reset::run(&path, &arguments, &mut io::stdin().lock(), &mut console)).await;
+        }
         Verb::Check(arguments) => return check::run(&arguments, &mut io::stdin(), &mut console),
         Verb::Explain(Explain { field: Some(field), .. }) => return explain::field::run(&field, &mut console),
         Verb::Kinds => return kinds::run(&mut console),
         Verb::Context(arguments) => return context::run(&global, &path, arguments, &mut console).await,
-        Verb::Kubeconfig => return kubeconfig::run(&global, &path, &io::stdout(), &mut console),
+        Verb::Kubeconfig => {
+            return kubeconfig::run(&global, &path, &up::local_socket(), &io::stdout(), &mut console).await;
+        }
         Verb::Dev(arguments) => return dev::run(arguments, &path, &mut console).await,
         Verb::Cluster(Cluster::Recover(arguments)) => return recover::recover(&arguments, &mut console).await,
         _ => {}
     }
 
     let config = Config::read(&path).map_err(|error| error.to_api_error("failed to select a cluster"))?;
-    let selected = endpoints::select_endpoints(&global, &config, Path::new(socket_url::DAEMON_SOCKET).exists())?;
+    let selected = match select_endpoints(&global, &config).await {
+        Err(_) if matches!(verb, Verb::Version { .. }) => return Ok(version::print_client(&mut console)?),
+        selected => selected?,
+    };
     let mut session = session(&global, &selected, console)?;
     let (client, wall) = (session.client.clone(), session.clock.wall());
     let background = async {
@@ -111,6 +131,19 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         }
     };
     discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin())).await
+}
+
+/// Selects the endpoints, preferring this machine's node if it belongs to the selected cluster.
+async fn select_endpoints<'a>(global: &Global, config: &'a Config) -> Result<SelectedEndpoints<'a>, ApiError> {
+    let socket = up::local_socket();
+    let is_node = socket.exists() || Path::new(config_file::DEFAULT_PATH).exists();
+    let mut selected = endpoints::select_endpoints(global, config, is_node.then_some(&socket))?;
+    if let Some(context) = selected.context.filter(|_| is_node && global.endpoint.is_empty())
+        && endpoints::is_local_cluster(context, &socket).await
+    {
+        selected.endpoints.insert(0, socket_url::format(&socket));
+    }
+    Ok(selected)
 }
 
 /// Runs a verb that contacts the cluster. Rejects all other verbs.
@@ -154,7 +187,15 @@ pub(crate) async fn client_command(
         Verb::Backup(verb) => backup::run(session, verb).await,
         Verb::Image(verb) => image::run(session, verb, stdin).await,
         Verb::Kv(verb) => kv::run(session, verb, stdin).await,
+        Verb::Version { client: false } => version::run(session).await,
         Verb::Up(_)
+        | Verb::Init(_)
+        | Verb::Daemon(_)
+        | Verb::Doctor(_)
+        | Verb::Reset(_)
+        | Verb::Version { client: true }
+        | Verb::Completion { .. }
+        | Verb::Man { .. }
         | Verb::Join(_)
         | Verb::DevInit(_)
         | Verb::Check(_)

@@ -7,6 +7,7 @@
 //! | 2 | invalid usage |
 //! | 3 | no node is reachable, or there is no quorum |
 //! | 4 | this node has left its cluster and must not be restarted |
+//! | 78 | `quorate daemon` has no node to run or an invalid config file, and must not be restarted |
 //!
 //! If several requests fail, 1 takes precedence over 3.
 
@@ -27,6 +28,9 @@ pub(crate) enum CliError {
     /// This node has left its cluster. The service manager must stop restarting it.
     #[error("{0}")]
     NodeLeft(Box<Self>),
+    /// The daemon cannot start until an operator sets up the node or fixes its configuration.
+    #[error("{0}")]
+    NotConfigured(Box<Self>),
     /// Exits with this code and no further message, for example because a remote command has
     /// printed its own error.
     #[error("")]
@@ -53,8 +57,21 @@ impl CliError {
             Self::Usage(_) => 2,
             Self::Api(errors) => errors.iter().map(ApiError::exit_code).min().unwrap_or(1),
             Self::NodeLeft(_) => 4,
+            // `EX_CONFIG` in sysexits.h.
+            Self::NotConfigured(_) => 78,
             Self::Exit(code) => *code,
             Self::Output(_) => 1,
+        }
+    }
+
+    /// Returns the cause alone, without the summary line and the hint.
+    pub(crate) fn cause(&self) -> String {
+        match self {
+            Self::Usage(error) => error.because.clone(),
+            Self::Api(errors) => errors.iter().map(|error| error.because.as_str()).collect::<Vec<_>>().join("; "),
+            Self::NodeLeft(error) | Self::NotConfigured(error) => error.cause(),
+            Self::Exit(code) => format!("exit code {code}"),
+            Self::Output(error) => error.to_string(),
         }
     }
 

@@ -14,6 +14,7 @@ mod error;
 mod in_process;
 mod output;
 mod resource;
+mod service;
 mod session;
 mod socket_url;
 mod terminal;

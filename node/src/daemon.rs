@@ -2,7 +2,8 @@
 //! stops them in reverse.
 //!
 //! [`up`] bootstraps a cluster in an empty data directory, or resumes an existing node. [`join`]
-//! first makes this machine a member of an existing cluster.
+//! first makes this machine a member of an existing cluster. [`setup`] offers the same steps
+//! separately, for a node that runs as a service.
 //!
 //! Invariant: all preflight checks (the engine, the port, the address ranges) run before anything
 //! is written, so a failed start leaves only an empty directory.
@@ -50,8 +51,10 @@ mod cert_renewal;
 mod degraded;
 mod initial_state;
 mod join;
+pub mod maintenance;
 pub mod rlimit;
 mod run;
+pub mod setup;
 mod shutdown;
 mod start;
 pub mod tokio_runtime;
@@ -134,22 +137,7 @@ pub async fn up(
     shutdown: CancellationToken,
 ) -> Result<(), ApiError> {
     let daemon = Daemon::prepare(settings)?;
-    let record = match daemon.load_record()? {
-        Some(record) => daemon.ensure_not_left(record)?,
-        None => {
-            daemon.check_engine().await?;
-            daemon.check_service_range(daemon.settings.service_range).await?;
-            let (record, administrator) = daemon.bootstrap()?;
-            let (cluster, endpoints) = (record.cluster.cluster_id, daemon.addresses.clone());
-            if let Err(api_error) = on_bootstrap(BootstrapCredentials { cluster, endpoints, administrator }) {
-                // Otherwise the next start would resume a cluster for which no administrator has
-                // credentials.
-                daemon.data_dir.remove_node().map_err(|error| error.to_api_error(NOT_STARTED))?;
-                return Err(api_error);
-            }
-            record
-        }
-    };
+    let record = daemon.load_or_bootstrap(on_bootstrap).await?;
     run::run(daemon, record, shutdown).await
 }
 
@@ -163,28 +151,9 @@ pub async fn up(
 /// Returns one error with a summary, a cause and a hint. Nothing has been changed unless the error
 /// states otherwise.
 pub async fn join(settings: Settings, token: &str, fresh: bool, shutdown: CancellationToken) -> Result<(), ApiError> {
-    let token: Token = token.parse().map_err(|error: quorate_proto::join_token::TokenError| {
-        ApiError::new(Reason::BadRequest, registration::JOIN_FAILED, error.to_string())
-            .hint("copy the entire token exactly as `quorate token create` printed it")
-    })?;
+    let token = parse_token(token)?;
     let daemon = Daemon::prepare(settings)?;
-    let existing = if fresh { None } else { daemon.load_joined_record()? };
-    let record = match existing {
-        Some(record) => {
-            // Check this first, because a node that has left has no identity to compare.
-            let record = daemon.ensure_not_left(record)?;
-            daemon.check_same_cluster(&token)?;
-            record
-        }
-        None => {
-            daemon.check_engine().await?;
-            let record = daemon.join(&token, fresh, &shutdown).await?;
-            // The service range is known only after the join. From its next start on, the node uses
-            // the stored range.
-            daemon.check_service_range(record.cluster.service_range).await?;
-            record
-        }
-    };
+    let record = daemon.load_or_join(&token, fresh, &shutdown).await?;
     run::run(daemon, record, shutdown).await
 }
 
@@ -213,6 +182,48 @@ impl Daemon {
         };
         daemon.check_port()?;
         Ok(daemon)
+    }
+
+    /// Loads the node's record, or bootstraps a cluster if there is none.
+    async fn load_or_bootstrap(
+        &self,
+        on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
+    ) -> Result<NodeRecord, ApiError> {
+        if let Some(record) = self.load_record()? {
+            return self.ensure_not_left(record);
+        }
+        self.check_engine().await?;
+        self.check_service_range(self.settings.service_range).await?;
+        let (record, administrator) = self.bootstrap()?;
+        let (cluster, endpoints) = (record.cluster.cluster_id, self.addresses.clone());
+        if let Err(api_error) = on_bootstrap(BootstrapCredentials { cluster, endpoints, administrator }) {
+            // Otherwise the next start would resume a cluster for which no administrator has
+            // credentials.
+            self.data_dir.remove_node().map_err(|error| error.to_api_error(NOT_STARTED))?;
+            return Err(api_error);
+        }
+        Ok(record)
+    }
+
+    /// Loads the node's record, or joins the token's cluster if there is none or `fresh` is set.
+    async fn load_or_join(
+        &self,
+        token: &Token,
+        fresh: bool,
+        shutdown: &CancellationToken,
+    ) -> Result<NodeRecord, ApiError> {
+        if !fresh && let Some(record) = self.load_joined_record()? {
+            // Check this first, because a node that has left has no identity to compare.
+            let record = self.ensure_not_left(record)?;
+            check_same_cluster(self.data_dir.path(), token)?;
+            return Ok(record);
+        }
+        self.check_engine().await?;
+        let record = self.join(token, fresh, shutdown).await?;
+        // The service range is known only after the join. From its next start on, the node uses the
+        // stored range.
+        self.check_service_range(record.cluster.service_range).await?;
+        Ok(record)
     }
 
     /// Checks that the port is free, before a token is consumed or anything is written.
@@ -329,19 +340,25 @@ impl Daemon {
         self.data_dir.save_cluster_key(key).map_err(|error| error.to_api_error(NOT_STARTED))?;
         identity.store(self.data_dir.path()).map_err(|error| startup_error(&error))
     }
+}
 
-    /// Checks that the token belongs to this member's own cluster. Joining another cluster is
-    /// rejected.
-    fn check_same_cluster(&self, token: &Token) -> Result<(), ApiError> {
-        let identity = Identity::load(self.data_dir.path()).map_err(|error| startup_error(&error))?;
-        let pins = identity.pins().map_err(|error| startup_error(&error))?;
-        if pins.contains(&token.pin) {
-            return Ok(());
-        }
-        let because = format!("its data directory belongs to a node of cluster {}", identity.cluster);
-        Err(ApiError::new(Reason::Conflict, registration::JOIN_FAILED, because)
-            .hint("run `quorate up` to stay in that cluster, or add --fresh to join another as a new node"))
+fn parse_token(token: &str) -> Result<Token, ApiError> {
+    token.parse().map_err(|error: quorate_proto::join_token::TokenError| {
+        ApiError::new(Reason::BadRequest, registration::JOIN_FAILED, error.to_string())
+            .hint("copy the entire token exactly as `quorate token create` printed it")
+    })
+}
+
+/// Checks that the token belongs to the cluster of the node in `data`.
+fn check_same_cluster(data: &Path, token: &Token) -> Result<(), ApiError> {
+    let identity = Identity::load(data).map_err(|error| startup_error(&error))?;
+    let pins = identity.pins().map_err(|error| startup_error(&error))?;
+    if pins.contains(&token.pin) {
+        return Ok(());
     }
+    let because = format!("its data directory belongs to a node of cluster {}", identity.cluster);
+    Err(ApiError::new(Reason::Conflict, registration::JOIN_FAILED, because)
+        .hint("run `quorate up` to stay in that cluster, or add --fresh to join another as a new node"))
 }
 
 /// Returns a hint on renaming the node, if the requested name differs from its current one.

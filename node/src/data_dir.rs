@@ -270,7 +270,7 @@ impl DataDir {
     /// # Errors
     /// Fails if the record is unreadable or corrupt.
     pub(crate) fn record(&self) -> Result<Option<NodeRecord>, DataDirError> {
-        self.load_json("node.json")
+        read_record(&self.path)
     }
 
     /// Removes the node's record, keys and store. The record is removed first, so that a partly
@@ -325,7 +325,7 @@ impl DataDir {
     /// # Errors
     /// Fails if the record is unreadable or corrupt.
     pub(crate) fn fence_record(&self) -> Result<Option<FenceRecord>, DataDirError> {
-        self.load_json("fenced.json")
+        load_json(&self.path.join("fenced.json"))
     }
 
     /// Saves a fence record, which prevents the store from being opened again.
@@ -396,18 +396,6 @@ impl DataDir {
         write(&self.path.join("cluster.key"), &[key.as_bytes().as_slice(), &crc.to_be_bytes()].concat())
     }
 
-    fn load_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DataDirError> {
-        let path = self.path.join(name);
-        let corrupt = |because: String| DataDirError::Corrupt { path: path.clone(), because };
-        let Some(bytes) = read(&path, MAX_RECORD)? else { return Ok(None) };
-        let mut value: Value = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
-        let stored = value.as_object_mut().and_then(|fields| fields.remove(CHECKSUM));
-        if stored.as_ref().and_then(Value::as_str) != Some(&checksum(&value)) {
-            return Err(corrupt("checksum mismatch".to_owned()));
-        }
-        T::deserialize(value).map(Some).map_err(|error| corrupt(error.to_string()))
-    }
-
     /// Saves a value as a JSON object with a checksum over all other fields, so that any version
     /// can verify it.
     fn save_json<T: Serialize>(&self, name: &str, value: &T) -> Result<(), DataDirError> {
@@ -422,6 +410,26 @@ impl DataDir {
         let bytes = serde_json::to_vec_pretty(&value).map_err(failed)?;
         write(&path, &bytes)
     }
+}
+
+/// Loads the record in a data directory without locking it. The record is replaced atomically, so a
+/// daemon may be running.
+///
+/// # Errors
+/// Fails if the record is unreadable or corrupt.
+pub(crate) fn read_record(data: &Path) -> Result<Option<NodeRecord>, DataDirError> {
+    load_json(&data.join("node.json"))
+}
+
+fn load_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, DataDirError> {
+    let corrupt = |because: String| DataDirError::Corrupt { path: path.to_owned(), because };
+    let Some(bytes) = read(path, MAX_RECORD)? else { return Ok(None) };
+    let mut value: Value = serde_json::from_slice(&bytes).map_err(|error| corrupt(error.to_string()))?;
+    let stored = value.as_object_mut().and_then(|fields| fields.remove(CHECKSUM));
+    if stored.as_ref().and_then(Value::as_str) != Some(&checksum(&value)) {
+        return Err(corrupt("checksum mismatch".to_owned()));
+    }
+    T::deserialize(value).map(Some).map_err(|error| corrupt(error.to_string()))
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), DataDirError> {

@@ -48,7 +48,6 @@ const SUGGESTIONS: &[(&[&str], &str)] = &[
     (&["stack", "compose"], "kompose convert -o web.yaml, then quorate apply -f web.yaml"),
     (&["-k", "--kustomize", "kustomize"], "kustomize build DIRECTORY | quorate apply -f -"),
     (&["cluster-info"], "quorate status"),
-    (&["version"], "quorate --version, or quorate nodes for the node versions"),
     (&["api-versions"], "quorate kinds"),
     (&["current-context", "view"], "quorate context list"),
     (&["selector", "serviceaccount", "subject"], "quorate edit deploy/web, or quorate patch"),

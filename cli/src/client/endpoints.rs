@@ -1,10 +1,14 @@
 //! Endpoint and identity selection: a context's nodes, or the local node's Unix socket.
 //!
 //! The local socket is the default only if no context is specified or configured, because a user
-//! who has contexts means one of them.
+//! who has contexts means one of them. If the local node belongs to the context's cluster, its socket
+//! is tried first, so that root's commands survive changed addresses and an expired certificate.
+
+use std::path::Path;
 
 use quorate_proto::error::{ApiError, Reason};
 
+use super::local_node;
 use crate::{
     args::Global,
     config::{Config, Context},
@@ -22,14 +26,15 @@ pub(crate) struct SelectedEndpoints<'a> {
     pub(crate) endpoints: Vec<String>,
 }
 
-/// Selects endpoints from the flags, the configured contexts and whether a node runs locally.
+/// Selects endpoints from the flags, the configured contexts and the socket of this machine's node,
+/// if it has one.
 ///
 /// # Errors
 /// Fails if none of these identifies a cluster.
 pub(crate) fn select_endpoints<'a>(
     global: &Global,
     config: &'a Config,
-    is_node: bool,
+    local_socket: Option<&Path>,
 ) -> Result<SelectedEndpoints<'a>, ApiError> {
     let named = global.context();
     let only_sockets = global.endpoint.iter().all(|endpoint| endpoint.starts_with(socket_url::SCHEME));
@@ -38,8 +43,13 @@ pub(crate) fn select_endpoints<'a>(
         Err(_) if named.is_none() && !global.endpoint.is_empty() && only_sockets => {
             return Ok(SelectedEndpoints { context: None, name: None, endpoints: global.endpoint.clone() });
         }
-        Err(_) if named.is_none() && global.endpoint.is_empty() && config.contexts.is_empty() && is_node => {
-            let endpoints = vec![format!("{}{}", socket_url::SCHEME, socket_url::DAEMON_SOCKET)];
+        Err(_)
+            if named.is_none()
+                && global.endpoint.is_empty()
+                && config.contexts.is_empty()
+                && local_socket.is_some() =>
+        {
+            let endpoints = local_socket.into_iter().map(socket_url::format).collect();
             return Ok(SelectedEndpoints { context: None, name: None, endpoints });
         }
         Err(error) => return Err(error),
@@ -53,6 +63,11 @@ pub(crate) fn select_endpoints<'a>(
     Ok(SelectedEndpoints { context: Some(context), name: uses_identity.then_some(name), endpoints: endpoints.clone() })
 }
 
+/// Returns whether the node at `socket` serves this user and belongs to the context's cluster.
+pub(crate) async fn is_local_cluster(context: &Context, socket: &Path) -> bool {
+    local_node::cluster(socket).await.is_some_and(|cluster| cluster.to_string() == context.cluster)
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
@@ -62,7 +77,7 @@ mod tests {
 
     fn describe_selection(line: &str, config: &Config, is_node: bool) -> String {
         let global = Arguments::try_parse_from(line.split(' ')).unwrap().global;
-        match select_endpoints(&global, config, is_node) {
+        match select_endpoints(&global, config, is_node.then_some(Path::new(socket_url::DAEMON_SOCKET))) {
             Ok(chosen) => {
                 let who = if chosen.context.is_some() { "the context's user" } else { "root" };
                 format!("{} as {who}", chosen.endpoints.join(", "))
@@ -86,7 +101,7 @@ mod tests {
         let dev = one_context(&["n1:7443"], Some("dev"));
         let learns = |line: &str| {
             let global = Arguments::try_parse_from(line.split(' ')).unwrap().global;
-            select_endpoints(&global, &dev, true).unwrap().name.map(str::to_owned)
+            select_endpoints(&global, &dev, None).unwrap().name.map(str::to_owned)
         };
         assert_eq!(learns("quorate status --endpoint n3:7443").as_deref(), Some("dev"));
         assert_eq!(learns("quorate status --endpoint unix:///other.sock"), None);

@@ -32,7 +32,7 @@ use crate::{
     client::unexpected,
     config::{self, Config, ConfigError},
     error::CliError,
-    output::{Console, TableWriter},
+    output::{Console, TableWriter, progress::Progress},
     session::Session,
     terminal::blocking_io::{self, ChannelReader},
 };
@@ -112,11 +112,13 @@ async fn receive(
         Some(file) => file,
         None => &mut *session.console.out,
     };
+    let progress = Progress::bytes("Saving the backup", None);
     let mut ended = false;
     while let Some(response) = responses.next().await {
         match response? {
             Response::Data(chunk) => {
                 sink.write_all(&chunk).map_err(|error| write_error(&error))?;
+                progress.advance(chunk.len() as u64);
                 // The verifier stops reading only on an error, which is reported below.
                 if sender.send(chunk).await.is_err() {
                     break;
@@ -174,9 +176,14 @@ fn restore(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> R
     let (contexts, context) = unused_context(global)?;
     let target = RestoreTarget::new(data_dir.clone(), name.clone(), *listen, advertise);
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
-    let restored = backup::restore(file, &target, *dry_run, &SystemClock::start(), &random, |founded| {
+    // A restore reads the file twice. It reports a file that cannot be read.
+    let total = file.metadata().ok().map(|metadata| metadata.len().saturating_mul(if *dry_run { 1 } else { 2 }));
+    let progress = Progress::bytes("Verifying and restoring", total);
+    let on_read = |size: usize| progress.advance(size as u64);
+    let restored = backup::restore(file, &target, *dry_run, &SystemClock::start(), &random, &on_read, |founded| {
         up::save_context(&contexts, &context, &founded)
     })?;
+    drop(progress);
     print_summary(&restored.summary, console.out)?;
     print_restore_result(&restored, &target, &context, console)?;
     Ok(())
@@ -214,7 +221,7 @@ fn print_restore_result(
     match cluster {
         Some(cluster) => {
             writeln!(out, "\nnode/{} is the first node of the new cluster {cluster}", target.name)?;
-            let start = format!("quorate up --data-dir {}", target.data.display());
+            let start = format!("quorate init --data-dir {}", target.data.display());
             writeln!(console.err, "Context `{context}` holds its administrator credentials")?;
             let token = format!("quorate token create --context {context}");
             writeln!(console.err, "Start it with `{start}`, then run `{token}` to let other machines join")?;

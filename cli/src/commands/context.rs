@@ -76,7 +76,7 @@ pub(crate) async fn run(
             Ok(())
         }
         Context::Renew => {
-            let own = [format!("{}{}", socket_url::SCHEME, socket_url::DAEMON_SOCKET)];
+            let own = [socket_url::format(&super::up::local_socket())];
             let endpoints = if global.endpoint.is_empty() { own.as_slice() } else { global.endpoint.as_slice() };
             let client = transport::client(None, endpoints, global.request_timeout)?;
             renew(&client, path, global.context(), SystemClock::start().wall(), console).await
@@ -86,7 +86,7 @@ pub(crate) async fn run(
 
 /// Issues new credentials for every context of the node's cluster, or for the named one. If none
 /// matches, creates a context and makes it current.
-async fn renew(
+pub(super) async fn renew(
     client: &Client,
     path: &Path,
     named: Option<&str>,
@@ -124,7 +124,7 @@ fn list(config: &Config, console: &mut Console<'_>) -> Result<(), CliError> {
     if config.contexts.is_empty() {
         writeln!(
             console.err,
-            "No contexts found. Run `quorate dev up` for a local test cluster, or `quorate up` to bootstrap a \
+            "No contexts found. Run `quorate dev up` for a local test cluster, or `quorate init` to create a \
              cluster."
         )?;
         return Ok(());

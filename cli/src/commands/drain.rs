@@ -29,7 +29,7 @@ use super::cordon;
 use crate::{
     args::Drain,
     error::CliError,
-    output::qualified_name,
+    output::{progress::Progress, qualified_name},
     session::{Filter, Session},
 };
 
@@ -100,6 +100,7 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
     let mut reported = BTreeSet::new();
     // Keyed by UID, because a new pod on this node may reuse a name.
     let mut evicted: BTreeMap<String, String> = BTreeMap::new();
+    let progress = Progress::items(&format!("Draining {node}"), 0);
     loop {
         let mut pods = pods_to_evict(session, node, arguments, &mut reported).await?;
         for (_, name) in evicted.extract_if(.., |uid, _| pods.iter().all(|pod| pod.uid() != uid)) {
@@ -116,6 +117,7 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
         if pods.is_empty() {
             return Ok(());
         }
+        progress.set_remaining(pods.len());
         let mut blocked = None;
         for pod in &pods {
             if !pod.is_terminating() {
@@ -135,6 +137,7 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
             }
             evicted.insert(pod.uid().to_owned(), pod.name().to_owned());
         }
+        progress.set_message(blocked.clone().unwrap_or_default());
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             let ending = || format!("{} of its pods have not terminated", pods.len());
             let name = qualified_name(&NODES, node);

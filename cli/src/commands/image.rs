@@ -29,7 +29,7 @@ use crate::{
     args::{Image, Load},
     client::{Client, is_retryable, unexpected},
     error::CliError,
-    output::TableWriter,
+    output::{TableWriter, progress::Progress},
     session::{Filter, Session},
 };
 
@@ -39,7 +39,7 @@ const FETCH_CONCURRENCY: usize = 3;
 const MAX_ATTEMPTS: usize = 5;
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Interval between progress messages.
+/// Interval between progress messages if there is no terminal for a progress bar.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The summary line of upload errors.
 const LOAD_FAILED: &str = "failed to load images";
@@ -82,10 +82,15 @@ async fn send(
     archive: &mut impl Read,
     mut rewindable: Option<&mut File>,
 ) -> Result<Vec<LoadedImage>, CliError> {
+    let metadata = rewindable.as_ref().and_then(|file| file.metadata().ok());
+    let total = metadata.filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
     let mut attempt = 1;
     loop {
-        let sent = match upload(session, name, archive).await {
-            Ok((upload, size)) => register_images(&session.client, upload, size).await,
+        let sent = match upload(session, name, archive, total).await {
+            Ok((upload, size)) => {
+                let _progress = Progress::spinner(&format!("Importing {name}"));
+                register_images(&session.client, upload, size).await
+            }
             Err(CliError::Api(mut errors)) if errors.len() == 1 => Err(errors.remove(0)),
             Err(failure) => return Err(failure),
         };
@@ -107,7 +112,13 @@ async fn send(
 }
 
 /// Uploads an archive in chunks. Returns the upload ID and the size.
-async fn upload(session: &mut Session<'_>, name: &str, archive: &mut impl Read) -> Result<(RequestId, u64), CliError> {
+async fn upload(
+    session: &mut Session<'_>,
+    name: &str,
+    archive: &mut impl Read,
+    total: Option<u64>,
+) -> Result<(RequestId, u64), CliError> {
+    let progress = Progress::bytes(&format!("Uploading {name}"), total);
     let upload = session.client.request_id();
     let (mut offset, mut last_report) = (0, Instant::now());
     loop {
@@ -121,7 +132,10 @@ async fn upload(session: &mut Session<'_>, name: &str, archive: &mut impl Read) 
         let next = offset + chunk.len() as u64;
         let request = Request::Image(ImageRequest::Upload { upload, offset, part: chunk.into() });
         match final_response(&session.client, &request).await? {
-            ImageResponse::Received(received) if received == next => offset = next,
+            ImageResponse::Received(received) if received == next => {
+                progress.advance(next - offset);
+                offset = next;
+            }
             ImageResponse::Received(received) => {
                 let because = format!("the node received {received} of the {next} bytes sent");
                 return Err(ApiError::new(Reason::Conflict, LOAD_FAILED, because).hint("run the command again").into());
@@ -131,7 +145,7 @@ async fn upload(session: &mut Session<'_>, name: &str, archive: &mut impl Read) 
         if is_last {
             return Ok((upload, offset));
         }
-        if last_report.elapsed() >= PROGRESS_INTERVAL {
+        if !progress.is_visible() && last_report.elapsed() >= PROGRESS_INTERVAL {
             writeln!(session.console.err, "{name}: {} MiB sent", offset >> 20)?;
             last_report = Instant::now();
         }
@@ -195,13 +209,17 @@ async fn distribute(
     let ids: BTreeMap<&str, &Vec<String>> = images.iter().map(|image| (image.id.as_str(), &image.nodes)).collect();
     let client = session.client.clone();
     let progress = RefCell::new(BTreeMap::new());
+    let bar = Progress::items("Distributing to nodes", nodes.len());
     let got = |node: &String| {
-        let (client, node, progress) = (client.clone(), node.clone(), &progress);
+        let (client, node, progress, bar) = (client.clone(), node.clone(), &progress, &bar);
         let missing: Vec<String> =
             ids.iter().filter(|(_, have)| !have.contains(&node)).map(|(id, _)| (*id).to_owned()).collect();
         async move {
             for id in missing {
-                let count = |bytes| _ = progress.borrow_mut().insert(node.clone(), bytes);
+                let count = |bytes: u64| {
+                    progress.borrow_mut().insert(node.clone(), bytes);
+                    bar.set_message(format!("{node}: {} MiB received", bytes >> 20));
+                };
                 if let Err(error) = fetch(&client, &node, id, count).await {
                     return (node, Err(error));
                 }
@@ -215,12 +233,14 @@ async fn distribute(
         match timeout(PROGRESS_INTERVAL, in_flight.next()).await {
             Ok(Some((node, got))) => {
                 progress.borrow_mut().remove(&node);
+                bar.advance(1);
                 match got {
                     Ok(()) => writeln!(session.console.err, "node/{node} has the images")?,
                     Err(error) => failures.push(error),
                 }
             }
             Ok(None) => break,
+            Err(_) if bar.is_visible() => {}
             Err(_) => {
                 for (node, bytes) in progress.borrow().iter() {
                     writeln!(session.console.err, "node/{node}: {} MiB received", bytes >> 20)?;

@@ -4,43 +4,69 @@
 //! certificates share one extra server name, which proves cluster membership whichever node is at
 //! an address.
 //!
+//! On a node, root needs no context: the node supplies the current addresses and, if necessary, new
+//! credentials.
+//!
 //! Invariant: if stdout is a file, it is made private to its owner before the key is written.
 
 use std::{
     fs::{File, Permissions},
     io,
+    net::{SocketAddr, UdpSocket},
     os::{fd::AsFd, unix::fs::PermissionsExt as _},
     path::Path,
 };
 
 use data_encoding::BASE64;
 use quorate_mesh::{ANY_NODE, UserIdentity};
-use quorate_proto::error::{ApiError, Reason, chain};
+use quorate_node::clock::SystemClock;
+use quorate_proto::{
+    clock::Clock as _,
+    error::{ApiError, Reason, chain},
+    rpc::{Request, Response},
+};
 use serde_json::Value;
 
-use crate::{args::Global, config::Config, error::CliError, output::Console, socket_url};
+use crate::{
+    args::Global,
+    client::{cert_renewal, local_node, transport, unexpected},
+    config::{Config, Context, DEFAULT_CONTEXT},
+    error::CliError,
+    output::Console,
+    socket_url,
+};
 
 /// The summary line of every error of this command.
 const EXPORT_FAILED: &str = "failed to generate a kubeconfig";
 
-/// Hint for a machine without contexts. A node that joined has none, and `kubectl` cannot use its
-/// socket.
-const NO_CONTEXT_HINT: &str = "run `quorate context renew` as root on a node to create a context, or `quorate up` \
-    to bootstrap a cluster";
+/// Hint for a user who has neither a context nor access to a node's socket.
+const NO_CONTEXT_HINT: &str = "run the command as root on a running node, or create a cluster with `quorate init`";
 
-/// Prints the kubeconfig to `console`, whose stdout is `output`.
-pub(crate) fn run(global: &Global, path: &Path, output: &impl AsFd, console: &mut Console<'_>) -> Result<(), CliError> {
+/// Prints the kubeconfig to `console`, whose stdout is `output`. `socket` is the local node's.
+pub(crate) async fn run(
+    global: &Global,
+    path: &Path,
+    socket: &Path,
+    output: &impl AsFd,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
     let config = Config::read(path).map_err(|error| error.to_api_error(EXPORT_FAILED))?;
-    let named = global.context();
-    let (name, context) = config.select(named).map_err(|api_error| match named {
-        None if config.contexts.is_empty() => api_error.hint(NO_CONTEXT_HINT),
-        _ => api_error,
-    })?;
+    let socket = global.endpoint.iter().find_map(|endpoint| socket_url::path(endpoint)).unwrap_or(socket);
+    let (name, context) = match config.select(global.context()) {
+        Ok((name, stored)) => {
+            (name, local_context(global, socket, Some(stored)).await?.unwrap_or_else(|| stored.clone()))
+        }
+        Err(error) if global.context().is_none() && config.contexts.is_empty() => {
+            (DEFAULT_CONTEXT, local_context(global, socket, None).await?.ok_or_else(|| error.hint(NO_CONTEXT_HINT))?)
+        }
+        Err(error) => return Err(error.into()),
+    };
     let user = UserIdentity::from_pem(&context.identity).map_err(|error| {
         ApiError::new(Reason::Invalid, EXPORT_FAILED, format!("invalid `identity` in the context: {}", chain(&error)))
             .hint("run `quorate context renew` as root on a node to reissue it")
     })?;
-    let known = if global.endpoint.is_empty() { &context.endpoints } else { &global.endpoint };
+    let names_nodes = global.endpoint.iter().any(|endpoint| !endpoint.starts_with(socket_url::SCHEME));
+    let known = if names_nodes { &global.endpoint } else { &context.endpoints };
     let nodes: Vec<&str> =
         known.iter().map(String::as_str).filter(|node| !node.starts_with(socket_url::SCHEME)).collect();
     if nodes.is_empty() {
@@ -56,6 +82,35 @@ pub(crate) fn run(global: &Global, path: &Path, output: &impl AsFd, console: &mu
         user.credentials.not_after
     )?;
     Ok(())
+}
+
+/// Builds a context from the local node. It keeps the namespace and the unexpired credentials of
+/// `stored`. Returns `None` if no node responds, or if `stored` belongs to another cluster.
+async fn local_context(global: &Global, socket: &Path, stored: Option<&Context>) -> Result<Option<Context>, ApiError> {
+    let Some(cluster) = local_node::cluster(socket).await.map(|cluster| cluster.to_string()) else { return Ok(None) };
+    if stored.is_some_and(|stored| stored.cluster != cluster) {
+        return Ok(None);
+    }
+    let client = transport::client(None, &[socket_url::format(socket)], global.request_timeout)?;
+    let mut endpoints = match client.request(Request::Endpoints).await? {
+        Response::Endpoints(endpoints) => endpoints,
+        response => return Err(unexpected(&Request::Endpoints, &response)),
+    };
+    // `kubectl` uses the first endpoint, and this machine is known to be up.
+    endpoints.sort_by_cached_key(|endpoint| !is_local_address(endpoint));
+    let wall = SystemClock::start().wall();
+    let is_valid = |pem: &&String| UserIdentity::from_pem(pem).is_ok_and(|user| user.credentials.not_after > wall);
+    let identity = match stored.map(|stored| &stored.identity).filter(is_valid) {
+        Some(identity) => identity.clone(),
+        None => cert_renewal::issue_new(&client, wall).await?.to_pem().to_string(),
+    };
+    let namespace = stored.and_then(|stored| stored.namespace.clone());
+    Ok(Some(Context { endpoints, cluster, identity, namespace }))
+}
+
+/// Returns whether an endpoint's IP address belongs to this machine.
+fn is_local_address(endpoint: &str) -> bool {
+    endpoint.parse::<SocketAddr>().is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
 }
 
 /// Renders the kubeconfig. The first node's context takes the Quorate context's name and is the
@@ -101,11 +156,11 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::{args::Arguments, client::cert_renewal::tests::FakeSigner, config::Context};
+    use crate::{args::Arguments, client::cert_renewal::tests::FakeSigner};
 
     /// Runs a command with one context configured. Returns its output and the mode of the output
     /// file.
-    fn run_command(line: &str, context: Context) -> (String, u32) {
+    async fn run_command(line: &str, context: Context) -> (String, u32) {
         let directory = tempfile::tempdir().unwrap();
         let (contexts, out_path) = (directory.path().join("config.toml"), directory.path().join("answer"));
         Config { current: Some("dev".to_owned()), contexts: [("dev".to_owned(), context)].into() }
@@ -115,18 +170,19 @@ mod tests {
         out.set_permissions(Permissions::from_mode(0o644)).unwrap();
         let (output, mut err) = (out.try_clone().unwrap(), Vec::new());
         let global = Arguments::try_parse_from(line.split(' ')).unwrap().global;
-        let done = run(&global, &contexts, &output, &mut Console { out: &mut out, err: &mut err });
+        let socket = directory.path().join("api.sock");
+        let done = run(&global, &contexts, &socket, &output, &mut Console { out: &mut out, err: &mut err }).await;
         let message = done.err().map(|failure| failure.to_string()).unwrap_or_default();
         let mode = fs::metadata(&out_path).unwrap().permissions().mode() & 0o777;
         (fs::read_to_string(&out_path).unwrap() + &String::from_utf8(err).unwrap() + &message, mode)
     }
 
-    #[test]
-    fn writes_one_context_per_node_to_a_private_file() {
+    #[tokio::test]
+    async fn writes_one_context_per_node_to_a_private_file() {
         let endpoints = ["10.99.0.1:7443", "unix:///run/n2.sock", "[fd00::3]:7443"].map(str::to_owned).into();
         let context = Context { endpoints, ..FakeSigner::new(true).context() };
         let user = UserIdentity::from_pem(&context.identity).unwrap();
-        let (mut text, mode) = run_command("quorate kubeconfig", context);
+        let (mut text, mode) = run_command("quorate kubeconfig", context).await;
         assert_eq!(mode, 0o600);
         for (part, name) in user.to_pem_parts().iter().zip(["KEY", "CERTIFICATE", "AUTHORITY"]) {
             text = text.replace(&BASE64.encode(part.as_bytes()), name);
@@ -166,28 +222,26 @@ mod tests {
         "#);
     }
 
-    #[test]
-    fn missing_context_hints_at_context_renew() {
+    #[tokio::test]
+    async fn missing_context_hints_at_a_node() {
         let directory = tempfile::tempdir().unwrap();
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let global = Arguments::try_parse_from(["quorate", "kubeconfig"]).unwrap().global;
         let mut console = Console { out: &mut out, err: &mut err };
-        let message = run(&global, &directory.path().join("config.toml"), &io::stdout(), &mut console).unwrap_err();
-        assert!(
-            message.to_string().contains("hint: run `quorate context renew` as root on a node to create a context"),
-            "{message}"
-        );
+        let [contexts, socket] = ["config.toml", "api.sock"].map(|name| directory.path().join(name));
+        let message = run(&global, &contexts, &socket, &io::stdout(), &mut console).await.unwrap_err();
+        assert!(message.to_string().contains("hint: run the command as root on a running node"), "{message}");
     }
 
-    #[test]
-    fn fails_without_network_endpoint_or_valid_identity() {
+    #[tokio::test]
+    async fn fails_without_network_endpoint_or_valid_identity() {
         let valid = FakeSigner::new(true).context();
-        let text = run_command("quorate kubeconfig --endpoint unix:///run/n2.sock", valid.clone()).0;
+        let text = run_command("quorate kubeconfig", Context { endpoints: Vec::new(), ..valid.clone() }).await.0;
         assert_eq!(
             text,
             "error: failed to generate a kubeconfig\n  because: no node endpoint has a network address\n  hint: specify one with --endpoint HOST:PORT"
         );
-        let text = run_command("quorate kubeconfig", Context { identity: "SECRET".to_owned(), ..valid }).0;
+        let text = run_command("quorate kubeconfig", Context { identity: "SECRET".to_owned(), ..valid }).await.0;
         assert!(text.contains("because: invalid `identity` in the context: ") && !text.contains("SECRET"), "{text}");
     }
 }

@@ -425,6 +425,7 @@ fn help_and_usage_errors_match_snapshot() {
     insta::assert_snapshot!(
         [
             "quorate --help",
+            "quorate init --help",
             "quorate up --help",
             "quorate join --help",
             "quorate token create --help",

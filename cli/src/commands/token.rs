@@ -22,7 +22,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Token) -> Result<(
         Token::Create { ttl, uses } => {
             let token = create(&session.client, ttl, uses).await?;
             writeln!(session.console.out, "{token}")?;
-            writeln!(session.console.err, "Run on the joining machine:  quorate join <the token above>")?;
+            writeln!(session.console.err, "Run on the joining machine:  quorate join --service <the token above>")?;
             Ok(())
         }
         Token::List => list(session).await,

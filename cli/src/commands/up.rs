@@ -16,9 +16,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_subscriber::{EnvFilter, filter::ParseError};
 
 use crate::{
-    args::{Global, Join, Node, Up},
+    args::{FlagValues, Global, Join, Node, Up},
     config::{self, Config, Context},
     error::CliError,
+    service::config_file::{self, ConfigFile},
     socket_url,
 };
 
@@ -31,10 +32,7 @@ const CLUSTER_DOMAIN: &str = "cluster.local";
 pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), CliError> {
     init_logging(&arguments.node.log)?;
     let named = global.context();
-    let mut settings = settings(arguments.node)?;
-    settings.service_range = arguments.service_range;
-    settings.pod_range = arguments.pod_range;
-    settings.max_voters = arguments.max_voters;
+    let settings = bootstrap_settings(arguments)?;
     if !daemon::contains_node(&settings.data) {
         // Check the config file before bootstrapping, or the new administrator key could be lost. A
         // restart does not need the file.
@@ -42,7 +40,8 @@ pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), CliError> {
     }
     let data = settings.data.clone();
     run(async |shutdown| {
-        daemon::up(settings, |bootstrapped| save_current_context(&config_path()?, named, &bootstrapped), shutdown).await
+        let save = |bootstrapped| save_current_context(&config_path()?, named, &bootstrapped);
+        Ok(daemon::up(settings, save, shutdown).await?)
     })
     .map_err(|failure| if daemon::has_left(&data) { CliError::NodeLeft(Box::new(failure)) } else { failure })
 }
@@ -52,23 +51,28 @@ fn config_path() -> Result<PathBuf, ApiError> {
 }
 
 pub(crate) fn join(arguments: Join) -> Result<(), CliError> {
-    init_logging(&arguments.node.log)?;
-    let settings = settings(arguments.node)?;
-    run(async |shutdown| daemon::join(settings, &arguments.token, arguments.fresh, shutdown).await)
+    init_logging(&arguments.node.parsed.log)?;
+    let settings = settings(arguments.node.parsed)?;
+    run(async |shutdown| Ok(daemon::join(settings, &arguments.token, arguments.fresh, shutdown).await?))
 }
 
 /// Initializes logging to stderr.
-fn init_logging(filter: &str) -> Result<(), CliError> {
-    let filter = log_filter(filter).map_err(|error| {
+pub(super) fn init_logging(filter: &str) -> Result<(), CliError> {
+    let filter = parse_log_filter(filter)?;
+    let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(terminal).init();
+    Ok(())
+}
+
+/// Parses the value of `--log`.
+pub(super) fn parse_log_filter(filter: &str) -> Result<EnvFilter, CliError> {
+    log_filter(filter).map_err(|error| {
         CliError::usage(
             START_FAILED,
             format!("invalid log filter `{filter}`: {error}"),
             "use error, warn, info, debug or trace, optionally per module: info,quorate_raft=debug",
         )
-    })?;
-    let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(terminal).init();
-    Ok(())
+    })
 }
 
 /// Builds the log filter from the user's directives, and silences warnings about abandoned writes.
@@ -76,8 +80,29 @@ fn log_filter(filter: &str) -> Result<EnvFilter, ParseError> {
     Ok(EnvFilter::try_new(filter)?.add_directive(daemon::OPENRAFT_LOG_FILTER.parse()?))
 }
 
+/// Builds the daemon's settings, including those that apply only at cluster bootstrap.
+pub(super) fn bootstrap_settings(arguments: Up) -> Result<Settings, CliError> {
+    let mut settings = settings(arguments.node)?;
+    settings.service_range = arguments.service_range;
+    settings.pod_range = arguments.pod_range;
+    settings.max_voters = arguments.max_voters;
+    Ok(settings)
+}
+
+/// Returns the path of this machine's daemon socket. An unusable config file counts as empty,
+/// because the daemon and `quorate doctor` report it.
+pub(crate) fn local_socket() -> PathBuf {
+    let is_configured = Path::new(config_file::DEFAULT_PATH).exists();
+    let flags = is_configured.then(|| ConfigFile::read(None)?.resolve(&FlagValues::new())).and_then(Result::ok);
+    flags.map_or_else(|| PathBuf::from(socket_url::DAEMON_SOCKET), |flags| socket(&flags.node))
+}
+
+fn socket(node: &Node) -> PathBuf {
+    if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(socket_url::DAEMON_SOCKET) }
+}
+
 fn settings(node: Node) -> Result<Settings, CliError> {
-    let socket = if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(socket_url::DAEMON_SOCKET) };
+    let socket = socket(&node);
     let engine = if node.simulated { Engine::Simulated } else { Engine::Docker(engine_socket(&node.docker)?) };
     Ok(Settings {
         data: node.data_dir,
@@ -106,7 +131,7 @@ fn engine_socket(url: &str) -> Result<PathBuf, CliError> {
 }
 
 /// Runs the daemon until it exits. SIGINT and SIGTERM start a graceful shutdown.
-fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), ApiError>) -> Result<(), CliError> {
+pub(super) fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), CliError>) -> Result<(), CliError> {
     rlimit::raise_nofile_limit();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio_runtime::runtime(cores)?;
@@ -128,7 +153,7 @@ fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), ApiError>) -> R
         shutdown.cancel();
         tasks.close();
         tasks.wait().await;
-        Ok(result?)
+        result
     });
     tokio_runtime::shutdown(runtime);
     result
@@ -136,7 +161,11 @@ fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), ApiError>) -> R
 
 /// Saves a new cluster's administrator context and makes it current. Picks an unused name if none
 /// is given.
-fn save_current_context(path: &Path, named: Option<&str>, bootstrapped: &BootstrapCredentials) -> Result<(), ApiError> {
+pub(super) fn save_current_context(
+    path: &Path,
+    named: Option<&str>,
+    bootstrapped: &BootstrapCredentials,
+) -> Result<(), ApiError> {
     let entered =
         Config::update(path, |config| config.add_current(named, admin_context(bootstrapped), BOOTSTRAP_FAILED));
     let name = entered.map_err(|error| error.to_api_error(BOOTSTRAP_FAILED))??;

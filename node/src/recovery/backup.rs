@@ -92,7 +92,8 @@ pub fn inspect(source: impl Read) -> Result<BackupSummary, BackupError> {
 /// do.
 ///
 /// `on_bootstrap` is called once with the administrator's credentials, after the node's files have
-/// been written.
+/// been written. `on_read` is called with the size of each read. The file is read once to verify it
+/// and, except in a dry run, again to build the store.
 ///
 /// # Errors
 /// Fails if the backup is truncated or corrupt, or if the data directory is in use.
@@ -102,12 +103,13 @@ pub fn restore(
     dry_run: bool,
     clock: &dyn Clock,
     random: &Arc<dyn Random>,
+    on_read: &(dyn Fn(usize) + Sync),
     on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
 ) -> Result<RestoreReport, ApiError> {
     let name = file.display().to_string();
     let unusable = |error: &BackupError| backup_error(error, &name, NOT_RESTORED);
     let mut source = open(file)?;
-    let (summary, snapshot) = load(&source).map_err(|error| match error {
+    let (summary, snapshot) = load(ObservedFile(&source, on_read)).map_err(|error| match error {
         LoadError::Backup(error) => unusable(&error),
         LoadError::Object(because) => restore_error(Reason::Invalid, format!("{name}: {because}")),
     })?;
@@ -135,7 +137,7 @@ pub fn restore(
     };
     begin(&data_dir).map_err(|error| failed(&staging, &error))?;
     source.rewind().map_err(|error| failed(file, &error))?;
-    let reopened = Backup::open(BufReader::new(&source)).map_err(|error| unusable(&error))?;
+    let reopened = Backup::open(BufReader::new(ObservedFile(&source, on_read))).map_err(|error| unusable(&error))?;
     let cluster = record.cluster.cluster_id;
     let restored = backup::restore(reopened, &staging.join("store"), cluster, identity.node);
     if restored.map_err(|error| restore_error(Reason::Internal, chain(&error)))? != summary {
@@ -157,13 +159,22 @@ fn open(file: &Path) -> Result<File, ApiError> {
     File::open(file).map_err(|error| restore_error(Reason::NotFound, format!("{}: {error}", file.display())))
 }
 
+/// A file that reports the size of each read.
+struct ObservedFile<'a>(&'a File, &'a (dyn Fn(usize) + Sync));
+
+impl Read for ObservedFile<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).inspect(|size| (self.1)(*size))
+    }
+}
+
 enum LoadError {
     Backup(BackupError),
     Object(String),
 }
 
 /// Loads all API objects into memory, where every node holds them anyway.
-fn load(source: &File) -> Result<(BackupSummary, Snapshot), LoadError> {
+fn load(source: impl Read) -> Result<(BackupSummary, Snapshot), LoadError> {
     let mut rows = Vec::new();
     let backup = Backup::open(BufReader::new(source)).map_err(LoadError::Backup)?;
     let object = |key: &Key| !kv::is_user_key(key);

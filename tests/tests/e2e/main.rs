@@ -28,6 +28,7 @@ mod rollout;
 mod scheduling;
 mod services;
 mod set_rollouts;
+mod setup;
 mod stateful;
 mod streaming;
 mod upgrade;

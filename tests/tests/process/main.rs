@@ -6,3 +6,4 @@ mod corruption;
 mod dev_simulated;
 mod kv;
 mod recovery;
+mod service;

@@ -44,7 +44,10 @@ impl UnixEndpoint {
             io::ErrorKind::PermissionDenied => {
                 (Reason::Forbidden, "the local socket requires root: use sudo quorate ..., or a context")
             }
-            _ => (Reason::Unavailable, "is the daemon running on this machine? Start it with `quorate up`"),
+            _ => (
+                Reason::Unavailable,
+                "is the daemon running on this machine? Start it with `systemctl start quorate` or `quorate up`",
+            ),
         };
         ApiError::new(reason, CONNECT_FAILED, format!("{}: {error}", self.name)).hint(hint)
     }

@@ -43,6 +43,7 @@ mod container;
 mod device;
 mod diagnose;
 mod image;
+pub mod maintenance;
 mod node_stats;
 mod probe;
 mod sandbox;

@@ -94,7 +94,9 @@ async fn fixture() -> Fixture {
 
 fn restore_to(file: &Path, target: &RestoreTarget, dry_run: bool) -> Result<RestoreReport, ApiError> {
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
-    restore(file, target, dry_run, &FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap()), &random, |_| Ok(()))
+    restore(file, target, dry_run, &FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap()), &random, &|_| {}, |_| {
+        Ok(())
+    })
 }
 
 fn because(result: Result<impl std::fmt::Debug, ApiError>) -> String {

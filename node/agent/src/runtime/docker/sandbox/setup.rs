@@ -31,7 +31,8 @@ mod netlink;
 const SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 /// Path of the binary in the sandbox image.
 pub(crate) const SANDBOX_BINARY_PATH: &str = "/holder";
-const SANDBOX_REPOSITORY: &str = "quorate/holder";
+/// Repository of the sandbox images.
+pub(crate) const SANDBOX_REPOSITORY: &str = "quorate/holder";
 
 /// Returns the name of the sandbox image. The tag is a checksum of the binary.
 ///

@@ -1,0 +1,41 @@
+//! `quorate daemon`: run this machine's node with the flags in its config file, as the service does.
+//!
+//! Unlike `quorate up`, it never bootstraps a cluster. It exits with code 78 if only an operator
+//! can make it start, so that systemd does not restart it.
+
+use quorate_node::daemon::{
+    Settings,
+    setup::{self, ResumeError},
+};
+
+use super::up;
+use crate::{
+    args::Daemon,
+    error::CliError,
+    service::{config_file::ConfigFile, notify},
+};
+
+pub(crate) fn run(arguments: &Daemon) -> Result<(), CliError> {
+    let result = configure(arguments).map_err(|error| CliError::NotConfigured(Box::new(error))).and_then(resume);
+    if let Err(error) = &result {
+        notify::set_status(&error.cause());
+    }
+    result
+}
+
+fn configure(arguments: &Daemon) -> Result<Settings, CliError> {
+    let flags = ConfigFile::read(arguments.config.as_deref())?.resolve(&arguments.flags.explicit)?;
+    up::init_logging(&flags.node.log)?;
+    up::bootstrap_settings(flags)
+}
+
+fn resume(settings: Settings) -> Result<(), CliError> {
+    let socket = settings.socket.clone();
+    up::run(async |shutdown| {
+        let node = Box::pin(setup::resume(settings, shutdown.clone()));
+        Box::pin(notify::supervise(&socket, &shutdown, node)).await.map_err(|error| match error {
+            ResumeError::NotANode(error) => CliError::NotConfigured(Box::new(error.into())),
+            ResumeError::Failed(error) => error.into(),
+        })
+    })
+}

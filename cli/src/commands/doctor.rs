@@ -1,0 +1,201 @@
+//! `quorate doctor`: check whether this machine can be a node, or why its node is unhealthy.
+//!
+//! This module gathers the facts, and `checks` and `firewall` evaluate them without I/O. The only
+//! change to the machine is an unnamed temporary file that measures the disk. Warnings do not
+//! affect the exit code.
+
+mod checks;
+mod finding;
+mod firewall;
+
+use std::{
+    fs,
+    io::{self, Write as _},
+    net::{TcpListener, UdpSocket},
+    path::Path,
+    time::Duration,
+};
+
+use nix::{
+    sys::{
+        statfs::{TMPFS_MAGIC, statfs},
+        statvfs::statvfs,
+    },
+    unistd::geteuid,
+};
+use quorate_node::daemon::{
+    Engine, Settings, maintenance,
+    setup::{self, StoredNode},
+};
+use quorate_proto::rpc::{Request, Response, cluster_status::ClusterHealth};
+use tokio::time::{Instant, timeout};
+
+use self::{
+    checks::DiskFacts,
+    finding::{Finding, Level},
+    firewall::FirewallFacts,
+};
+use super::up;
+use crate::{
+    args::{Daemon, FlagValues},
+    client::local_node::{self, Health, PROBE_TIMEOUT},
+    error::CliError,
+    output::{Console, progress::Progress},
+    service::{
+        config_file::ConfigFile,
+        program,
+        systemd::{self, Systemd},
+    },
+};
+
+const CHECK_FAILED: &str = "failed to check this machine";
+
+/// Timeout for each external program.
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The disk is measured for this many writes or this long, whichever ends first.
+const DISK_SAMPLES: usize = 100;
+const DISK_TIME_LIMIT: Duration = Duration::from_secs(3);
+
+pub(crate) async fn run(arguments: &Daemon, console: &mut Console<'_>) -> Result<(), CliError> {
+    let progress = Progress::spinner("Checking this machine");
+    let mut findings = Vec::new();
+    if !geteuid().is_root() {
+        let message = "not running as root, so some checks are incomplete or fail";
+        findings.push(Finding::warning("user", message, "run the command with sudo"));
+    }
+    match load_settings(arguments.config.as_deref(), &arguments.flags.explicit) {
+        Ok(settings) => findings.extend(Box::pin(check_machine(&settings)).await),
+        Err(CliError::Api(errors)) => findings.extend(errors.into_iter().map(|error| Finding::error("config", error))),
+        Err(CliError::Usage(error)) => findings.push(Finding::error("config", error)),
+        Err(error) => return Err(error),
+    }
+    drop(progress);
+    finding::print(&findings, console.out)?;
+    if findings.iter().any(|finding| finding.level == Level::Failure) { Err(CliError::Exit(1)) } else { Ok(()) }
+}
+
+fn load_settings(config: Option<&Path>, explicit: &FlagValues) -> Result<Settings, CliError> {
+    let flags = ConfigFile::read(config)?.resolve(explicit)?;
+    up::parse_log_filter(&flags.node.log)?;
+    up::bootstrap_settings(flags)
+}
+
+async fn check_machine(settings: &Settings) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let node = setup::stored_node(&settings.data, CHECK_FAILED).unwrap_or_else(|error| {
+        findings.push(Finding::error("node", error));
+        None
+    });
+    let health = local_node::health(&settings.socket).await;
+    let is_running = !matches!(health, Health::Unreachable(_));
+    if findings.is_empty() {
+        findings.push(checks::node(node.as_ref(), health));
+    }
+    if is_running {
+        findings.extend(cluster_alarms(&settings.socket).await);
+    }
+    let is_member = node.as_ref().is_some_and(|node| !node.left);
+    findings.push(check_service(is_member).await);
+    if let Engine::Docker(socket) = &settings.engine {
+        findings.extend(checks::docker(maintenance::engine_settings(socket, settings).await));
+        let [unified, legacy] = ["/sys/fs/cgroup/cgroup.controllers", "/proc/cgroups"].map(fs::read_to_string);
+        findings.push(checks::cgroups(unified.ok().as_deref(), &legacy.unwrap_or_default()));
+        findings.extend(check_ranges(settings, node.as_ref()).await);
+        let tables = ["/proc/net/udp", "/proc/net/tcp"].map(|path| fs::read_to_string(path).unwrap_or_default());
+        findings.extend(checks::dns_port(&tables.concat()));
+    }
+    findings.push(match is_running {
+        true => Finding::ok("ports", "the node is running and holds its port"),
+        false => {
+            let (udp, tcp) = (UdpSocket::bind(settings.listen), TcpListener::bind(settings.listen));
+            checks::ports(settings.listen, udp.map(drop), tcp.map(drop))
+        }
+    });
+    findings.extend(firewall::check(&firewall_facts(settings.listen.port()).await, settings.listen.port()));
+    let synchronized = stdout("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).await;
+    findings.push(checks::clock(synchronized.ok().as_deref()));
+    findings.extend(checks::mtu(maintenance::routed_interfaces()));
+    findings.extend(checks::disk(&settings.data, measure_disk(&settings.data)));
+    findings
+}
+
+/// Returns the alarms of the local node and the leader, such as clock skew between members.
+async fn cluster_alarms(socket: &Path) -> Vec<Finding> {
+    // The node check reports a node that does not respond.
+    let overview = local_node::request(socket, &Request::Overview { forwarded: false }, PROBE_TIMEOUT).await;
+    let Ok(Response::Overview(document)) = overview else { return Vec::new() };
+    let alarms = match serde_json::from_slice::<ClusterHealth>(&document.0) {
+        Ok(health) => health.alarms,
+        Err(error) => vec![format!("failed to decode the cluster's status: {error}")],
+    };
+    let fix = "run `quorate status` to find the affected members, and `quorate doctor` on each of them";
+    alarms.into_iter().map(|alarm| Finding::warning("cluster", alarm, fix)).collect()
+}
+
+async fn check_service(is_member: bool) -> Finding {
+    if !systemd::is_booted() {
+        return checks::service(None, is_member);
+    }
+    match (Systemd { what: CHECK_FAILED }).state().await {
+        Ok(unit) => checks::service(Some(&unit), is_member),
+        Err(error) => Finding::error("service", error),
+    }
+}
+
+/// Checks the address ranges against the machine's routes. A node's own routes would overlap them,
+/// and its daemon reports a conflict when it starts.
+async fn check_ranges(settings: &Settings, node: Option<&StoredNode>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if node.is_none() {
+        for (flag, range) in [("service-range", settings.service_range), ("pod-range", settings.pod_range)] {
+            findings.push(checks::range(flag, range, maintenance::overlapping_route(range).await));
+        }
+    }
+    findings
+}
+
+async fn firewall_facts(port: u16) -> FirewallFacts {
+    let query = run_program("firewall-cmd", &[&format!("--query-port={port}/udp")]).await;
+    FirewallFacts {
+        // Other exit codes mean that firewalld is not running.
+        firewalld_allows: query
+            .ok()
+            .and_then(|output| output.status.code())
+            .filter(|code| *code <= 1)
+            .map(|code| code == 0),
+        iptables: stdout("iptables", &["-w", "-S"]).await,
+        nftables: stdout("nft", &["list", "ruleset"]).await.unwrap_or_default(),
+    }
+}
+
+async fn run_program(name: &str, arguments: &[&str]) -> io::Result<std::process::Output> {
+    timeout(PROGRAM_TIMEOUT, program::output(name, arguments)).await?
+}
+
+async fn stdout(name: &str, arguments: &[&str]) -> io::Result<String> {
+    let output = run_program(name, arguments).await?;
+    if !output.status.success() {
+        return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ")));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Measures synchronous appends, as to a WAL, on the file system that holds or will hold `data`.
+fn measure_disk(data: &Path) -> io::Result<DiskFacts> {
+    let directory = data.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
+    let space = statvfs(directory)?;
+    let mut file = tempfile::tempfile_in(directory)?;
+    let (began, mut latencies) = (Instant::now(), Vec::new());
+    while latencies.len() < DISK_SAMPLES && began.elapsed() < DISK_TIME_LIMIT {
+        let started = Instant::now();
+        file.write_all(&[1; 4096])?;
+        file.sync_data()?;
+        latencies.push(started.elapsed());
+    }
+    Ok(DiskFacts {
+        latencies,
+        free_bytes: space.blocks_available().saturating_mul(space.fragment_size()),
+        is_in_memory: statfs(directory)?.filesystem_type() == TMPFS_MAGIC,
+    })
+}

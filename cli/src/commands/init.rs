@@ -1,0 +1,287 @@
+//! `quorate init` and `quorate join --service`: make this machine a node that runs as a service.
+//!
+//! The command writes the node's identity itself, saves its flags in the config file, starts the
+//! service and waits until the node is Ready. Every step is idempotent, so an interrupted command
+//! can be repeated.
+//!
+//! Invariant: a machine that is a node stays in its cluster unless `--fresh` is given.
+
+use std::{path::Path, time::Duration};
+
+use nix::unistd::geteuid;
+use quorate_node::{
+    clock::SystemClock,
+    daemon::{
+        Settings,
+        setup::{self, StoredNode},
+    },
+};
+use quorate_proto::{
+    clock::Clock as _,
+    error::{ApiError, Reason},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{context, token, up};
+use crate::{
+    args::{FlagValues, Global, Init, Join},
+    client::{
+        Client,
+        local_node::{self, Health},
+        transport,
+    },
+    config::Config,
+    error::CliError,
+    output::{Console, progress::Progress},
+    service::{
+        config_file::{ConfigFile, DATA_DIR},
+        systemd::{self, JOURNAL_HINT, Systemd},
+    },
+    socket_url,
+};
+
+const INIT_FAILED: &str = "failed to initialize this machine";
+const JOIN_FAILED: &str = "failed to join the cluster";
+
+/// Lifetime and number of uses of the token that `quorate init` prints.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+const TOKEN_USES: u32 = 10;
+
+/// Interval between checks while waiting for the node.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+const NEXT_STEPS: &str = "\
+Next steps:
+  quorate status                         show the members and the fault tolerance
+  quorate apply -f FILE                  run a workload
+  quorate kubeconfig > ~/.kube/config    connect kubectl
+  quorate doctor                         check this machine";
+
+/// Runs `quorate init`.
+pub(crate) async fn init(
+    global: &Global,
+    contexts: &Path,
+    arguments: Init,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
+    let plan = Plan::new(INIT_FAILED, arguments.flags.explicit, false).await?;
+    if let Some(StoredNode { name, cluster, left: true, .. }) = &plan.existing {
+        let error = ApiError::new(Reason::Conflict, INIT_FAILED, format!("node {name} has left cluster {cluster}"));
+        let hint = "run `quorate reset` first, or rejoin with `quorate join --service --fresh TOKEN`";
+        return Err(error.hint(hint).into());
+    }
+    let mut created = false;
+    if !plan.keeps_running {
+        let bootstrap = setup::bootstrap(plan.settings.clone(), |credentials| {
+            created = true;
+            up::save_current_context(contexts, global.context(), &credentials)
+        });
+        plan.with_service_stopped(Box::pin(bootstrap)).await?;
+    }
+    let node = plan.stored_node()?;
+    match created {
+        true => writeln!(console.out, "Created cluster {}.", node.cluster)?,
+        false => print_already_member(&node, console)?,
+    }
+    plan.start(arguments.timeout, console).await?;
+    if created {
+        let token = token::create(&plan.client(global)?, TOKEN_LIFETIME, TOKEN_USES).await?;
+        writeln!(console.out, "\nTo add a machine, install Quorate on it and run as root:\n")?;
+        writeln!(console.out, "  quorate join --service {token}\n")?;
+        writeln!(console.out, "The token admits {TOKEN_USES} machines within an hour.")?;
+    }
+    writeln!(console.out, "`quorate token create` prints a new join token.\n\n{NEXT_STEPS}")?;
+    Ok(())
+}
+
+/// Runs `quorate join --service`.
+pub(crate) async fn join(
+    global: &Global,
+    contexts: &Path,
+    arguments: Join,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
+    let Join { token, fresh, node, timeout, .. } = arguments;
+    let plan = Plan::new(JOIN_FAILED, node.explicit, fresh).await?;
+    if plan.keeps_running {
+        setup::check_token(&plan.settings.data, &token)?;
+    } else {
+        let _progress = Progress::spinner("Joining the cluster");
+        plan.with_service_stopped(Box::pin(setup::enroll(plan.settings.clone(), &token, fresh))).await?;
+    }
+    let node = plan.stored_node()?;
+    match &plan.existing {
+        None => writeln!(console.out, "Joined cluster {}.", node.cluster)?,
+        Some(_) => print_already_member(&node, console)?,
+    }
+    plan.start(timeout, console).await?;
+    if plan.existing.is_none() {
+        select_cluster(&plan.client(global)?, contexts, &node, console).await?;
+    }
+    writeln!(console.out, "\n{NEXT_STEPS}")?;
+    Ok(())
+}
+
+fn print_already_member(node: &StoredNode, console: &mut Console<'_>) -> std::io::Result<()> {
+    writeln!(console.out, "This machine is already node {} of cluster {}.", node.name, node.cluster)
+}
+
+/// Makes root's commands reach the joined cluster. Without contexts, they use the local socket.
+/// Otherwise the current context may belong to the machine's previous cluster.
+async fn select_cluster(
+    client: &Client,
+    contexts: &Path,
+    node: &StoredNode,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
+    let what = "failed to select the cluster's context";
+    let cluster = node.cluster.to_string();
+    let config = Config::read(contexts).map_err(|error| error.to_api_error(what))?;
+    if config.contexts.is_empty() || config.select(None).is_ok_and(|(_, current)| current.cluster == cluster) {
+        return Ok(());
+    }
+    context::renew(client, contexts, None, SystemClock::start().wall(), console).await?;
+    let selected = Config::update(contexts, |config| {
+        let name = config.contexts.iter().find(|(_, context)| context.cluster == cluster)?.0.clone();
+        config.current = Some(name.clone());
+        Some(name)
+    });
+    if let Some(name) = selected.map_err(|error| error.to_api_error(what))? {
+        writeln!(console.out, "Switched to context \"{name}\".")?;
+    }
+    Ok(())
+}
+
+/// Fails unless the process runs as root.
+pub(super) fn require_root(what: &str) -> Result<(), ApiError> {
+    if geteuid().is_root() {
+        return Ok(());
+    }
+    Err(ApiError::new(Reason::Forbidden, what, "the command requires root").hint("run it with sudo"))
+}
+
+/// Fails if `requested` differs from the configured data directory and that contains a node. A
+/// machine has one service, which would otherwise abandon that node.
+pub(super) fn require_same_data_dir(what: &str, file: &ConfigFile, requested: &Path) -> Result<(), ApiError> {
+    let configured = file.resolve(&FlagValues::new())?.node.data_dir;
+    let is_same = configured == requested || configured.canonicalize().ok() == requested.canonicalize().ok();
+    if is_same || !quorate_node::daemon::contains_node(&configured) {
+        return Ok(());
+    }
+    let because = format!("this machine already has a node in {}", configured.display());
+    Err(ApiError::new(Reason::Conflict, what, because)
+        .hint("omit --data-dir, or remove that node first with `quorate reset`"))
+}
+
+/// A validated setup. Creating it changes nothing on the machine.
+struct Plan {
+    systemd: Systemd,
+    /// The config file with the command's flags.
+    file: ConfigFile,
+    settings: Settings,
+    /// The unit to install, if the machine has none.
+    local_unit: Option<String>,
+    /// The node that the machine keeps.
+    existing: Option<StoredNode>,
+    was_running: bool,
+    /// Whether the service already runs that node.
+    keeps_running: bool,
+}
+
+impl Plan {
+    async fn new(what: &'static str, mut explicit: FlagValues, fresh: bool) -> Result<Self, CliError> {
+        let conflict = |because: String, hint: String| ApiError::new(Reason::Conflict, what, because).hint(hint);
+        require_root(what)?;
+        if !systemd::is_booted() {
+            let hint = "run the node in the foreground with `quorate up` or `quorate join TOKEN`";
+            return Err(ApiError::new(Reason::Invalid, what, "this machine does not run systemd").hint(hint).into());
+        }
+        for path in explicit.get_mut(DATA_DIR).into_iter().flatten() {
+            *path = std::path::absolute(&*path)?.into();
+        }
+        let current = ConfigFile::read(None)?;
+        let file = current.with_flags(&explicit)?;
+        let flags = file.resolve(&explicit)?;
+        up::parse_log_filter(&flags.node.log)?;
+        let settings = up::bootstrap_settings(flags)?;
+        require_same_data_dir(what, &current, &settings.data)?;
+
+        let systemd = Systemd { what };
+        systemd.reload().await?;
+        let unit = systemd.state().await?;
+        if unit.runs_other_command {
+            let because = format!("{} does not run `quorate daemon`, so it would ignore the config file", unit.path);
+            let hint = "run `systemctl disable --now quorate` and delete the unit and its drop-ins; then run this \
+                command again with the unit's flags, which keeps an existing node";
+            return Err(conflict(because, hint.to_owned()).into());
+        }
+        let local_unit = (!unit.is_installed).then(|| systemd.render_local_unit()).transpose()?;
+        let existing = if fresh { None } else { setup::stored_node(&settings.data, what)? };
+        let keeps_running = unit.is_running && existing.as_ref().is_some_and(|node| !node.left);
+        let changed = current.changed_keys(&explicit);
+        if keeps_running && !changed.is_empty() {
+            let because =
+                format!("this machine is already a running node with another value of {}", changed.join(", "));
+            let hint = format!("edit {}, then run `systemctl restart quorate`", current.path().display());
+            return Err(conflict(because, hint).into());
+        }
+        Ok(Self { systemd, file, settings, local_unit, existing, was_running: unit.is_running, keeps_running })
+    }
+
+    /// Runs a step that needs the data directory's lock. If it fails, a service that was running is
+    /// started again.
+    async fn with_service_stopped(&self, step: impl Future<Output = Result<(), ApiError>>) -> Result<(), CliError> {
+        if self.was_running {
+            self.systemd.stop().await?;
+        }
+        let Err(error) = step.await else { return Ok(()) };
+        let restarted = if self.was_running { self.systemd.enable_and_start().await } else { Ok(()) };
+        Err(CliError::Api([error].into_iter().chain(restarted.err()).collect()))
+    }
+
+    fn stored_node(&self) -> Result<StoredNode, ApiError> {
+        let (what, data) = (self.systemd.what, &self.settings.data);
+        let missing = || ApiError::new(Reason::Internal, what, format!("{} contains no node", data.display()));
+        setup::stored_node(data, what)?.ok_or_else(missing)
+    }
+
+    fn client(&self, global: &Global) -> Result<Client, ApiError> {
+        transport::client(None, &[socket_url::format(&self.settings.socket)], global.request_timeout)
+    }
+
+    /// Saves the configuration, starts the service and waits until the node is Ready.
+    async fn start(&self, timeout: Duration, console: &mut Console<'_>) -> Result<(), CliError> {
+        self.file.write()?;
+        self.systemd.install(self.local_unit.as_deref(), &self.settings.data).await?;
+        let progress = Progress::spinner("Starting the node");
+        self.systemd.enable_and_start().await?;
+        let name = self.wait_until_ready(timeout, &progress).await?;
+        drop(progress);
+        let path = self.file.path().display();
+        writeln!(console.out, "Node {name} is Ready. quorate.service is enabled, and its flags are in {path}.")?;
+        Ok(())
+    }
+
+    async fn wait_until_ready(&self, timeout: Duration, progress: &Progress) -> Result<String, ApiError> {
+        let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
+        loop {
+            let health = match local_node::health(&self.settings.socket).await {
+                Health::Ready(name) => return Ok(name),
+                health => health,
+            };
+            if matches!(health, Health::Unreachable(_)) {
+                let unit = self.systemd.state().await?;
+                if !unit.is_running {
+                    let because = format!("the service stopped: {}", unit.status);
+                    return Err(ApiError::new(Reason::Internal, self.systemd.what, because).hint(JOURNAL_HINT));
+                }
+            }
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                let error = ApiError::new(Reason::Timeout, "timed out waiting for the node", health.to_string());
+                return Err(error.hint(format!("the service keeps running; run `quorate doctor`, or {JOURNAL_HINT}")));
+            }
+            progress.set_message(health.to_string());
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! `quorate reset`: remove the node, its containers, its network state and its service from this
+//! machine.
+//!
+//! Both questions are asked before anything changes. Every step is idempotent, and the config file
+//! is removed last, so an interrupted reset can be repeated.
+//!
+//! Invariant: persistent volumes are deleted only after a confirmation of their own, or with
+//! `--delete-volumes`.
+
+use std::{io::BufRead, path::Path};
+
+use quorate_node::daemon::{
+    maintenance::{self, RESET_FAILED},
+    setup::{self, StoredNode},
+};
+use quorate_proto::error::{ApiError, Reason};
+
+use super::{init, up};
+use crate::{
+    args::{FlagValues, Reset},
+    config::Config,
+    error::CliError,
+    output::{Console, progress::Progress},
+    service::{
+        config_file::{ConfigFile, DATA_DIR},
+        systemd::{self, Systemd},
+    },
+};
+
+pub(crate) async fn run(
+    contexts: &Path,
+    arguments: &Reset,
+    stdin: &mut dyn BufRead,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
+    init::require_root(RESET_FAILED)?;
+    let mut explicit = FlagValues::new();
+    explicit.extend(arguments.data_dir.iter().map(|path| (DATA_DIR.to_owned(), vec![path.into()])));
+    explicit.extend(arguments.docker.iter().map(|url| ("docker".to_owned(), vec![url.into()])));
+    let file = ConfigFile::read(None)?;
+    let mut settings = up::bootstrap_settings(file.resolve(&explicit)?)?;
+    init::require_same_data_dir(RESET_FAILED, &file, &settings.data)?;
+    let node = match setup::stored_node(&settings.data, RESET_FAILED) {
+        Ok(node) => node,
+        Err(error) => {
+            writeln!(console.err, "warning: {}; assuming the configured address ranges", error.because)?;
+            None
+        }
+    };
+    if let Some(node) = &node {
+        (settings.service_range, settings.pod_range) = (node.service_range, node.pod_range);
+    }
+    let volumes = maintenance::persistent_volumes(&settings.data)?;
+    let delete_volumes = confirm(arguments, node.as_ref(), &volumes, stdin, console)?;
+
+    let progress = Progress::spinner("Removing the node");
+    let systemd = systemd::is_booted().then_some(Systemd { what: RESET_FAILED });
+    if let Some(systemd) = &systemd
+        && systemd.state().await?.is_running
+    {
+        systemd.stop().await?;
+    }
+    let doomed = if delete_volumes { volumes.as_slice() } else { &[] };
+    Box::pin(maintenance::reset(&settings, doomed, arguments.skip_docker)).await?;
+    if let Some(systemd) = &systemd {
+        systemd.uninstall().await?;
+    }
+    systemd::remove_file_and_empty_parent(file.path()).map_err(|error| {
+        ApiError::new(Reason::Internal, RESET_FAILED, format!("{}: {error}", file.path().display()))
+    })?;
+    if let Some(node) = &node {
+        remove_contexts(contexts, &node.cluster.to_string())?;
+    }
+    drop(progress);
+
+    writeln!(console.out, "Removed Quorate's node, containers, network state and service from this machine.")?;
+    if !delete_volumes && !volumes.is_empty() {
+        let data = settings.data.display();
+        writeln!(console.out, "Kept the persistent volumes in {data}/pods/volumes: {}", volumes.join(", "))?;
+    }
+    if let Some(node) = node.filter(has_peers) {
+        writeln!(
+            console.out,
+            "To remove it from the cluster, run `quorate delete node {}` on another node.",
+            node.name
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns whether other nodes still count this node as a member.
+const fn has_peers(node: &StoredNode) -> bool {
+    !node.left && node.members > 1
+}
+
+/// Asks for confirmation unless the flags give it. Returns whether to delete the volumes.
+fn confirm(
+    arguments: &Reset,
+    node: Option<&StoredNode>,
+    volumes: &[String],
+    stdin: &mut dyn BufRead,
+    console: &mut Console<'_>,
+) -> Result<bool, CliError> {
+    match node {
+        Some(node) if has_peers(node) => writeln!(
+            console.err,
+            "warning: node {0} is one of {1} members, and the others may lose their quorum; to remove it safely, run \
+             `quorate leave {0}` first",
+            node.name, node.members
+        )?,
+        Some(node) if !node.left => {
+            writeln!(console.err, "warning: node {} is the only member, so its cluster will be deleted", node.name)?;
+        }
+        _ => {}
+    }
+    if arguments.yes {
+        return Ok(arguments.delete_volumes);
+    }
+    let question = "Remove Quorate's containers, keys, store, configuration and service from this machine?";
+    if !ask(question, stdin, console)? {
+        let error = ApiError::new(Reason::BadRequest, RESET_FAILED, "the reset was not confirmed; nothing was changed");
+        return Err(error.hint("answer y, or use --yes").into());
+    }
+    if arguments.delete_volumes || volumes.is_empty() {
+        return Ok(arguments.delete_volumes);
+    }
+    ask(&format!("Also delete the data of these persistent volumes: {}?", volumes.join(", ")), stdin, console)
+}
+
+/// Asks a question. Any answer other than yes, including the end of the input, means no.
+fn ask(question: &str, stdin: &mut dyn BufRead, console: &mut Console<'_>) -> Result<bool, CliError> {
+    write!(console.err, "{question} [y/N] ")?;
+    console.err.flush()?;
+    let mut answer = String::new();
+    let read = stdin.read_line(&mut answer);
+    if !answer.ends_with('\n') {
+        writeln!(console.err)?;
+    }
+    Ok(read.is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+}
+
+/// Removes root's credentials for the cluster, which grant the same access as the node's keys.
+fn remove_contexts(path: &Path, cluster: &str) -> Result<(), ApiError> {
+    if !path.exists() {
+        return Ok(());
+    }
+    let removed = Config::update(path, |config| {
+        config.contexts.retain(|_, context| context.cluster != cluster);
+        config.current.take_if(|current| !config.contexts.contains_key(current));
+    });
+    removed.map_err(|error| error.to_api_error("failed to remove the cluster's contexts"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::{self, Verb};
+
+    /// Returns whether the volumes are deleted, or `None` if the reset is cancelled.
+    fn outcome(flags: &str, input: &str) -> Option<bool> {
+        let words = ["quorate", "reset"].into_iter().chain(flags.split_whitespace());
+        let Verb::Reset(arguments) = args::parse(words).unwrap().verb else { panic!("unexpected verb") };
+        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut console = Console { out: &mut out, err: &mut err };
+        confirm(&arguments, None, &["db".to_owned()], &mut input.as_bytes(), &mut console).ok()
+    }
+
+    #[test]
+    fn volumes_need_their_own_confirmation() {
+        for (flags, input, expected) in [
+            ("", "", None),
+            ("", "no\ny\n", None),
+            ("--delete-volumes", "\n", None),
+            ("", "y\n", Some(false)),
+            ("", "y\nn\n", Some(false)),
+            ("--yes", "y\ny\n", Some(false)),
+            ("", "Y\r\nyes\r\n", Some(true)),
+            ("--delete-volumes", "y\n", Some(true)),
+            ("--yes --delete-volumes", "", Some(true)),
+        ] {
+            assert_eq!(outcome(flags, input), expected, "{flags} {input:?}");
+        }
+    }
+}

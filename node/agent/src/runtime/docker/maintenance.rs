@@ -1,0 +1,136 @@
+//! Engine and disk access for `quorate doctor` and `quorate reset`, which run without an agent.
+//!
+//! Unlike the agent, a reset removes the resources of every cluster, because a machine that has
+//! rejoined may still hold those of its earlier clusters.
+//!
+//! Invariant: only containers and networks with Quorate's cluster label are removed.
+
+use std::{collections::HashMap, fs, io, path::Path, time::Duration};
+
+use bollard::{
+    models::ContainerSummary,
+    query_parameters::{InspectNetworkOptions, ListContainersOptionsBuilder, ListImagesOptions, RemoveImageOptions},
+};
+use futures_util::future::join_all;
+
+use super::{
+    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert::CLUSTER, ignore_not_found,
+    sandbox::setup::SANDBOX_REPOSITORY, volume,
+};
+use crate::runtime::{OWNERSHIP_TAG_REPOSITORY, Runtime as _, RuntimeError};
+
+/// Time that containers have to exit before a reset kills them. It is Kubernetes' default.
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(30);
+
+/// The engine settings that affect a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EngineSettings {
+    /// The engine's version, such as `20.10.24`.
+    pub version: String,
+    /// Whether containers survive a restart of the engine.
+    pub live_restore: bool,
+}
+
+impl Docker {
+    /// Queries the engine's settings.
+    ///
+    /// # Errors
+    /// Fails if the engine does not respond or cannot run pods.
+    pub async fn engine_settings(&self) -> Result<EngineSettings, RuntimeError> {
+        // This rejects rootless engines, as at the start of a node.
+        self.info().await?;
+        let info = self.call("querying Docker Engine info", QUERY_TIMEOUT, async |client| client.info().await).await?;
+        Ok(EngineSettings {
+            version: info.server_version.unwrap_or_default(),
+            live_restore: info.live_restore_enabled.unwrap_or_default(),
+        })
+    }
+
+    /// Removes Quorate's containers, pod network, sandbox images and ownership tags. Idempotent.
+    /// Returns the number of containers removed.
+    ///
+    /// # Errors
+    /// Fails if the engine does not respond, or another container is attached to the pod network.
+    pub async fn remove_all_resources(&self) -> Result<usize, RuntimeError> {
+        let filters = HashMap::from([("label", vec![CLUSTER.to_owned()])]);
+        let options = || ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
+        let listing = self
+            .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(Some(options())).await);
+        let containers = listing.await?;
+        // Stop workloads before their sandboxes, so that databases shut down cleanly.
+        let workloads = containers.iter().filter(|container| joins_sandbox(container));
+        let stops =
+            workloads.filter_map(|container| container.id.as_deref()).map(|id| self.stop(id, STOP_GRACE_PERIOD));
+        join_all(stops).await.into_iter().collect::<Result<(), _>>()?;
+        for id in containers.iter().filter_map(|container| container.id.as_deref()) {
+            self.remove_container(id).await?;
+        }
+        ignore_not_found(self.remove_pod_network().await)?;
+        self.remove_own_tags().await?;
+        Ok(containers.len())
+    }
+
+    async fn remove_pod_network(&self) -> Result<(), RuntimeError> {
+        let name = &self.config.network;
+        let inspection = self.call("inspecting the pod network", QUERY_TIMEOUT, async |client| {
+            client.inspect_network(name, None::<InspectNetworkOptions>).await
+        });
+        if !inspection.await?.labels.is_some_and(|labels| labels.contains_key(CLUSTER)) {
+            return Ok(());
+        }
+        self.call("removing the pod network", OPERATION_TIMEOUT, async |client| client.remove_network(name).await).await
+    }
+
+    /// Removes the tags that Quorate created. Images keep the names that they were pulled under.
+    async fn remove_own_tags(&self) -> Result<(), RuntimeError> {
+        let listing = self
+            .call("listing images", QUERY_TIMEOUT, async |client| client.list_images(None::<ListImagesOptions>).await);
+        let is_own = |tag: &String| {
+            let repository = tag.rsplit_once(':').map(|(repository, _)| repository);
+            matches!(repository, Some(SANDBOX_REPOSITORY | OWNERSHIP_TAG_REPOSITORY))
+        };
+        let tags: Vec<_> = listing.await?.into_iter().flat_map(|image| image.repo_tags).filter(is_own).collect();
+        for tag in &tags {
+            let removal = self.call("removing an image", OPERATION_TIMEOUT, async |client| {
+                client.remove_image(tag, None::<RemoveImageOptions>, None).await.map(drop)
+            });
+            match removal.await {
+                // The engine rejects the removal if a container of the operator uses the image.
+                Ok(()) | Err(RuntimeError::NotFound(_) | RuntimeError::Rejected(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a container uses the network namespace of a sandbox.
+fn joins_sandbox(container: &ContainerSummary) -> bool {
+    let mode = container.host_config.as_ref().and_then(|config| config.network_mode.as_deref());
+    mode.is_some_and(|mode| mode.starts_with("container:"))
+}
+
+/// Returns the sorted names of the persistent volumes in the runtime's directory.
+///
+/// # Errors
+/// Fails if the directory exists but cannot be read.
+pub fn persistent_volumes(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in volume::if_exists(fs::read_dir(dir.join("volumes")))?.into_iter().flatten() {
+        names.extend(entry?.file_name().into_string().ok());
+    }
+    // The volumes may be on a file system of their own.
+    names.retain(|name| name != "lost+found" && volume::component(name).is_ok());
+    names.sort();
+    Ok(names)
+}
+
+/// Unmounts and removes the volumes of all pods, and then the named persistent volumes. Nested
+/// mounts are detached and their contents are preserved.
+///
+/// # Errors
+/// Fails if a volume cannot be unmounted or removed.
+pub fn remove_volumes(dir: &Path, persistent: &[String]) -> Result<(), RuntimeError> {
+    volume::mounted(dir)?.iter().try_for_each(|uid| volume::unmount(dir, uid))?;
+    persistent.iter().try_for_each(|name| volume::remove(dir, name))
+}

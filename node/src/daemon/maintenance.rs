@@ -1,0 +1,264 @@
+//! Machine inspection and cleanup for `quorate doctor` and `quorate reset`.
+//!
+//! Invariant: a reset deletes only files that a node creates, only in a directory that a node has
+//! used, and only while it holds that directory's lock.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use ipnet::Ipv4Net;
+pub use quorate_agent::runtime::docker::maintenance::EngineSettings;
+use quorate_agent::runtime::docker::{self, Docker, maintenance};
+use quorate_network::proxy::kernel::{
+    local_route,
+    redirect::{self, RedirectError},
+};
+use quorate_proto::{
+    error::{ApiError, Reason, chain},
+    ids::ClusterId,
+};
+
+use super::{BRIDGE, Engine, NETWORK, Settings, contains_node};
+use crate::{clock::SystemClock, data_dir::DataDir, local::probe_tls::ProbeTls, peer::local_addresses};
+
+/// The summary line of reset errors.
+pub const RESET_FAILED: &str = "failed to reset this machine";
+
+/// A network interface that leads to other machines.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface {
+    /// The interface's name.
+    pub name: String,
+    /// The MTU in bytes.
+    pub mtu: u32,
+    /// Whether the default route uses it.
+    pub is_default: bool,
+}
+
+/// Lists the interfaces that have an IPv4 route, except those of containers.
+///
+/// # Errors
+/// Fails if `/proc` or `/sys` cannot be read.
+pub fn routed_interfaces() -> io::Result<Vec<Interface>> {
+    let table = fs::read_to_string("/proc/net/route")?;
+    let routes: Vec<Vec<&str>> = table.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
+    let mut names: Vec<&str> = routes.iter().filter_map(|route| route.first().copied()).collect();
+    // Blackhole routes have `*` in place of an interface.
+    names.retain(|name| *name != "*" && local_addresses::is_external(name));
+    names.sort_unstable();
+    names.dedup();
+    let describe = |name: &str| {
+        let mtu = fs::read_to_string(format!("/sys/class/net/{name}/mtu"))?.trim().parse().map_err(io::Error::other)?;
+        let is_default = routes.iter().any(|route| route.starts_with(&[name, "00000000"]));
+        Ok(Interface { name: name.to_owned(), mtu, is_default })
+    };
+    names.into_iter().map(describe).collect()
+}
+
+/// Returns the network and description of a route that overlaps `range`, if there is one.
+///
+/// # Errors
+/// Fails if the routes cannot be listed.
+pub async fn overlapping_route(range: Ipv4Net) -> Result<Option<String>, ApiError> {
+    match local_route::check(range).await {
+        Ok(()) => Ok(None),
+        Err(local_route::RouteError::Overlap { existing, how, .. }) => Ok(Some(format!("{existing} ({how})"))),
+        Err(error) => Err(error.to_api_error()),
+    }
+}
+
+/// Queries the settings of the Docker Engine at `socket`.
+///
+/// # Errors
+/// Fails if the engine does not respond or cannot run pods.
+pub async fn engine_settings(socket: &Path, settings: &Settings) -> Result<EngineSettings, ApiError> {
+    let queried = engine(socket, settings).engine_settings().await;
+    queried.map_err(|error| error.into_api_error("failed to query the Docker Engine"))
+}
+
+fn engine(socket: &Path, settings: &Settings) -> Docker {
+    let config = docker::Config {
+        socket: socket.to_owned(),
+        cluster: ClusterId(0),
+        node: String::new(),
+        dir: pods_dir(&settings.data),
+        network: NETWORK.to_owned(),
+        bridge: BRIDGE.to_owned(),
+        pod_range: settings.pod_range,
+        devices: Vec::new(),
+        seccomp: PathBuf::new(),
+    };
+    Docker::new(config, Arc::new(ProbeTls(Arc::new(SystemClock::start()))))
+}
+
+fn pods_dir(data: &Path) -> PathBuf {
+    data.join("pods")
+}
+
+/// Returns whether a node has used this directory. Other directories are never modified, because
+/// `--data-dir` may be mistyped. A reset that keeps volumes also keeps the lock file.
+fn is_data_dir(data: &Path) -> bool {
+    let has_files = || contains_node(data) || pods_dir(data).is_dir() || data.join("joining.pem").exists();
+    data.join("node.json").exists() || (data.join("lock").is_file() && has_files())
+}
+
+/// Lists the persistent volumes in a data directory by name.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub fn persistent_volumes(data: &Path) -> Result<Vec<String>, ApiError> {
+    if !is_data_dir(data) {
+        return Ok(Vec::new());
+    }
+    maintenance::persistent_volumes(&pods_dir(data)).map_err(|error| file_error(&pods_dir(data), &error))
+}
+
+/// Removes a stopped node's containers, routes, firewall rules and files, and the persistent
+/// volumes in `volumes`. `settings` must hold the cluster's address ranges. Idempotent.
+///
+/// # Errors
+/// Fails if a daemon is running, or if a resource cannot be removed. The node's files are removed
+/// last, so that the reset can be repeated.
+pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -> Result<(), ApiError> {
+    let data = &settings.data;
+    let running = || {
+        ApiError::new(Reason::Conflict, RESET_FAILED, "a daemon is running outside the service")
+            .hint("stop the `quorate up` or `quorate join` process, then run the command again")
+    };
+    if std::os::unix::net::UnixStream::connect(&settings.socket).is_ok() {
+        return Err(running());
+    }
+    let data_dir = is_data_dir(data).then(|| DataDir::open(data)).transpose();
+    let data_dir = data_dir.map_err(|error| error.to_api_error(RESET_FAILED))?;
+    if let Engine::Docker(socket) = &settings.engine {
+        if !skip_engine {
+            engine(socket, settings).remove_all_resources().await.map_err(|error| {
+                error.into_api_error(RESET_FAILED).hint(
+                    "start Docker and disconnect your own containers from the network `quorate`, then run the command \
+                     again; if Docker is uninstalled, add --skip-docker",
+                )
+            })?;
+        }
+        remove_network_state(settings).await?;
+    }
+    ignore_missing(&settings.socket, fs::remove_file(&settings.socket))?;
+    let Some(data_dir) = data_dir else { return Ok(()) };
+    maintenance::remove_volumes(&data_dir.pods(), volumes).map_err(|error| error.into_api_error(RESET_FAILED))?;
+    data_dir.remove_node().map_err(|error| error.to_api_error(RESET_FAILED))?;
+    remove_remaining_files(data)
+}
+
+async fn remove_network_state(settings: &Settings) -> Result<(), ApiError> {
+    let failed = |error: &dyn std::error::Error| ApiError::new(Reason::Internal, RESET_FAILED, chain(error));
+    match redirect::release(settings.pod_range).await {
+        // Without iptables, the node has installed neither rules nor the route to other nodes' pods.
+        Err(RedirectError::Program { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+        released => released.map_err(|error| failed(&error))?,
+    }
+    local_route::remove(settings.service_range).await.map_err(|error| failed(&error))
+}
+
+/// Removes the files that are not part of the node's identity, and then the empty directories.
+fn remove_remaining_files(data: &Path) -> Result<(), ApiError> {
+    let pods = pods_dir(data);
+    for path in entries(data)? {
+        match path.file_name().and_then(|name| name.to_str()) {
+            Some("joining.pem") => ignore_missing(&path, fs::remove_file(&path))?,
+            Some(name) if name == "restoring" || name.starts_with("damaged-") => {
+                ignore_missing(&path, fs::remove_dir_all(&path))?;
+            }
+            _ => {}
+        }
+    }
+    entries(&pods)?.iter().chain([&pods]).try_for_each(|path| remove_if_empty(path))?;
+    if !pods.exists() {
+        ignore_missing(data, fs::remove_file(data.join("lock")))?;
+    }
+    remove_if_empty(data)
+}
+
+fn entries(directory: &Path) -> Result<Vec<PathBuf>, ApiError> {
+    let listed = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        listed => listed.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect()),
+    };
+    listed.map_err(|error| file_error(directory, &error))
+}
+
+/// Removes a directory unless it has contents, is a mount point, or is not a directory.
+fn remove_if_empty(directory: &Path) -> Result<(), ApiError> {
+    use io::ErrorKind::{DirectoryNotEmpty, NotADirectory, ResourceBusy};
+    match fs::remove_dir(directory) {
+        Err(error) if matches!(error.kind(), DirectoryNotEmpty | NotADirectory | ResourceBusy) => Ok(()),
+        removed => ignore_missing(directory, removed),
+    }
+}
+
+fn ignore_missing(path: &Path, result: io::Result<()>) -> Result<(), ApiError> {
+    match result {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(path, &error)),
+        _ => Ok(()),
+    }
+}
+
+fn file_error(path: &Path, error: &io::Error) -> ApiError {
+    ApiError::new(Reason::Internal, RESET_FAILED, format!("{}: {error}", path.display()))
+        .hint("fix the cause, then run the command again")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::tests::{existing_node, settings};
+
+    fn create_file(path: &Path) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "data").unwrap();
+    }
+
+    #[tokio::test]
+    async fn reset_keeps_volumes_until_they_are_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().join("data");
+        existing_node(&data).await;
+        for file in ["pods/volumes/db/table", "pods/made/db", "pods/pods/uid/cache/file", "damaged-1/store/log"] {
+            create_file(&data.join(file));
+        }
+        reset(&settings(&data), &[], false).await.unwrap();
+        let mut kept = entries(&data).unwrap();
+        kept.sort();
+        assert_eq!(kept, [data.join("lock"), data.join("pods")]);
+        assert!(data.join("pods/volumes/db/table").exists() && !data.join("pods/pods").exists());
+
+        let volumes = persistent_volumes(&data).unwrap();
+        assert_eq!(volumes, ["db"]);
+        reset(&settings(&data), &volumes, false).await.unwrap();
+        assert!(!data.exists());
+        reset(&settings(&data), &[], false).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn reset_leaves_a_foreign_directory_unchanged() {
+        let directory = tempfile::tempdir().unwrap();
+        let files = ["store/catalog", "pods/volumes/photos/1.jpg"].map(|file| directory.path().join(file));
+        for file in &files {
+            create_file(file);
+        }
+        assert!(persistent_volumes(directory.path()).unwrap().is_empty());
+        reset(&settings(directory.path()), &[], false).await.unwrap();
+        assert!(files.iter().all(|file| file.exists()));
+    }
+
+    #[tokio::test]
+    async fn reset_fails_while_a_daemon_holds_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        existing_node(directory.path()).await;
+        let _locked = DataDir::open(directory.path()).unwrap();
+        let error = reset(&settings(directory.path()), &[], false).await.unwrap_err();
+        assert!(error.because.contains("in use by another daemon"), "{error}");
+        assert!(directory.path().join("cluster.key").exists());
+    }
+}

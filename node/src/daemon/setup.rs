@@ -1,0 +1,154 @@
+//! Node setup in two steps, for a node that runs as a service.
+//!
+//! [`bootstrap`] and [`enroll`] write a node's files and return, so that the operator sees their
+//! errors directly and the join token is never stored. [`resume`] then runs the node.
+//!
+//! Invariant: [`resume`] never creates a cluster or a data directory.
+
+use std::path::Path;
+
+use ipnet::Ipv4Net;
+use quorate_proto::{
+    error::{ApiError, Reason},
+    ids::ClusterId,
+};
+use thiserror::Error;
+use tokio_util::sync::CancellationToken;
+
+use super::{Daemon, NOT_STARTED, Settings, check_same_cluster, contains_node, parse_token, run};
+use crate::{
+    data_dir::{self, DataDirError},
+    membership::bootstrap::BootstrapCredentials,
+};
+
+/// A summary of the node in a data directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredNode {
+    /// The node's name.
+    pub name: String,
+    /// The node's cluster.
+    pub cluster: ClusterId,
+    /// Whether the node has left its cluster.
+    pub left: bool,
+    /// The last known number of members, including this node.
+    pub members: usize,
+    /// The cluster's service CIDR.
+    pub service_range: Ipv4Net,
+    /// The cluster's pod CIDR.
+    pub pod_range: Ipv4Net,
+}
+
+/// An error from [`resume`].
+#[derive(Debug, Error)]
+pub enum ResumeError {
+    /// The data directory holds no node that can start. A restart does not help.
+    #[error("{0}")]
+    NotANode(ApiError),
+    /// The node failed to start, or stopped after a fatal error.
+    #[error("{0}")]
+    Failed(ApiError),
+}
+
+/// Reads the summary of the node in `data`, if there is one. The node may be running.
+///
+/// # Errors
+/// Fails with the summary `what` if the node's record is unreadable or corrupt.
+pub fn stored_node(data: &Path, what: &str) -> Result<Option<StoredNode>, ApiError> {
+    let record = data_dir::read_record(data).map_err(|error| error.to_api_error(what))?;
+    Ok(record.map(|record| StoredNode {
+        name: record.name,
+        cluster: record.cluster.cluster_id,
+        left: record.left,
+        members: record.peers.len().max(1),
+        service_range: record.cluster.service_range,
+        pod_range: record.cluster.pod_range,
+    }))
+}
+
+/// Checks that a join token is for the cluster of the node in `data`. The node may be running.
+///
+/// # Errors
+/// Fails if the token is malformed or belongs to another cluster.
+pub fn check_token(data: &Path, token: &str) -> Result<(), ApiError> {
+    check_same_cluster(data, &parse_token(token)?)
+}
+
+/// Like [`super::up`], but returns instead of running the node. Idempotent.
+///
+/// # Errors
+/// See [`super::up`].
+pub async fn bootstrap(
+    settings: Settings,
+    on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
+) -> Result<(), ApiError> {
+    Daemon::prepare(settings)?.load_or_bootstrap(on_bootstrap).await.map(drop)
+}
+
+/// Like [`super::join()`], but returns instead of running the node. Idempotent without `fresh`.
+///
+/// # Errors
+/// See [`super::join()`].
+pub async fn enroll(settings: Settings, token: &str, fresh: bool) -> Result<(), ApiError> {
+    let token = parse_token(token)?;
+    Daemon::prepare(settings)?.load_or_join(&token, fresh, &CancellationToken::new()).await.map(drop)
+}
+
+/// Runs the node in the data directory until `shutdown` is cancelled or the node leaves its
+/// cluster.
+///
+/// # Errors
+/// Fails if there is no such node, or if it cannot run.
+pub async fn resume(settings: Settings, shutdown: CancellationToken) -> Result<(), ResumeError> {
+    let no_node = ResumeError::NotANode(no_node_error(&settings.data));
+    if !contains_node(&settings.data) {
+        return Err(no_node);
+    }
+    let daemon = Daemon::prepare(settings).map_err(ResumeError::Failed)?;
+    let record = match daemon.data_dir.load_for_start() {
+        Ok(Some(record)) => daemon.ensure_not_left(record).map_err(ResumeError::NotANode)?,
+        Ok(None) => return Err(no_node),
+        Err(error @ DataDirError::File { .. }) => return Err(ResumeError::Failed(error.to_api_error(NOT_STARTED))),
+        Err(error) => return Err(ResumeError::NotANode(error.to_api_error(NOT_STARTED))),
+    };
+    Box::pin(run::run(daemon, record, shutdown)).await.map_err(ResumeError::Failed)
+}
+
+fn no_node_error(data: &Path) -> ApiError {
+    let because = format!("this machine is not a node: {} contains no node identity", data.display());
+    ApiError::new(Reason::NotFound, NOT_STARTED, because).hint(
+        "run `quorate init` to create a cluster, or `quorate join --service TOKEN` to join one; if the machine was a \
+         node, check that the disk of its data directory is mounted",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::daemon::tests::{settings, stopped};
+
+    #[tokio::test]
+    async fn resume_never_creates_a_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path().join("data");
+        let result = resume(settings(&data), stopped()).await;
+        assert!(matches!(result, Err(ResumeError::NotANode(_))), "{result:?}");
+        assert!(!data.exists());
+    }
+
+    #[tokio::test]
+    async fn repeated_bootstrap_creates_one_cluster() {
+        let directory = tempfile::tempdir().unwrap();
+        let (data, created) = (directory.path(), Cell::new(Vec::new()));
+        for _ in 0..2 {
+            let record = |credentials: BootstrapCredentials| {
+                created.set([created.take(), vec![credentials.cluster]].concat());
+                Ok(())
+            };
+            bootstrap(settings(data), record).await.unwrap();
+            resume(settings(data), stopped()).await.unwrap();
+        }
+        assert_eq!(created.take(), [stored_node(data, "").unwrap().unwrap().cluster]);
+    }
+}
