@@ -42,5 +42,6 @@ async fn server_version(client: &Client) -> Result<(String, String), ApiError> {
     let health: ClusterHealth = serde_json::from_slice(&document.0).map_err(|error| failed(error.to_string()))?;
     let version = health.members.into_iter().find(|member| member.name == health.answered).and_then(|own| own.version);
     let version = version.ok_or_else(|| failed(format!("node {} has not reported it", health.answered)))?;
-    Ok((version, health.answered))
+    // The node reports its version in the kubelet's format, which starts with `v`.
+    Ok((version.trim_start_matches('v').to_owned(), health.answered))
 }
