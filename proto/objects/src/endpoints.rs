@@ -19,8 +19,9 @@ use serde_json::Value;
 use crate::{
     accessors::{Container, ContainerPort},
     kinds::{PODS, SERVICES},
+    meta::selector::Selector,
     object::Object,
-    snapshot::{Difference, Snapshot, Stored},
+    snapshot::{DependencyTracker, Difference, Flag, Snapshot, Stored},
 };
 
 /// A Service and its endpoints.
@@ -140,8 +141,8 @@ pub struct HostPort {
 #[must_use]
 pub fn host_ports(snapshot: &Snapshot, node: &str) -> Vec<HostPort> {
     let mut ports = Vec::new();
-    for pod in snapshot.list(&PODS).map(|stored| &stored.object) {
-        if pod.as_pod().node_name() != Some(node) || pod.is_terminating() || pod.as_pod().spec().host_network() {
+    for pod in snapshot.pods_on_node(node).map(|stored| &stored.object) {
+        if pod.is_terminating() || pod.as_pod().spec().host_network() {
             continue;
         }
         for port in pod_ports(pod) {
@@ -190,7 +191,7 @@ pub fn load_balancer_ports(service: &Object) -> Vec<(Protocol, u16)> {
 #[must_use]
 pub fn load_balancer_port_owners(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16), &Stored> {
     let mut owners: BTreeMap<(Protocol, u16), &Stored> = BTreeMap::new();
-    for service in snapshot.list(&SERVICES) {
+    for service in snapshot.flagged(Flag::LoadBalancer) {
         for port in load_balancer_ports(&service.object) {
             let owner = owners.entry(port).or_insert(service);
             if service.created < owner.created {
@@ -201,18 +202,6 @@ pub fn load_balancer_port_owners(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16
     owners
 }
 
-/// A pod that a Service may select.
-struct Candidate<'a> {
-    pod: &'a Object,
-    labels: BTreeMap<&'a str, &'a str>,
-}
-
-/// The pods of a namespace.
-fn candidates<'a>(snapshot: &'a Snapshot, namespace: &str) -> Vec<Candidate<'a>> {
-    let pods = snapshot.list_in(&PODS, namespace).map(|stored| &stored.object);
-    pods.map(|pod| Candidate { pod, labels: pod.labels() }).collect()
-}
-
 /// The endpoints of all Services, updated incrementally from successive snapshots.
 ///
 /// Every node updates this after every change, so it recomputes only the Services that changed or
@@ -221,7 +210,7 @@ fn candidates<'a>(snapshot: &'a Snapshot, namespace: &str) -> Vec<Candidate<'a>>
 /// from a newer version.
 #[derive(Debug, Default)]
 pub struct Endpoints {
-    seen: Snapshot,
+    tracker: DependencyTracker<Key>,
     services: BTreeMap<Key, ServiceEndpoints>,
     all: Arc<[ServiceEndpoints]>,
 }
@@ -246,25 +235,9 @@ impl Endpoints {
 
     /// Recomputes the outdated Services and returns whether any of them changed.
     fn update(&mut self, snapshot: &Snapshot) -> bool {
-        let outdated = self.outdated(snapshot);
-        self.seen = snapshot.clone();
-        if outdated.is_empty() {
-            return false;
-        }
-        let owners = load_balancer_port_owners(snapshot);
-        let mut pods: BTreeMap<&str, Vec<Candidate<'_>>> = BTreeMap::new();
         let mut changed = false;
-        for key in outdated {
-            let next = snapshot.get(&key).and_then(|stored| {
-                let service = stored.object.view::<Service>().ok()?;
-                let namespace = stored.object.namespace()?;
-                let pods = pods.entry(namespace).or_insert_with(|| candidates(snapshot, namespace));
-                let mut found = service_endpoints(namespace, &service, pods);
-                for port in &mut found.ports {
-                    port.on_nodes = owners.get(&(port.protocol, port.port)).is_some_and(|owner| owner.key == key);
-                }
-                Some(found)
-            });
+        for key in self.advance(snapshot) {
+            let next = self.tracker.run(&key, |objects| derive_service(snapshot.get(&key)?, objects));
             changed |= self.services.get(&key) != next.as_ref();
             match next {
                 Some(next) => self.services.insert(key, next),
@@ -274,48 +247,36 @@ impl Endpoints {
         changed
     }
 
-    /// Returns the Services that were created, updated or deleted since the last update, and those
-    /// that select such a pod.
-    fn outdated(&self, snapshot: &Snapshot) -> BTreeSet<Key> {
-        let (mut outdated, mut has_load_balancer_ports) = (BTreeSet::new(), false);
-        // Pods of one template have the same labels.
-        let mut pods: BTreeMap<&str, BTreeSet<BTreeMap<&str, &str>>> = BTreeMap::new();
-        for Difference { before, after } in snapshot.changes_since(&self.seen) {
-            for stored in before.into_iter().chain(after) {
-                if SERVICES.matches_key(&stored.key) {
-                    outdated.insert(stored.key.clone());
-                    has_load_balancer_ports |= !load_balancer_ports(&stored.object).is_empty();
-                } else if PODS.matches_key(&stored.key)
-                    && let Some(namespace) = stored.object.namespace()
-                {
-                    pods.entry(namespace).or_default().insert(stored.object.labels());
-                }
+    /// Returns the Services that have changed, and those that were derived from something that has.
+    fn advance(&mut self, snapshot: &Snapshot) -> BTreeSet<Key> {
+        let mut services = BTreeSet::new();
+        let mut outdated = self.tracker.advance(snapshot, |Difference { key, .. }| {
+            if SERVICES.matches_key(key) {
+                services.insert(key.clone());
             }
-        }
-        for (namespace, pods) in &pods {
-            let others = snapshot.list_in(&SERVICES, namespace).filter(|service| !outdated.contains(&service.key));
-            let selecting = others.filter(|service| {
-                let selector = service.object.strings(&["spec", "selector"]);
-                pods.iter().any(|labels| selects(&selector, labels))
-            });
-            let selecting: Vec<Key> = selecting.map(|service| service.key.clone()).collect();
-            outdated.extend(selecting);
-        }
-        if has_load_balancer_ports {
-            // A port may have moved from one load balancer to another.
-            let services = snapshot.list(&SERVICES).filter(|service| !load_balancer_ports(&service.object).is_empty());
-            outdated.extend(services.map(|service| service.key.clone()));
-        }
+        });
+        outdated.append(&mut services);
         outdated
     }
 }
 
-/// Returns whether a Service selector matches pod labels. An empty selector matches nothing.
-fn selects(selector: &BTreeMap<&str, &str>, labels: &BTreeMap<&str, &str>) -> bool {
-    !selector.is_empty() && selector.iter().all(|(label, value)| labels.get(label) == Some(value))
+fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoints> {
+    let service = stored.object.view::<Service>().ok()?;
+    let namespace = stored.object.namespace()?;
+    let selector = Selector::from_labels(stored.object.strings(&["spec", "selector"]));
+    // A Service's empty selector matches nothing.
+    let pods = if selector.is_empty() { Vec::new() } else { snapshot.select(&PODS, namespace, &selector) };
+    let mut found = service_endpoints(namespace, &service, &pods);
+    if !load_balancer_ports(&stored.object).is_empty() {
+        let owners = load_balancer_port_owners(snapshot);
+        for port in &mut found.ports {
+            port.on_nodes = owners.get(&(port.protocol, port.port)).is_some_and(|owner| owner.key == stored.key);
+        }
+    }
+    Some(found)
 }
 
-fn service_endpoints(namespace: &str, service: &Service, pods: &[Candidate<'_>]) -> ServiceEndpoints {
+fn service_endpoints(namespace: &str, service: &Service, pods: &[&Stored]) -> ServiceEndpoints {
     let name = service.metadata.name.clone().unwrap_or_default();
     let spec = service.spec.clone().unwrap_or_default();
     let address = match (spec.type_.as_deref(), spec.cluster_ip.as_deref()) {
@@ -329,14 +290,8 @@ fn service_endpoints(namespace: &str, service: &Service, pods: &[Candidate<'_>])
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
         client_ip_affinity: spec.session_affinity.as_deref() == Some("ClientIP"),
     };
-    let selector = spec.selector.unwrap_or_default();
-    let selector: BTreeMap<&str, &str> =
-        selector.iter().map(|(label, value)| (label.as_str(), value.as_str())).collect();
-    let selected: Vec<(&Object, Endpoint)> = pods
-        .iter()
-        .filter(|Candidate { labels, .. }| selects(&selector, labels))
-        .filter_map(|Candidate { pod, .. }| Some((*pod, endpoint(&name, pod)?)))
-        .collect();
+    let selected: Vec<(&Object, Endpoint)> =
+        pods.iter().filter_map(|pod| Some((&pod.object, endpoint(&name, &pod.object)?))).collect();
     let ports = spec.ports.unwrap_or_default().iter().filter_map(|port| port_endpoints(port, &selected)).collect();
     ServiceEndpoints {
         namespace: namespace.to_owned(),
@@ -507,8 +462,10 @@ mod tests {
         let mut endpoints = Endpoints::default();
         assert_eq!(endpoints.apply_changes(&state).len(), 2);
         let mut read_after = |change: Value| {
+            let mut before = Endpoints::default();
+            before.update(&state);
             put(&mut state, &change);
-            let read: Vec<_> = endpoints.outdated(&state).iter().map(|key| key.name().to_owned()).collect();
+            let read: Vec<_> = before.advance(&state).iter().map(|key| key.name().to_owned()).collect();
             assert_eq!(
                 endpoints.apply_changes(&state).to_vec(),
                 derive(&state),

@@ -38,10 +38,11 @@ pub fn template_owner<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a St
         return (stored.object.uid() == owner.uid).then_some(&**stored);
     }
     let label = pod.label(REVISION)?;
-    let mut revisions = snapshot.list_in(&CONTROLLERREVISIONS, pod.namespace()?).map(|stored| &**stored);
+    let dependents = snapshot.dependents(&owner.uid).map(AsRef::as_ref);
+    let mut revisions = dependents.filter(|stored: &&Stored| CONTROLLERREVISIONS.matches_key(&stored.key));
     revisions.find(|Stored { object, .. }| {
         let is_named = object.name() == label || object.label(REVISION) == Some(label);
-        is_named && object.controller().is_some_and(|of| of.uid == owner.uid)
+        is_named && object.namespace() == pod.namespace() && object.controller_uid() == Some(&owner.uid)
     })
 }
 

@@ -2,7 +2,8 @@
 //!
 //! Each node maintains the latest snapshot from its own watch, like an informer cache. Controllers,
 //! the agent, DNS, routing and the API server read it. Cloning is cheap, and later changes do not
-//! affect a clone.
+//! affect a clone. Secondary indexes answer common queries without a scan, and a
+//! [`DependencyTracker`] finds the computations that a change affects.
 //!
 //! Invariant: a snapshot equals the store's contents at `revision`. Changes are applied in store
 //! order.
@@ -16,10 +17,19 @@ use quorate_proto::kv::{
 };
 use thiserror::Error;
 
+pub use self::{dependencies::DependencyTracker, index::Flag};
+use self::{dependencies::ReadLog, index::Index, term::Term};
 use crate::{
     kinds::Kind,
     object::{Object, ObjectError},
 };
+
+mod dependencies;
+mod index;
+mod term;
+
+/// Number of changed objects that an incremental consumer handles in about a millisecond.
+const FEW_CHANGES: usize = 64;
 
 /// A stored object with its key and revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +47,8 @@ pub struct Stored {
 /// An object that differs between two snapshots. At least one side is present.
 #[derive(Debug, Clone, Copy)]
 pub struct Difference<'a> {
+    /// The object's key.
+    pub key: &'a Key,
     /// The object in the older snapshot, or `None` if it was created.
     pub before: Option<&'a Arc<Stored>>,
     /// The object in the newer snapshot, or `None` if it was deleted.
@@ -48,6 +60,9 @@ pub struct Difference<'a> {
 pub struct Snapshot {
     revision: Revision,
     objects: OrdMap<Key, Arc<Stored>>,
+    index: Index,
+    /// Set in the snapshots that a [`DependencyTracker`] passes to its tasks.
+    log: Option<ReadLog>,
 }
 
 /// A stored document is not a valid object.
@@ -90,7 +105,16 @@ impl Snapshot {
     /// The object under a key.
     #[must_use]
     pub fn get(&self, key: &Key) -> Option<&Arc<Stored>> {
+        self.record(|| Term::key(key));
         self.objects.get(key)
+    }
+
+    /// The UID of the object under a key. Unlike with [`Self::get`], an update of the object does
+    /// not outdate a tracked task.
+    #[must_use]
+    pub fn uid(&self, key: &Key) -> Option<&str> {
+        self.record(|| Term::identity(key));
+        self.objects.get(key).map(|stored| stored.object.uid())
     }
 
     /// The object of a kind by namespace and name.
@@ -111,6 +135,7 @@ impl Snapshot {
 
     /// All objects, by key.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Stored>> {
+        self.record(|| Term::prefix("/"));
         self.objects.values()
     }
 
@@ -118,15 +143,28 @@ impl Snapshot {
     /// to the number of changes.
     pub fn changes_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = Difference<'a>> {
         older.objects.diff(&self.objects).map(|difference| match difference {
-            DiffItem::Add(_, after) => Difference { before: None, after: Some(after) },
-            DiffItem::Update { old: (_, before), new: (_, after) } => {
-                Difference { before: Some(before), after: Some(after) }
+            DiffItem::Add(key, after) => Difference { key, before: None, after: Some(after) },
+            DiffItem::Update { old: (key, before), new: (_, after) } => {
+                Difference { key, before: Some(before), after: Some(after) }
             }
-            DiffItem::Remove(_, before) => Difference { before: Some(before), after: None },
+            DiffItem::Remove(key, before) => Difference { key, before: Some(before), after: None },
         })
     }
 
+    /// Returns whether so many objects differ from an older snapshot that handling them takes long.
+    #[must_use]
+    pub fn differs_widely_from(&self, older: &Self) -> bool {
+        self.changes_since(older).nth(FEW_CHANGES).is_some()
+    }
+
+    fn record(&self, read: impl FnOnce() -> Term) {
+        if let Some(log) = &self.log {
+            log.terms().push(read());
+        }
+    }
+
     fn range(&self, prefix: String) -> impl Iterator<Item = &Arc<Stored>> + use<'_> {
+        self.record(|| Term::prefix(&prefix));
         // A prefix is not a valid key, so start from the shortest key that has it.
         let start = Key::parse(&format!("{prefix}!")).or_else(|_| Key::parse(&format!("{prefix}!/!"))).ok();
         start.into_iter().flat_map(move |start| {
@@ -143,10 +181,9 @@ impl Snapshot {
     /// # Errors
     /// Fails if a document is not a valid object.
     pub fn load(revision: Revision, rows: impl IntoIterator<Item = (Key, Versioned)>) -> Result<Self, SnapshotError> {
-        let mut snapshot = Self { revision, objects: OrdMap::new() };
+        let mut snapshot = Self { revision, ..Self::default() };
         for (key, versioned) in rows {
-            let stored = Stored::new(key.clone(), &versioned)?;
-            snapshot.objects.insert(key, Arc::new(stored));
+            snapshot.set(&key, Some(&versioned))?;
         }
         Ok(snapshot)
     }
@@ -156,16 +193,18 @@ impl Snapshot {
     /// # Errors
     /// Fails and leaves the snapshot unchanged if the document is not a valid object.
     pub fn apply(&mut self, change: &Change) -> Result<(), SnapshotError> {
-        match &change.now {
-            Some(versioned) => {
-                let stored = Stored::new(change.key.clone(), versioned)?;
-                self.objects.insert(change.key.clone(), Arc::new(stored));
-            }
-            None => {
-                self.objects.remove(&change.key);
-            }
-        }
+        self.set(&change.key, change.now.as_ref())?;
         self.revision = change.revision;
+        Ok(())
+    }
+
+    fn set(&mut self, key: &Key, value: Option<&Versioned>) -> Result<(), SnapshotError> {
+        let after = value.map(|versioned| Stored::new(key.clone(), versioned)).transpose()?.map(Arc::new);
+        let before = match &after {
+            Some(stored) => self.objects.insert(key.clone(), Arc::clone(stored)),
+            None => self.objects.remove(key),
+        };
+        self.index.update(key, before.as_deref(), after.as_deref());
         Ok(())
     }
 
@@ -248,7 +287,7 @@ mod tests {
         snapshot.commit(&Txn::new().put(written.0, written.1.to_document())).unwrap();
         let changes: Vec<_> = snapshot
             .changes_since(&older)
-            .map(|Difference { before, after }| {
+            .map(|Difference { before, after, .. }| {
                 let modified = |stored: Option<&Arc<Stored>>| stored.map(|stored| stored.modified.0);
                 (before.or(after).unwrap().object.name(), modified(before), modified(after))
             })

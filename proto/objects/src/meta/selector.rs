@@ -177,10 +177,9 @@ impl Selector {
         self.matches(|name| object.label(name))
     }
 
-    /// Returns the label and allowed values of the first `In` requirement, if there is one.
-    #[must_use]
-    pub fn required_label(&self) -> Option<(&str, &[String])> {
-        self.requirements.iter().find_map(|requirement| match &requirement.operator {
+    /// Iterates over the labels that must have one of a list of values, for index lookups.
+    pub fn required_labels(&self) -> impl Iterator<Item = (&str, &[String])> {
+        self.requirements.iter().filter_map(|requirement| match &requirement.operator {
             Operator::In(values) => Some((requirement.label(), values.as_slice())),
             _ => None,
         })

@@ -8,10 +8,7 @@
 //! evictions of the last allowed pod conflicts and is re-evaluated. A pod is healthy only if it is
 //! ready and not terminating.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::apimachinery::pkg::{apis::meta::v1::LabelSelector, util::intstr::IntOrString};
 use quorate_proto::{
@@ -42,43 +39,11 @@ pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
 /// Maximum length of the owner chain to follow. A Deployment's ReplicaSet is one step.
 const MAX_OWNER_DEPTH: usize = 4;
 
-/// A lazy label index of pods. Each namespace is scanned once for all budgets that select on the
-/// same label key.
-#[derive(Debug)]
-pub struct PodIndex<'a> {
-    objects: &'a Snapshot,
-    /// Pods by namespace and label key, then by label value.
-    labelled: BTreeMap<(String, String), BTreeMap<&'a str, Vec<&'a Object>>>,
-}
-
-impl<'a> PodIndex<'a> {
-    /// Creates an empty index over `objects`.
-    #[must_use]
-    pub const fn new(objects: &'a Snapshot) -> Self {
-        Self { objects, labelled: BTreeMap::new() }
-    }
-
-    /// Returns the unfinished pods that `budget` selects.
-    fn selected_by(&mut self, budget: &Object) -> Result<Vec<&'a Object>, String> {
-        let Some(selector) = selector(budget)? else { return Ok(Vec::new()) };
-        let namespace = budget.namespace().unwrap_or_default();
-        let existing = self.objects.list_in(&PODS, namespace).map(|pod| &pod.object);
-        let mut pods: Vec<&Object> = match selector.required_label() {
-            Some((label, values)) => {
-                let labelled = self.labelled.entry((namespace.to_owned(), label.to_owned())).or_insert_with(|| {
-                    let mut labelled: BTreeMap<_, Vec<_>> = BTreeMap::new();
-                    existing
-                        .for_each(|pod| labelled.entry(pod.label(label).unwrap_or_default()).or_default().push(pod));
-                    labelled
-                });
-                let values: BTreeSet<&str> = values.iter().map(String::as_str).collect();
-                values.into_iter().filter_map(|value| labelled.get(value)).flatten().copied().collect()
-            }
-            None => existing.collect(),
-        };
-        pods.retain(|pod| !pod.as_pod().is_finished() && selector.selects(pod));
-        Ok(pods)
-    }
+/// Returns the unfinished pods that `budget` selects.
+fn selected_pods<'a>(budget: &Object, objects: &'a Snapshot) -> Result<Vec<&'a Object>, String> {
+    let Some(selector) = selector(budget)? else { return Ok(Vec::new()) };
+    let pods = objects.select(&PODS, budget.namespace().unwrap_or_default(), &selector);
+    Ok(pods.into_iter().map(|pod| &pod.object).filter(|pod| !pod.as_pod().is_finished()).collect())
 }
 
 /// The pod counts of a disruption budget.
@@ -97,9 +62,8 @@ impl BudgetStatus {
     ///
     /// # Errors
     /// Returns a message if the budget's spec is invalid.
-    pub fn compute(budget: &Object, pods: &mut PodIndex<'_>) -> Result<Self, String> {
-        let objects = pods.objects;
-        let pods = pods.selected_by(budget)?;
+    pub fn compute(budget: &Object, objects: &Snapshot) -> Result<Self, String> {
+        let pods = selected_pods(budget, objects)?;
         let existing = i64::try_from(pods.len()).unwrap_or(i64::MAX);
         let healthy = pods.iter().filter(|pod| is_healthy(pod)).count();
         let healthy = i64::try_from(healthy).unwrap_or(i64::MAX);
@@ -234,9 +198,8 @@ pub fn charge_eviction(mut txn: Txn, pod: &Object, objects: &Snapshot) -> Result
         return Ok(txn);
     }
     let is_healthy = is_healthy(pod);
-    let mut pods = PodIndex::new(objects);
     for budget in budgets_of(pod, objects).map_err(EvictionError::InvalidBudget)? {
-        let now = BudgetStatus::compute(&budget.object, &mut pods).map_err(EvictionError::InvalidBudget)?;
+        let now = BudgetStatus::compute(&budget.object, objects).map_err(EvictionError::InvalidBudget)?;
         let (then, allowed) = now.after_eviction(is_healthy, always_allows_unhealthy(&budget.object));
         if !allowed {
             let BudgetStatus { desired, healthy, .. } = now;
@@ -279,10 +242,9 @@ impl Budgets {
     #[must_use]
     pub fn from_snapshot(objects: &Snapshot) -> Self {
         let mut all: BTreeMap<String, Vec<Budget>> = BTreeMap::new();
-        let mut pods = PodIndex::new(objects);
         for (number, stored) in objects.list(&DISRUPTIONBUDGETS).enumerate() {
             let budget = &stored.object;
-            let status = BudgetStatus::from_stored(budget).map_or_else(|| BudgetStatus::compute(budget, &mut pods), Ok);
+            let status = BudgetStatus::from_stored(budget).map_or_else(|| BudgetStatus::compute(budget, objects), Ok);
             if let (Ok(selector), Ok(status)) = (selector(budget), status) {
                 let budgets = all.entry(budget.namespace().unwrap_or_default().to_owned()).or_default();
                 budgets.push(Budget { number, selector, always: always_allows_unhealthy(budget), status });
@@ -429,7 +391,7 @@ mod tests {
         if budget["spec"].get("selector").is_none() {
             budget["spec"]["selector"] = json!({"matchLabels": {"app": "web"}});
         }
-        let status = BudgetStatus::compute(&Object::from_value(budget).unwrap(), &mut PodIndex::new(objects)).unwrap();
+        let status = BudgetStatus::compute(&Object::from_value(budget).unwrap(), objects).unwrap();
         (status.expected, status.desired, status.healthy, status.disruptions_allowed())
     }
 
@@ -442,18 +404,6 @@ mod tests {
         assert_eq!(counts(&shop, &json!({"maxUnavailable": "81%"})), (10, 1, 3, 2), "rounded up");
         assert_eq!(counts(&shop, &json!({"minAvailable": 1, "selector": {}})), (4, 1, 3, 2), "all pods");
         assert_eq!(counts(&shop, &json!({"minAvailable": 0, "selector": null})), (0, 0, 0, 0), "no pod");
-    }
-
-    #[test]
-    fn pods_are_indexed_once_for_all_budgets() {
-        let shop = shop();
-        let mut pods = PodIndex::new(&shop);
-        let expected_counts = ["web", "db", "web", "api"].map(|app| {
-            let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": app, "namespace": "shop"},
-                "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": app}}}});
-            BudgetStatus::compute(&Object::from_value(budget).unwrap(), &mut pods).unwrap().expected
-        });
-        assert_eq!((expected_counts, pods.labelled.len()), ([4, 0, 4, 0], 1));
     }
 
     #[test]

@@ -1,0 +1,171 @@
+//! Secondary indexes of a snapshot: by owner, node, label, claim and a few flags.
+//!
+//! An index entry holds only the hash of its term and the object's key, so a status update leaves
+//! the index untouched. Each lookup checks the objects that it finds, so a hash collision costs
+//! time but never changes a result.
+
+use std::sync::Arc;
+
+use imbl::OrdSet;
+use quorate_proto::kv::key::Key;
+use serde_json::Value;
+
+use super::{Snapshot, Stored, term::Term};
+use crate::{
+    kinds::{CONTROLLERREVISIONS, Kind, PODS, REPLICASETS, SERVICES},
+    meta::selector::Selector,
+    object::Object,
+    persistent_volume,
+};
+
+/// The kinds whose labels are indexed: those that controllers and Services select.
+const SELECTABLE: [&Kind; 3] = [&PODS, &REPLICASETS, &CONTROLLERREVISIONS];
+
+/// A rare property by which objects can be listed without a scan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Flag {
+    /// A pod that its agent evicted.
+    EvictedPod,
+    /// A pod that uses the host's network or has a `hostPort`.
+    HostPortPod,
+    /// A Service of type `LoadBalancer`.
+    LoadBalancer,
+}
+
+impl Flag {
+    const ALL: [Self; 3] = [Self::EvictedPod, Self::HostPortPod, Self::LoadBalancer];
+
+    fn is_set(self, Stored { key, object, .. }: &Stored) -> bool {
+        match self {
+            Self::EvictedPod => PODS.matches_key(key) && object.as_pod().status().reason() == Some("Evicted"),
+            Self::HostPortPod => PODS.matches_key(key) && uses_host_ports(object),
+            Self::LoadBalancer => SERVICES.matches_key(key) && object.text(&["spec", "type"]) == Some("LoadBalancer"),
+        }
+    }
+}
+
+fn uses_host_ports(pod: &Object) -> bool {
+    let containers = ["initContainers", "containers"].into_iter().flat_map(|list| pod.items(&["spec", list]));
+    let mut ports = containers.filter_map(|container| container.get("ports")?.as_array()).flatten();
+    pod.as_pod().spec().host_network() || ports.any(|port| port.get("hostPort").is_some())
+}
+
+fn owner_uids(object: &Object) -> impl Iterator<Item = &str> {
+    let references = object.items(&["metadata", "ownerReferences"]).iter();
+    references.filter_map(|reference| reference.get("uid").and_then(Value::as_str))
+}
+
+/// Returns the index terms of an object.
+pub(super) fn terms(stored: &Stored) -> Vec<Term> {
+    let Stored { key, object, .. } = stored;
+    let namespace = key.namespace().unwrap_or_default();
+    let mut terms: Vec<Term> = owner_uids(object).map(Term::owner).collect();
+    terms.extend(Flag::ALL.into_iter().filter(|flag| flag.is_set(stored)).map(Term::flag));
+    if let Some(kind) = SELECTABLE.into_iter().find(|kind| kind.matches_key(key)) {
+        terms.extend(object.labels().into_iter().map(|(label, value)| Term::label(kind, namespace, label, value)));
+    }
+    if PODS.matches_key(key) {
+        terms.extend(object.as_pod().node_name().map(Term::node));
+        terms.extend(persistent_volume::claims(object).map(|claim| Term::claim(namespace, claim)));
+    }
+    terms
+}
+
+/// The keys of the objects that have each term. An entry without a key is only a range bound.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Index(OrdSet<(Term, Option<Key>)>);
+
+impl Index {
+    /// Replaces the entries of `before` with those of `after`.
+    pub(super) fn update(&mut self, key: &Key, before: Option<&Stored>, after: Option<&Stored>) {
+        let [before, after] = [before, after].map(|stored| stored.map(terms).unwrap_or_default());
+        for term in before.iter().filter(|term| !after.contains(term)) {
+            self.0.remove(&(*term, Some(key.clone())));
+        }
+        for term in after.iter().filter(|term| !before.contains(term)) {
+            self.0.insert((*term, Some(key.clone())));
+        }
+    }
+
+    fn keys(&self, term: Term) -> impl Iterator<Item = &Key> {
+        let entries = self.0.range((term, None)..).take_while(move |(found, _)| *found == term);
+        entries.filter_map(|(_, key)| key.as_ref())
+    }
+
+    /// Returns the alternative whose terms have the fewest entries. The cost is proportional to
+    /// that number.
+    fn most_selective<'a>(&self, alternatives: &'a [Vec<Term>]) -> Option<&'a [Term]> {
+        if alternatives.len() < 2 {
+            return alternatives.first().map(Vec::as_slice);
+        }
+        let entries = |terms: &'a Vec<Term>| (terms, terms.iter().flat_map(|term| self.keys(*term)));
+        let mut cursors: Vec<_> = alternatives.iter().map(entries).collect();
+        loop {
+            for (terms, cursor) in &mut cursors {
+                if cursor.next().is_none() {
+                    return Some(terms.as_slice());
+                }
+            }
+        }
+    }
+}
+
+impl Snapshot {
+    fn lookup(&self, term: Term) -> impl Iterator<Item = &Arc<Stored>> {
+        self.record(|| term);
+        self.index.keys(term).filter_map(|key| self.objects.get(key))
+    }
+
+    /// Iterates over the objects of all kinds that have an owner reference to `uid`, in key order.
+    pub fn dependents<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
+        self.lookup(Term::owner(uid)).filter(move |stored| owner_uids(&stored.object).any(|owner| owner == uid))
+    }
+
+    /// Returns the objects of a kind whose controller is `owner`, in key order.
+    #[must_use]
+    pub fn controlled_by(&self, kind: &Kind, owner: &Object) -> Vec<&Stored> {
+        let dependents = self.lookup(Term::owner(owner.uid())).map(AsRef::as_ref);
+        dependents
+            .filter(|stored: &&Stored| kind.matches_key(&stored.key) && stored.object.is_controlled_by(owner))
+            .collect()
+    }
+
+    /// Iterates over the pods that are bound to a node, in key order.
+    pub fn pods_on_node<'a>(&'a self, node: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
+        let pods = self.lookup(Term::node(node)).filter(|stored| PODS.matches_key(&stored.key));
+        pods.filter(move |pod| pod.object.as_pod().node_name() == Some(node))
+    }
+
+    /// Iterates over the pods that mount a PersistentVolumeClaim, in key order.
+    pub fn pods_using_claim<'a>(&'a self, claim: &Object) -> impl Iterator<Item = &'a Arc<Stored>> {
+        let pods = self.lookup(Term::claim(claim.namespace().unwrap_or_default(), claim.name()));
+        pods.filter(|pod| PODS.matches_key(&pod.key) && pod.object.namespace() == claim.namespace())
+            .filter(|pod| persistent_volume::claims(&pod.object).any(|name| name == claim.name()))
+    }
+
+    /// Iterates over the objects that have a flag, in key order.
+    pub fn flagged(&self, flag: Flag) -> impl Iterator<Item = &Arc<Stored>> {
+        self.lookup(Term::flag(flag)).filter(move |stored| flag.is_set(stored))
+    }
+
+    /// Returns the objects of a kind in one namespace that match a selector, in key order.
+    ///
+    /// For pods, ReplicaSets and ControllerRevisions, a selector that requires a label value reads
+    /// only the objects with that value.
+    #[must_use]
+    pub fn select(&self, kind: &Kind, namespace: &str, selector: &Selector) -> Vec<&Stored> {
+        let required = selector.required_labels().filter(|_| SELECTABLE.contains(&kind));
+        let alternatives: Vec<Vec<Term>> = required
+            .map(|(label, values)| values.iter().map(|value| Term::label(kind, namespace, label, value)).collect())
+            .collect();
+        let mut found: Vec<&Stored> = match self.index.most_selective(&alternatives) {
+            Some(terms) => terms.iter().flat_map(|term| self.lookup(*term)).map(AsRef::as_ref).collect(),
+            None => self.list_in(kind, namespace).map(AsRef::as_ref).collect(),
+        };
+        let prefix = kind.prefix(Some(namespace));
+        found.retain(|stored| stored.key.as_str().starts_with(&prefix) && selector.selects(&stored.object));
+        found.sort_by_key(|stored| &stored.key);
+        found.dedup_by_key(|stored| &stored.key);
+        found
+    }
+}

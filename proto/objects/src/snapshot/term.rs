@@ -1,0 +1,62 @@
+//! Terms: the hashed names of the sets of objects that can be read from a snapshot.
+//!
+//! Terms key the secondary indexes, and record what a computation has read. They exist only in
+//! memory.
+
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+
+use quorate_proto::kv::key::Key;
+
+use crate::kinds::Kind;
+
+/// The hash of a description of a set of objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Term(u64);
+
+impl Term {
+    fn new(description: impl Hash) -> Self {
+        let mut hasher = DefaultHasher::new();
+        description.hash(&mut hasher);
+        Self(hasher.finish())
+    }
+
+    /// The object under a key.
+    pub(super) fn key(key: &Key) -> Self {
+        Self::new(("key", key.as_str()))
+    }
+
+    /// The existence and UID of the object under a key.
+    pub(super) fn identity(key: &Key) -> Self {
+        Self::new(("identity", key.as_str()))
+    }
+
+    /// The objects whose keys start with a prefix that ends in `/`.
+    pub(super) fn prefix(prefix: &str) -> Self {
+        Self::new(("prefix", prefix))
+    }
+
+    /// The objects with an owner reference to a UID.
+    pub(super) fn owner(uid: &str) -> Self {
+        Self::new(("owner", uid))
+    }
+
+    /// The pods that are bound to a node.
+    pub(super) fn node(name: &str) -> Self {
+        Self::new(("node", name))
+    }
+
+    /// The pods that mount a claim.
+    pub(super) fn claim(namespace: &str, name: &str) -> Self {
+        Self::new(("claim", namespace, name))
+    }
+
+    /// The objects of a kind in a namespace that have a label value.
+    pub(super) fn label(kind: &Kind, namespace: &str, label: &str, value: &str) -> Self {
+        Self::new(("label", &*kind.plural, namespace, label, value))
+    }
+
+    /// The objects that have a flag.
+    pub(super) fn flag(flag: impl Hash) -> Self {
+        Self::new(("flag", flag))
+    }
+}
