@@ -1,10 +1,8 @@
-//! The controllers, and the function that runs them in order.
+//! The controllers, in order of precedence.
 //!
 //! Each controller's entry point is `reconcile`, a pure function from the cluster state to a
-//! decision.
-//!
-//! Invariant: in a merged decision, at most one transaction writes each key, and no transaction
-//! compares a key that an earlier one writes.
+//! decision. It should read narrowly, by key or through an index, because it runs again whenever
+//! anything that it read changes. If its result depends on time, it must set `wake_at`.
 
 pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
@@ -24,71 +22,82 @@ pub(crate) mod statefulset;
 pub(crate) mod taint_eviction;
 pub(crate) mod ttl;
 
-use std::collections::BTreeSet;
-
-use quorate_proto::kv::txn::{MAX_OPERATIONS, MAX_TXN};
+use quorate_objects::{
+    kinds::{
+        CRONJOBS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS, JOBS, JOINTOKENS, Kind, NAMESPACES,
+        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, RESOURCEQUOTAS, SERVICES, STATEFULSETS,
+    },
+    snapshot::Stored,
+};
 
 use crate::{
     decision::{Decision, ReconcileContext},
     state::ClusterState,
 };
 
-/// A level-triggered reconcile function. It receives the full state, not the changes.
-pub(crate) type Controller = fn(&ClusterState<'_>, &ReconcileContext<'_>) -> Decision;
+/// Reconciles one object.
+pub(crate) type ReconcileObject = fn(&ClusterState<'_>, &ReconcileContext<'_>, &Stored, &mut Decision);
+
+/// Reconciles several objects together.
+pub(crate) type ReconcileCluster = fn(&ClusterState<'_>, &ReconcileContext<'_>) -> Decision;
+
+/// A level-triggered reconcile function. It receives the current state, not the changes.
+pub(crate) enum Controller {
+    /// Reconciles each object in a scope separately.
+    Each(Scope, ReconcileObject),
+    /// Reconciles the cluster as a whole.
+    Cluster(ReconcileCluster),
+    /// Like `Cluster`, but also reads the leader's observations, such as heartbeats. All observers
+    /// run together, ahead of any queued work.
+    Observer(ReconcileCluster),
+}
+
+/// The objects that a controller reconciles.
+pub(crate) enum Scope {
+    /// All objects of a kind.
+    Kind(&'static Kind),
+    /// The objects that satisfy a predicate.
+    Matching(fn(&Stored) -> bool),
+}
+
+impl Scope {
+    /// Returns whether an object is in the scope.
+    pub(crate) fn contains(&self, stored: &Stored) -> bool {
+        match self {
+            Self::Kind(kind) => kind.matches_key(&stored.key),
+            Self::Matching(predicate) => predicate(stored),
+        }
+    }
+}
 
 /// All controllers except the [`Scheduler`](crate::Scheduler), which runs separately.
 ///
 /// If two controllers write the same object, the earlier one wins and the later one reconciles
 /// again on the result. Controllers that delete objects come before those that create them, and
 /// owners come before their dependents.
-const CONTROLLERS: &[Controller] = &[
-    namespace::reconcile,
-    garbage_collector::reconcile,
-    node_lifecycle::reconcile,
-    taint_eviction::reconcile,
-    pod_gc::reconcile,
-    autoscaler::reconcile,
-    deployment::reconcile,
-    replicaset::reconcile,
-    daemonset::reconcile,
-    statefulset::reconcile,
-    cronjob::reconcile,
-    job::reconcile,
-    resource_quota::reconcile,
-    persistent_volume::reconcile,
-    load_balancer::reconcile,
-    disruption::reconcile,
-    ttl::reconcile,
+pub(crate) const CONTROLLERS: &[Controller] = &[
+    Controller::Each(Scope::Kind(&NAMESPACES), namespace::reconcile),
+    Controller::Each(Scope::Matching(garbage_collector::awaits_dependents), garbage_collector::propagate_deletion),
+    Controller::Each(Scope::Matching(garbage_collector::is_collectable), garbage_collector::reconcile),
+    Controller::Observer(node_lifecycle::reconcile),
+    Controller::Observer(taint_eviction::reconcile),
+    Controller::Cluster(pod_gc::reconcile),
+    Controller::Observer(autoscaler::reconcile),
+    Controller::Each(Scope::Kind(&DEPLOYMENTS), deployment::reconcile),
+    Controller::Each(Scope::Kind(&REPLICASETS), replicaset::reconcile),
+    Controller::Each(Scope::Kind(&DAEMONSETS), daemonset::reconcile),
+    Controller::Each(Scope::Kind(&STATEFULSETS), statefulset::reconcile),
+    Controller::Each(Scope::Kind(&CRONJOBS), cronjob::reconcile),
+    Controller::Each(Scope::Kind(&JOBS), job::reconcile),
+    Controller::Each(Scope::Matching(job::is_tracked_pod), job::release_abandoned_pod),
+    Controller::Each(Scope::Kind(&RESOURCEQUOTAS), resource_quota::reconcile),
+    Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), persistent_volume::reconcile_claim),
+    Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),
+    Controller::Each(Scope::Kind(&SERVICES), load_balancer::reconcile),
+    Controller::Each(Scope::Kind(&DISRUPTIONBUDGETS), disruption::reconcile),
+    Controller::Each(Scope::Kind(&JOINTOKENS), ttl::reconcile_join_token),
+    Controller::Each(Scope::Kind(&EVENTS), ttl::reconcile_event),
 ];
-
-/// Runs all controllers except the scheduler and merges their decisions.
-#[must_use]
-pub fn reconcile_all(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut merged = Decision::default();
-    let mut written = BTreeSet::new();
-    for controller in CONTROLLERS {
-        let decision = controller(state, context);
-        for txn in decision.operations {
-            let stale = txn.compares.iter().map(|compare| &compare.key).any(|key| written.contains(key))
-                || txn.writes.iter().any(|write| written.contains(write.key()));
-            if stale {
-                continue;
-            }
-            if txn.operations() > MAX_OPERATIONS || txn.size() > MAX_TXN {
-                let reason = format!("transaction of {} bytes exceeds the limit of {MAX_TXN} bytes", txn.size());
-                merged.reasons.extend(txn.writes.first().map(|write| (write.key().clone(), reason)));
-            } else {
-                written.extend(txn.writes.iter().map(|write| write.key().clone()));
-                merged.operations.push(txn);
-            }
-        }
-        if let Some(deadline) = decision.wake_at {
-            merged.wake_at(deadline);
-        }
-        merged.reasons.extend(decision.reasons);
-    }
-    merged
-}
 
 #[cfg(test)]
 mod tests;

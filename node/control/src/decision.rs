@@ -1,7 +1,8 @@
 //! The result of a reconcile, and the time and randomness that it was decided with.
 
-use std::{collections::BTreeMap, mem};
+use std::mem;
 
+use imbl::OrdMap;
 use quorate_proto::{
     clock::{Instant, Timestamp},
     kv::{
@@ -23,6 +24,9 @@ pub struct ReconcileContext<'a> {
     pub random: &'a dyn Random,
 }
 
+/// User-facing explanations of why objects are waiting, by object key. Cloning is cheap.
+pub type Reasons = OrdMap<Key, String>;
+
 /// The output of a controller.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Decision {
@@ -31,8 +35,8 @@ pub struct Decision {
     pub operations: Vec<Txn>,
     /// Time at which to reconcile again even if nothing changes.
     pub wake_at: Option<Instant>,
-    /// User-facing explanations of why objects are waiting, by object key.
-    pub reasons: BTreeMap<Key, String>,
+    /// Why objects are waiting.
+    pub reasons: Reasons,
 }
 
 impl Decision {

@@ -1,10 +1,10 @@
 //! Controllers and scheduler, as pure reconcile functions.
 //!
 //! A controller takes the [`ClusterState`] and a [`ReconcileContext`]. It returns transactions,
-//! the next deadline, and the reasons why objects are waiting. The reconcile loop in `node` waits
-//! for a change or the deadline, runs the controllers and proposes the transactions. The only state
-//! between decisions is the leader's own observations, so a new leader continues where the previous
-//! one stopped.
+//! the next deadline, and the reasons why objects are waiting. The [`ControllerManager`] runs a
+//! controller again when something that it read changes, and the reconcile loop in `node` proposes
+//! the transactions. Apart from caches, the only state between decisions is the leader's own
+//! observations, so a new leader continues where the previous one stopped.
 //!
 //! The crate has no I/O, async code or clock.
 //!
@@ -14,17 +14,19 @@
 
 mod controllers;
 mod decision;
+mod manager;
 mod object;
 mod scheduler;
 mod state;
+mod work_queue;
 mod workload;
 
 #[cfg(test)]
 mod testing;
 
 pub use self::{
-    controllers::reconcile_all,
-    decision::{Decision, ReconcileContext},
+    decision::{Decision, Reasons, ReconcileContext},
+    manager::ControllerManager,
     scheduler::Scheduler,
     state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},
 };

@@ -13,15 +13,14 @@
 //!   images
 //!
 //! A decision depends only on the stored objects. Derived state is cached and updated
-//! incrementally, so the cost of a decision depends on the changes and not on the size of the
-//! cluster.
+//! incrementally, and unschedulable pods are parked. The cost of a decision therefore depends on the
+//! changes and not on the size of the cluster.
 //!
 //! Invariant: a pod is bound once and never moved, and no node gets more than its
 //! `status.allocatable`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem,
     sync::Arc,
 };
 
@@ -40,6 +39,7 @@ use self::{
     equivalence_class::Presence,
     pod_info::PodInfo,
     preemption::{PreemptedPods, Preemption},
+    queue::{Blocker, Verdict},
     volume_binding::PodVolumes,
 };
 use crate::{
@@ -59,6 +59,7 @@ mod image_locality;
 mod node_info;
 mod pod_info;
 mod preemption;
+mod queue;
 mod resources;
 mod rollout_deadlock;
 mod select_node;
@@ -95,16 +96,20 @@ struct SchedulingPass<'a> {
     preempted: PreemptedPods,
     /// For each equivalence class and set of node constraints, an unschedulable pod and its reason.
     /// Cleared whenever a pod is assumed.
-    unschedulable: BTreeMap<(usize, usize), (Arc<PodInfo>, String)>,
+    unschedulable: BTreeMap<(usize, usize), (Arc<PodInfo>, String, Blocker)>,
     bound: usize,
-    status_updates: usize,
 }
 
 impl Scheduler {
+    /// Returns whether [`Self::reconcile`] may take long, because pods wait or may be unparked.
+    #[must_use]
+    pub fn has_work(&self, objects: &Snapshot) -> bool {
+        !self.cache.queue.is_idle() || self.cache.is_outdated(objects)
+    }
+
     /// Binds pending pods, and reports why the remaining ones are unschedulable.
     pub fn reconcile(&mut self, objects: &Snapshot, context: &ReconcileContext<'_>) -> Decision {
         self.cache.apply_changes(objects);
-        let waiting = mem::take(&mut self.cache.pending);
         let mut pass = SchedulingPass {
             cache: &mut self.cache,
             context,
@@ -114,64 +119,79 @@ impl Scheduler {
             preempted: PreemptedPods::default(),
             unschedulable: BTreeMap::new(),
             bound: 0,
-            status_updates: 0,
         };
-        for pod in waiting.values() {
-            if pass.bound >= MAX_BINDINGS {
-                break;
+        let mut retries = Vec::new();
+        while pass.bound < MAX_BINDINGS
+            && let Some(pod) = pass.cache.queue.pop()
+        {
+            match pass.schedule_pod(&pod, objects) {
+                // A verdict that builds on assumed pods holds only if their bindings commit.
+                Some(blocker) if blocker == Blocker::Nodes || pass.assumed.is_empty() => {
+                    pass.cache.queue.park(pod, blocker);
+                }
+                _ => retries.push(pod),
             }
-            pass.schedule_pod(pod);
         }
-        let SchedulingPass { decision, assumed, .. } = pass;
+        let SchedulingPass { mut decision, assumed, .. } = pass;
         // Undo the assumptions. The next snapshot shows which of them were committed.
         assumed.iter().for_each(|(pod, slot, presence)| self.cache.remove_from_node(pod, *slot, *presence));
-        self.cache.pending = waiting;
-        decision
+        let queue = &mut self.cache.queue;
+        retries.into_iter().for_each(|pod| queue.push(pod));
+        for (pod, verdict) in queue.unreported().take(MAX_STATUS_UPDATES) {
+            decision.propose(unschedulable_update(pod, verdict, context));
+        }
+        Decision { reasons: queue.reasons.clone(), ..decision }
     }
 }
 
 impl SchedulingPass<'_> {
-    fn schedule_pod(&mut self, pod: &Arc<PodInfo>) {
+    /// Tries to place a pod. If it is unschedulable, returns the kind of change that could help.
+    fn schedule_pod(&mut self, pod: &Arc<PodInfo>, objects: &Snapshot) -> Option<Blocker> {
+        let (reason, blocker) = self.try_place(pod, objects).err()?;
+        self.cache.queue.set_verdict(pod, Verdict { reason, nominated: None });
+        Some(blocker)
+    }
+
+    /// Binds a pod, preempts others for it, or leaves it to the next pass.
+    fn try_place(&mut self, pod: &Arc<PodInfo>, objects: &Snapshot) -> Result<(), (String, Blocker)> {
+        let blocked = |reason: String| (reason, Blocker::Cluster);
         let (class, constraints) = (&self.cache.classes[pod.class], &self.cache.constraints[pod.constraints]);
-        let problem = pod.problem.as_ref().or(class.problem.as_ref()).or(constraints.problem.as_ref()).cloned();
-        if let Some(problem) = problem {
-            return self.mark_unschedulable(pod, problem, None);
+        if let Some(problem) = pod.problem.as_ref().or(class.problem.as_ref()).or(constraints.problem.as_ref()) {
+            return Err(blocked(problem.clone()));
         }
-        let objects = self.cache.objects.clone();
         if !pod.host_ports.is_empty()
-            && let Some(reason) = load_balancer::host_port_conflict(&pod.stored.object, &pod.host_ports, &objects)
+            && let Some(reason) = load_balancer::host_port_conflict(&pod.stored.object, &pod.host_ports, objects)
         {
-            return self.mark_unschedulable(pod, reason, None);
+            return Err(blocked(reason));
         }
-        let volumes = match PodVolumes::from_pod(&objects, &pod.stored.object) {
-            Ok(volumes) => volumes,
-            Err(reason) => return self.mark_unschedulable(pod, reason, None),
-        };
+        let volumes = PodVolumes::from_pod(objects, &pod.stored.object).map_err(blocked)?;
         if volumes.keys().any(|claim| self.claimed.contains(claim)) {
-            return;
+            self.cache.queue.clear_verdict(pod);
+            return Ok(());
         }
         let class_key = (pod.class, pod.constraints);
-        if let Some((other, reason)) = self.unschedulable.get(&class_key).filter(|_| volumes.is_empty())
+        if let Some((other, reason, blocker)) = self.unschedulable.get(&class_key).filter(|_| volumes.is_empty())
             && other.has_same_spec(pod)
         {
-            let reason = reason.clone();
-            return self.mark_unschedulable(pod, reason, None);
+            return Err((reason.clone(), *blocker));
         }
-        let fit_errors = match select_node::select_node(self.cache, pod, &volumes) {
-            Ok(slot) => return self.bind(pod, &volumes, slot),
+        let mut reason = match select_node::select_node(self.cache, pod, &volumes) {
+            Ok(slot) => return self.bind(pod, &volumes, slot).map_err(blocked),
             Err(fit_errors) => fit_errors.to_string(),
         };
-        match preemption::find_preemption(self.cache, pod, &volumes, &self.preempted) {
-            Some(preemption) => self.preempt(pod, &fit_errors, &preemption),
-            None => {
-                let is_stuck = rollout_deadlock::is_deadlocked(self.cache, &objects, pod, &volumes);
-                let reason = if is_stuck { format!("{fit_errors}; {}", rollout_deadlock::ADVICE) } else { fit_errors };
-                if volumes.is_empty() {
-                    self.unschedulable.insert(class_key, (Arc::clone(pod), reason.clone()));
-                }
-                self.mark_unschedulable(pod, reason, None);
-            }
+        if let Some(preemption) = preemption::find_preemption(self.cache, pod, &volumes, &self.preempted) {
+            self.preempt(pod, &reason, &preemption);
+            return Ok(());
         }
+        if rollout_deadlock::is_deadlocked(self.cache, objects, pod, &volumes) {
+            reason = format!("{reason}; {}", rollout_deadlock::ADVICE);
+        }
+        let needs_node = volumes.is_empty() && pod.host_ports.is_empty() && self.cache.feasible_nodes(pod).is_empty();
+        let blocker = if needs_node { Blocker::Nodes } else { Blocker::Cluster };
+        if volumes.is_empty() {
+            self.unschedulable.insert(class_key, (Arc::clone(pod), reason.clone(), blocker));
+        }
+        Err((reason, blocker))
     }
 
     /// Assumes a pod onto a node, which reserves its resources for the rest of the pass.
@@ -179,6 +199,7 @@ impl SchedulingPass<'_> {
         self.cache.add_to_node(pod, slot, presence);
         self.assumed.push((Arc::clone(pod), slot, presence));
         self.unschedulable.clear();
+        self.cache.queue.unpark_behind(pod);
     }
 
     fn node(&self, slot: usize) -> Arc<str> {
@@ -186,13 +207,11 @@ impl SchedulingPass<'_> {
         registered.map(|registered| Arc::clone(&registered.name)).unwrap_or_default()
     }
 
-    fn bind(&mut self, pod: &Arc<PodInfo>, volumes: &PodVolumes<'_>, slot: usize) {
+    fn bind(&mut self, pod: &Arc<PodInfo>, volumes: &PodVolumes<'_>, slot: usize) -> Result<(), String> {
         let mut bound = pod.stored.object.clone();
         bound.set(&["spec", "nodeName"], &*self.node(slot));
-        if bound.as_pod().spec().priority().is_none()
-            && let Err(error) = priority::admit(&mut bound, &self.cache.objects)
-        {
-            return self.mark_unschedulable(pod, error.to_string(), None);
+        if bound.as_pod().spec().priority().is_none() {
+            priority::admit(&mut bound, &self.cache.objects).map_err(|error| error.to_string())?;
         }
         bound.unset(&["status", NOMINATED]);
         let scheduled = Condition { kind: "PodScheduled", status: "True", reason: "", message: "" };
@@ -208,16 +227,8 @@ impl SchedulingPass<'_> {
         self.decision.propose(txn);
         self.bound += 1;
         self.assume(pod, slot, Presence::Active);
-    }
-
-    /// Reports a pod as unschedulable, with its nominated node if it is preempting.
-    fn mark_unschedulable(&mut self, pod: &PodInfo, reason: String, nominated: Option<&str>) {
-        if self.status_updates < MAX_STATUS_UPDATES {
-            let txn = unschedulable_update(pod, &reason, nominated, self.context);
-            self.status_updates += usize::from(!txn.writes.is_empty());
-            self.decision.propose(txn);
-        }
-        self.decision.explain(&pod.stored.key, reason);
+        self.cache.queue.clear_verdict(pod);
+        Ok(())
     }
 
     /// Evicts lower-priority pods so that a pod fits on their node.
@@ -225,11 +236,15 @@ impl SchedulingPass<'_> {
         let node = self.node(preemption.slot);
         let reason = format!("{fit_errors}; preempting lower-priority pods on {node}");
         self.assume(pod, preemption.slot, Presence::Nominated);
+        let verdict = Verdict { reason, nominated: Some(node) };
+        self.cache.queue.set_verdict(pod, verdict.clone());
         if preemption.victims.is_empty() {
-            return self.mark_unschedulable(pod, reason, Some(&node));
+            return;
         }
+        // The status update is part of the transaction that evicts the victims.
+        self.cache.queue.skip_report(pod);
         let Stored { key, modified, object, .. } = &*pod.stored;
-        let mut txn = unschedulable_update(pod, &reason, Some(&node), self.context);
+        let mut txn = unschedulable_update(pod, &verdict, self.context);
         if txn.compares.is_empty() {
             txn = txn.expect(key.clone(), Some(*modified)); // Preempt only if the pending pod still exists unchanged.
         }
@@ -257,21 +272,17 @@ impl SchedulingPass<'_> {
             self.preempted.add(victim);
         }
         self.decision.propose(txn);
-        self.decision.explain(key, reason);
     }
 }
 
 /// Returns a transaction that sets a pod's `Unschedulable` condition and nominated node. It is
 /// empty if both are unchanged.
-fn unschedulable_update(pod: &PodInfo, reason: &str, nominated: Option<&str>, context: &ReconcileContext<'_>) -> Txn {
-    let before = &pod.stored.object;
-    let status = before.as_pod().status();
-    if status.condition("PodScheduled").is_some_and(|scheduled| scheduled.message() == Some(reason))
-        && status.nominated_node_name() == nominated
-    {
+fn unschedulable_update(pod: &PodInfo, verdict: &Verdict, context: &ReconcileContext<'_>) -> Txn {
+    if verdict.is_reported(pod) {
         return Txn::new();
     }
-    let mut waiting = before.clone();
+    let (reason, nominated) = (&verdict.reason, verdict.nominated.as_deref());
+    let mut waiting = pod.stored.object.clone();
     let unschedulable = Condition { kind: "PodScheduled", status: "False", reason: "Unschedulable", message: reason };
     set_condition(&mut waiting, unschedulable, context.wall);
     match nominated {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_objects::{
-    kinds::{DEPLOYMENTS, JOBS, NODES, PODS, Registry},
+    kinds::{DEPLOYMENTS, JOBS, Kind, NODES, PODS, Registry},
     object::Object,
     snapshot::{Snapshot, Stored},
     workload::job::generate_selector,
@@ -29,8 +29,9 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
-    controllers::{Controller, reconcile_all},
+    controllers::{ReconcileCluster, ReconcileObject},
     decision::{Decision, ReconcileContext},
+    manager::ControllerManager,
     object::edit::{Condition, set_condition},
     scheduler::Scheduler,
     state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},
@@ -54,6 +55,7 @@ pub(crate) struct Cluster {
     /// Nodes whose agents and heartbeats cannot reach the leader.
     pub(crate) partitioned: Vec<String>,
     random: SeededRandom,
+    controllers: RefCell<ControllerManager>,
     scheduler: RefCell<Scheduler>,
 }
 
@@ -76,6 +78,7 @@ impl Cluster {
             node_clock_offset: 0,
             partitioned: Vec::new(),
             random: SeededRandom::new(1),
+            controllers: RefCell::default(),
             scheduler: RefCell::default(),
         };
         for number in 1..=count {
@@ -121,9 +124,13 @@ impl Cluster {
     }
 
     /// Runs all controllers and the scheduler on the same snapshot. Drops bindings that the
-    /// controllers' writes would make stale.
+    /// controllers' writes would make stale. Checks the incremental result against a full pass.
     pub(crate) fn decide(&self) -> Decision {
-        let mut decision = reconcile_all(&self.state(), &self.context());
+        let (state, context, mut controllers) = (self.state(), self.context(), self.controllers.borrow_mut());
+        controllers.observations_changed();
+        controllers.enqueue(&state, &context);
+        assert_eq!(controllers.missed_updates(&state, &context), [""; 0]);
+        let mut decision = controllers.reconcile(&state, &context);
         let bindings = self.scheduler.borrow_mut().reconcile(&self.objects, &self.context());
         let written: BTreeSet<_> =
             decision.operations.iter().flat_map(|txn| &txn.writes).map(Write::key).cloned().collect();
@@ -133,8 +140,15 @@ impl Cluster {
         decision
     }
 
-    pub(crate) fn decide_with(&self, controller: Controller) -> Decision {
+    pub(crate) fn decide_with(&self, controller: ReconcileCluster) -> Decision {
         controller(&self.state(), &self.context())
+    }
+
+    /// Runs one controller on all objects of a kind.
+    pub(crate) fn decide_each(&self, kind: &Kind, controller: ReconcileObject) -> Decision {
+        let mut decision = Decision::default();
+        self.objects.list(kind).for_each(|stored| controller(&self.state(), &self.context(), stored, &mut decision));
+        decision
     }
 
     /// Creates or replaces an object, as the API would.

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    kinds::{CRONJOBS, JOBS},
+    kinds::JOBS,
     object::Object,
     snapshot::Stored,
     workload::{cron_schedule::Schedule, job},
@@ -35,7 +35,7 @@ use crate::{
     },
     state::ClusterState,
     workload::{
-        owner_index::{by_controller, controlled_by, namespace_accepts_objects},
+        owner_index::{controlled_by, namespace_accepts_objects},
         pod_template::TxnBudget,
     },
 };
@@ -52,18 +52,21 @@ const RECENT_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of Jobs that one decision deletes under the `Replace` policy.
 const MAX_REPLACED_JOBS: usize = 32;
 
-/// Reconciles CronJobs: creates the Jobs that are due and prunes the history.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let owned = by_controller(state.objects, &JOBS);
-    for cron in state.objects.list(&CRONJOBS).filter(|cron| !cron.object.is_terminating()) {
-        let jobs = owned.get(cron.object.uid()).map_or(&[][..], Vec::as_slice);
-        match Spec::parse(&cron.object, context.wall) {
-            Ok(spec) => reconcile_cronjob(state, context, cron, &spec, jobs, &mut decision),
-            Err(reason) => decision.explain(&cron.key, reason),
-        }
+/// Reconciles a CronJob: creates the Job that is due and prunes the history.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    cron: &Stored,
+    decision: &mut Decision,
+) {
+    if cron.object.is_terminating() {
+        return;
     }
-    decision
+    let jobs = state.objects.controlled_by(&JOBS, &cron.object);
+    match Spec::parse(&cron.object, context.wall) {
+        Ok(spec) => reconcile_cronjob(state, context, cron, &spec, &jobs, decision),
+        Err(reason) => decision.explain(&cron.key, reason),
+    }
 }
 
 fn reconcile_cronjob(

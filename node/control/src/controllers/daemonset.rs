@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    kinds::{CONTROLLERREVISIONS, DAEMONSETS, NODES, PODS},
+    kinds::{CONTROLLERREVISIONS, NODES, PODS},
     object::Object,
     snapshot::Stored,
 };
@@ -25,7 +25,7 @@ use crate::{
     object::{edit::update_as_lock, event, pod::delete_pod},
     state::ClusterState,
     workload::{
-        adoption::{ControllerIndex, selector},
+        adoption::{Adopter, selector},
         controller_revision::{REVISION, RevisionHistory},
         owner_index::namespace_accepts_objects,
         pod_template::TxnBudget,
@@ -57,30 +57,28 @@ struct NodeAction<'a> {
     create: Option<u32>,
 }
 
-/// Reconciles DaemonSets: creates and deletes pods, and updates each set's status.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let mut sets = state.objects.list(&DAEMONSETS).filter(|set| !set.object.is_terminating()).peekable();
-    if sets.peek().is_none() {
-        return decision;
+/// Reconciles a DaemonSet: creates and deletes pods, and updates its status.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    set: &Stored,
+    decision: &mut Decision,
+) {
+    if set.object.is_terminating() {
+        return;
     }
-    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(state, kind));
-    for set in sets {
-        let parsed = selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?)));
-        match parsed {
-            Ok((selector, mut spec)) => {
-                let pods = pods.claim(set, &selector, &mut decision);
-                let revisions = revisions.claim(set, &selector, &mut decision);
-                let revisions = RevisionHistory::new(state.objects, set, &revisions, Some(&spec.revision), context);
-                if let Some(revision) = revisions.as_ref().ok().and_then(|revisions| revisions.latest.label(REVISION)) {
-                    spec.revision = revision.to_owned();
-                }
-                reconcile_set(state, context, set, &spec, &pods, revisions, &mut decision);
-            }
-            Err(reason) => decision.explain(&set.key, reason),
-        }
+    let (selector, mut spec) =
+        match selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?))) {
+            Ok(parsed) => parsed,
+            Err(reason) => return decision.explain(&set.key, reason),
+        };
+    let adopter = Adopter { objects: state.objects, owner: set, selector: &selector };
+    let [pods, revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| adopter.claim(kind, decision));
+    let revisions = RevisionHistory::new(state.objects, set, &revisions, Some(&spec.revision), context);
+    if let Some(revision) = revisions.as_ref().ok().and_then(|revisions| revisions.latest.label(REVISION)) {
+        spec.revision = revision.to_owned();
     }
-    decision
+    reconcile_set(state, context, set, &spec, &pods, revisions, decision);
 }
 
 fn reconcile_set(

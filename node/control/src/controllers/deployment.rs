@@ -12,7 +12,7 @@
 use std::borrow::Cow;
 
 use quorate_objects::{
-    kinds::{DEPLOYMENTS, PODS, REPLICASETS},
+    kinds::REPLICASETS,
     object::Object,
     snapshot::{Snapshot, Stored},
     workload::rollout::{
@@ -35,8 +35,8 @@ use crate::{
     },
     state::ClusterState,
     workload::{
-        adoption::{ControllerIndex, selector},
-        owner_index::{by_controller, namespace_accepts_objects},
+        adoption::{Adopter, selector},
+        owner_index::namespace_accepts_objects,
         pod_template::TxnBudget,
     },
 };
@@ -51,31 +51,28 @@ mod template;
 /// Maximum number of old sets that one decision deletes.
 const MAX_PRUNED_SETS: usize = 16;
 
-/// Reconciles Deployments: takes the next step of every rollout.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let mut sets = ControllerIndex::new(state, &REPLICASETS);
-    let pods = by_controller(state.objects, &PODS);
-    for deployment in state.objects.list(&DEPLOYMENTS) {
-        if deployment.object.is_terminating() {
-            continue;
-        }
-        let parsed = selector(&deployment.object)
-            .and_then(|selector| Ok((selector, Spec::parse(&deployment.object, state.objects)?)));
-        let (selector, spec) = match parsed {
-            Ok(parsed) => parsed,
-            Err(reason) => {
-                decision.explain(&deployment.key, reason);
-                continue;
-            }
-        };
-        let owned = sets.claim(deployment, &selector, &mut decision);
-        let owned = owned.iter().filter(|set| !set.object.is_terminating());
-        let mut owned: Vec<SetState<'_>> = owned.map(|set| SetState::new(set, &pods, state, context)).collect();
-        owned.sort_by_key(|set| (set.created(), set.before.object.name().to_owned()));
-        reconcile_deployment(state, context, deployment, &spec, owned, &mut decision);
+/// Reconciles a Deployment: takes the next step of its rollout.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    deployment: &Stored,
+    decision: &mut Decision,
+) {
+    if deployment.object.is_terminating() {
+        return;
     }
-    decision
+    let parsed = selector(&deployment.object)
+        .and_then(|selector| Ok((selector, Spec::parse(&deployment.object, state.objects)?)));
+    let (selector, spec) = match parsed {
+        Ok(parsed) => parsed,
+        Err(reason) => return decision.explain(&deployment.key, reason),
+    };
+    let owned =
+        Adopter { objects: state.objects, owner: deployment, selector: &selector }.claim(&REPLICASETS, decision);
+    let owned = owned.iter().filter(|set| !set.object.is_terminating());
+    let mut owned: Vec<SetState<'_>> = owned.map(|set| SetState::new(set, state, context, decision)).collect();
+    owned.sort_by_key(|set| (set.created(), set.before.object.name().to_owned()));
+    reconcile_deployment(state, context, deployment, &spec, owned, decision);
 }
 
 /// Returns whether a Deployment keeps each old pod until a new one is available (`maxUnavailable`

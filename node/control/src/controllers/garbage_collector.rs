@@ -14,8 +14,8 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
-use serde_json::Value;
 
+pub(crate) use self::dependents::{awaits_dependents, propagate_deletion};
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
@@ -27,65 +27,43 @@ use crate::{
 
 mod dependents;
 
-/// Deletes objects whose owners or nodes no longer exist.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    dependents::propagate_deletion(state.objects, state.registry, context, &mut decision);
-    let mut owners = OwnerLookup { objects: state.objects, registry: state.registry, last_live: None };
-    for stored in state.objects.all() {
-        let is_pod = PODS.matches_key(&stored.key);
-        let txn = if let Some(without_node) = is_pod.then(|| node_absent(state.objects, &stored.object)).flatten() {
-            force_delete(without_node, stored, context.wall)
-        } else if let Some(absences) = owners.owners_absent(stored) {
-            if is_pod { delete_pod(absences, stored, context.wall) } else { delete(absences, stored, context.wall) }
-        } else if is_pod {
-            continue;
-        } else if stored.object.is_terminating()
-            && !NAMESPACES.matches_key(&stored.key)
-            && stored.object.finalizers().is_empty()
-        {
-            delete(Txn::new(), stored, context.wall)
-        } else {
-            continue;
+/// Returns whether an object depends on another one or is terminating.
+pub(crate) fn is_collectable(Stored { key, object, .. }: &Stored) -> bool {
+    object.is_owned() || object.is_terminating() || PODS.matches_key(key) || ADDRESSES.matches_key(key)
+}
+
+/// Deletes an object if its owners or its node no longer exist.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    stored: &Stored,
+    decision: &mut Decision,
+) {
+    let is_pod = PODS.matches_key(&stored.key);
+    if let Some(without_node) = is_pod.then(|| node_absent(state.objects, &stored.object)).flatten() {
+        decision.propose(force_delete(without_node, stored, context.wall));
+    } else if let Some(absences) = owners_absent(state.objects, state.registry, stored) {
+        let remove = if is_pod { delete_pod } else { delete };
+        decision.propose(remove(absences, stored, context.wall));
+    } else if !is_pod
+        && stored.object.is_terminating()
+        && !NAMESPACES.matches_key(&stored.key)
+        && stored.object.finalizers().is_empty()
+    {
+        decision.propose(delete(Txn::new(), stored, context.wall));
+    }
+}
+
+/// Returns compares that assert the absence of all owners of an object. Returns `None` if it has no
+/// owners or one of them exists.
+fn owners_absent(objects: &Snapshot, registry: &Registry, Stored { key, object, .. }: &Stored) -> Option<Txn> {
+    if ADDRESSES.matches_key(key) {
+        return match address_owner(object, registry) {
+            Some((namespace, owner)) => all_absent(objects, registry, namespace, &[owner]),
+            None => pod_cidr_unused(objects, object),
         };
-        decision.propose(txn);
     }
-    decision
-}
-
-/// Checks whether the owners of successive objects exist.
-struct OwnerLookup<'a> {
-    objects: &'a Snapshot,
-    registry: &'a Registry,
-    /// The namespace and owner references of the last object with a live owner. The pods of a set
-    /// are adjacent in key order, so their owner is looked up once.
-    last_live: Option<(Option<&'a str>, &'a [Value])>,
-}
-
-impl<'a> OwnerLookup<'a> {
-    /// Returns compares that assert the absence of all owners of an object. Returns `None` if it
-    /// has no owners or one of them exists.
-    fn owners_absent(&mut self, stored: &'a Stored) -> Option<Txn> {
-        let object = &stored.object;
-        if ADDRESSES.matches_key(&stored.key) {
-            return match address_owner(object, self.registry) {
-                Some((namespace, owner)) => all_absent(self.objects, self.registry, namespace, &[owner]),
-                None => pod_cidr_unused(self.objects, object),
-            };
-        }
-        if !object.is_owned() {
-            return None;
-        }
-        let references = Some((object.namespace(), object.items(&["metadata", "ownerReferences"])));
-        if self.last_live == references {
-            return None;
-        }
-        let gone = all_absent(self.objects, self.registry, object.namespace(), &object.owners());
-        if gone.is_none() {
-            self.last_live = references;
-        }
-        gone
-    }
+    object.is_owned().then(|| all_absent(objects, registry, object.namespace(), &object.owners()))?
 }
 
 /// Returns compares that assert the absence of all `owners`, or `None` if one exists.
@@ -94,11 +72,11 @@ fn all_absent(objects: &Snapshot, registry: &Registry, namespace: Option<&str>, 
     for owner in owners {
         let kind = registry.by_type_meta(&owner.api_version, &owner.kind)?;
         let key = kind.key(namespace, &owner.name).ok()?;
-        let found = objects.get(&key);
-        if found.is_some_and(|found| found.object.uid() == owner.uid) {
+        if objects.uid(&key) == Some(&owner.uid) {
             return None;
         }
-        absences = absences.expect(key, found.map(|other| other.modified));
+        let namesake = objects.get(&key).map(|other| other.modified);
+        absences = absences.expect(key, namesake);
     }
     Some(absences)
 }
@@ -137,7 +115,7 @@ fn node_absent(objects: &Snapshot, pod: &Object) -> Option<Txn> {
     match pod.as_pod().node_name() {
         Some(node) => {
             let key = NODES.key(None, node).ok()?;
-            objects.get(&key).is_none().then(|| Txn::new().expect(key, None))
+            objects.uid(&key).is_none().then(|| Txn::new().expect(key, None))
         }
         None => pod.is_terminating().then(Txn::new),
     }

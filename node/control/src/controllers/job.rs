@@ -9,10 +9,11 @@
 //! Invariant: until a Job finishes, every transaction that writes one of its pods also compares and
 //! writes the Job. Two decisions on the same snapshot create and count pods once.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use quorate_objects::{
     kinds::{JOBS, PODS},
+    object::Object,
     snapshot::Stored,
 };
 use quorate_proto::{
@@ -33,10 +34,7 @@ use crate::{
         event,
     },
     state::ClusterState,
-    workload::{
-        owner_index::{by_controller, namespace_accepts_objects},
-        pod_template::TxnBudget,
-    },
+    workload::{owner_index::namespace_accepts_objects, pod_template::TxnBudget},
 };
 
 mod backoff;
@@ -52,26 +50,41 @@ mod status;
 /// mistake early and keeps the transaction small.
 const MAX_PODS_PER_STEP: usize = 40;
 
-/// Reconciles Jobs: creates, deletes and counts their pods.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let owned = by_controller(state.objects, &PODS);
-    let mut counting: BTreeSet<&str> = BTreeSet::new();
-    for job in state.objects.list(&JOBS).filter(|job| !job.object.is_terminating()) {
-        if let Some(finished) = completion::finished_at(&job.object) {
-            delete_after_ttl(job, finished, context, &mut decision);
-            continue;
-        }
-        counting.insert(job.object.uid());
-        let pods = owned.get(job.object.uid()).map_or(&[][..], Vec::as_slice);
-        reconcile_job(state, context, job, pods, &mut decision);
+/// Reconciles a Job: creates, deletes and counts its pods.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    job: &Stored,
+    decision: &mut Decision,
+) {
+    if job.object.is_terminating() {
+        return;
     }
-    for pod in state.objects.list(&PODS).filter(|pod| is_tracked(&pod.object)) {
-        if pod.object.controller_uid().is_none_or(|job| !counting.contains(job)) {
-            decision.propose(new_pod::release(Txn::new(), pod));
-        }
+    match completion::finished_at(&job.object) {
+        Some(finished) => delete_after_ttl(job, finished, context, decision),
+        None => reconcile_job(state, context, job, &state.objects.controlled_by(&PODS, &job.object), decision),
     }
-    decision
+}
+
+/// Returns whether an object is a pod that has the Job tracking finalizer.
+pub(crate) fn is_tracked_pod(stored: &Stored) -> bool {
+    PODS.matches_key(&stored.key) && is_tracked(&stored.object)
+}
+
+/// Removes the tracking finalizer of a pod that no Job will count.
+pub(crate) fn release_abandoned_pod(
+    state: &ClusterState<'_>,
+    _: &ReconcileContext<'_>,
+    pod: &Stored,
+    decision: &mut Decision,
+) {
+    let job = pod.object.controller().and_then(|owner| state.objects.find(&JOBS, pod.object.namespace(), &owner.name));
+    let is_counting = |job: &Object| {
+        pod.object.is_controlled_by(job) && !job.is_terminating() && completion::finished_at(job).is_none()
+    };
+    if !job.is_some_and(|job| is_counting(&job.object)) {
+        decision.propose(new_pod::release(Txn::new(), pod));
+    }
 }
 
 /// Deletes a finished Job once `ttlSecondsAfterFinished` has elapsed.

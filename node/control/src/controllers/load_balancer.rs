@@ -12,9 +12,10 @@ use std::collections::BTreeSet;
 
 use quorate_objects::{
     endpoints::{Protocol, load_balancer_port_owners, load_balancer_ports},
-    kinds::{NODES, PODS, SERVICES},
+    kinds::{NODES, PODS},
+    meta::selector::Selector,
     object::Object,
-    snapshot::Snapshot,
+    snapshot::{Flag, Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
@@ -31,46 +32,41 @@ use crate::{
 /// Label that excludes a node from load balancers, regardless of its value.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// Reconciles `status.loadBalancer` of all Services.
-pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let owners = load_balancer_port_owners(state.objects);
-    let pod_ports = if owners.is_empty() { Vec::new() } else { pod_host_ports(state.objects) };
-    for service in state.objects.list(&SERVICES) {
-        let requested = load_balancer_ports(&service.object);
-        let mut owned = requested.iter().filter_map(|port| Some((port.1, owners.get(port)?)));
-        let taken = owned.find(|(_, owner)| owner.key != service.key);
-        let mut ingress = Vec::new();
-        if let Some((port, owner)) = taken {
-            decision.explain(&service.key, conflict_message(port, &owner.object));
-        } else if !requested.is_empty() {
-            let conflicts = |pod: &Object| !selects(&service.object, pod);
-            let pod_ports: Vec<_> =
-                pod_ports.iter().filter(|(port, pod)| requested.contains(port) && conflicts(pod)).collect();
-            if let Some(((_, port), pod)) = pod_ports.first() {
-                let node = pod.as_pod().node_name().unwrap_or_default();
-                decision.explain(
-                    &service.key,
-                    format!("port {port} on node {node} is used by pod {}", namespaced_name(pod)),
-                );
-            }
-            let is_free =
-                |node: &Object| pod_ports.iter().all(|(_, pod)| pod.as_pod().node_name() != Some(node.name()));
-            ingress = addresses(state.objects, &service.object, is_free);
-        }
-        let current = service.object.items(&["status", "loadBalancer", "ingress"]);
-        if current == ingress {
-            continue;
-        }
-        let mut changed = service.object.clone();
-        if ingress.is_empty() {
-            changed.unset(&["status", "loadBalancer"]);
-        } else {
-            changed.set(&["status", "loadBalancer", "ingress"], ingress);
-        }
-        decision.propose(update(Txn::new(), service, &changed));
+/// Reconciles `status.loadBalancer` of a Service.
+pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>, service: &Stored, decision: &mut Decision) {
+    let ingress = ingress(state.objects, service, decision);
+    if service.object.items(&["status", "loadBalancer", "ingress"]) == ingress {
+        return;
     }
-    decision
+    let mut changed = service.object.clone();
+    if ingress.is_empty() {
+        changed.unset(&["status", "loadBalancer"]);
+    } else {
+        changed.set(&["status", "loadBalancer", "ingress"], ingress);
+    }
+    decision.propose(update(Txn::new(), service, &changed));
+}
+
+/// Returns the addresses to publish for a Service, and explains any conflict over its ports.
+fn ingress(objects: &Snapshot, service: &Stored, decision: &mut Decision) -> Vec<Value> {
+    let requested = load_balancer_ports(&service.object);
+    if requested.is_empty() {
+        return Vec::new();
+    }
+    let owners = load_balancer_port_owners(objects);
+    let mut owned = requested.iter().filter_map(|port| Some((port.1, owners.get(port)?)));
+    if let Some((port, owner)) = owned.find(|(_, owner)| owner.key != service.key) {
+        decision.explain(&service.key, conflict_message(port, &owner.object));
+        return Vec::new();
+    }
+    let mut conflicts = pod_host_ports(objects);
+    conflicts.retain(|(port, pod)| requested.contains(port) && !selects(&service.object, pod));
+    if let Some(((_, port), pod)) = conflicts.first() {
+        let node = pod.as_pod().node_name().unwrap_or_default();
+        decision.explain(&service.key, format!("port {port} on node {node} is used by pod {}", namespaced_name(pod)));
+    }
+    let is_free = |node: &Object| conflicts.iter().all(|(_, pod)| pod.as_pod().node_name() != Some(node.name()));
+    addresses(objects, &service.object, is_free)
 }
 
 /// Returns a message if a Service uses one of a pod's host ports on all nodes. A Service that
@@ -106,7 +102,7 @@ fn selects(service: &Object, pod: &Object) -> bool {
 
 /// Returns the host ports of all active, bound pods.
 fn pod_host_ports(objects: &Snapshot) -> Vec<((Protocol, u16), &Object)> {
-    let pods = objects.list(&PODS).map(|pod| &pod.object);
+    let pods = objects.flagged(Flag::HostPortPod).map(|pod| &pod.object);
     let bound = pods.filter(|pod| pod.as_pod().is_active() && pod.as_pod().node_name().is_some());
     let ports =
         bound.flat_map(|pod| host_ports(pod).into_iter().filter_map(move |port| Some((port.external_port()?, pod))));
@@ -117,7 +113,11 @@ fn pod_host_ports(objects: &Snapshot) -> Vec<((Protocol, u16), &Object)> {
 fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> bool) -> Vec<Value> {
     let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
     let endpoint_nodes: Option<BTreeSet<&str>> = is_local.then(|| {
-        let pods = objects.list_in(&PODS, service.namespace().unwrap_or_default()).map(|pod| &pod.object);
+        let selector = Selector::from_labels(service.strings(&["spec", "selector"]));
+        let pods = objects
+            .select(&PODS, service.namespace().unwrap_or_default(), &selector)
+            .into_iter()
+            .map(|pod| &pod.object);
         pods.filter(|pod| pod.as_pod().is_active() && pod.as_pod().is_ready() && selects(service, pod))
             .filter_map(|pod| pod.as_pod().node_name())
             .collect()

@@ -7,7 +7,7 @@
 //! Invariant: a namespace is removed only when it is empty, and nothing is created in a terminating
 //! namespace.
 
-use quorate_objects::kinds::{NAMESPACES, PODS};
+use quorate_objects::{kinds::PODS, snapshot::Stored};
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
@@ -16,34 +16,35 @@ use crate::{
     state::ClusterState,
 };
 
-/// Deletes the contents of terminating namespaces, and then the namespaces.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    for namespace in state.objects.list(&NAMESPACES) {
-        if !namespace.object.is_terminating() {
-            continue;
-        }
-        let mut left = Vec::new();
-        let has_pods = state.objects.list_in(&PODS, namespace.object.name()).next().is_some();
-        for kind in state.registry.namespaced().filter(|kind| !has_pods || *kind == &PODS) {
-            let contents: Vec<_> = state.objects.list_in(kind, namespace.object.name()).collect();
-            let remove = if kind == &PODS { delete_pod } else { delete };
-            decision.propose_each(contents.iter().map(|stored| remove(Txn::new(), stored, context.wall)));
-            if !contents.is_empty() {
-                left.push(format!(
-                    "{} {}",
-                    contents.len(),
-                    if contents.len() == 1 { &kind.singular } else { &kind.plural }
-                ));
-            }
-        }
-        if left.is_empty() {
-            decision.propose(delete(Txn::new(), namespace, context.wall));
-        } else {
-            decision.explain(&namespace.key, format!("waiting for {} to be deleted", left.join(", ")));
+/// Deletes the contents of a terminating namespace, and then the namespace.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    namespace: &Stored,
+    decision: &mut Decision,
+) {
+    if !namespace.object.is_terminating() {
+        return;
+    }
+    let mut left = Vec::new();
+    let has_pods = state.objects.list_in(&PODS, namespace.object.name()).next().is_some();
+    for kind in state.registry.namespaced().filter(|kind| !has_pods || *kind == &PODS) {
+        let contents: Vec<_> = state.objects.list_in(kind, namespace.object.name()).collect();
+        let remove = if kind == &PODS { delete_pod } else { delete };
+        decision.propose_each(contents.iter().map(|stored| remove(Txn::new(), stored, context.wall)));
+        if !contents.is_empty() {
+            left.push(format!(
+                "{} {}",
+                contents.len(),
+                if contents.len() == 1 { &kind.singular } else { &kind.plural }
+            ));
         }
     }
-    decision
+    if left.is_empty() {
+        decision.propose(delete(Txn::new(), namespace, context.wall));
+    } else {
+        decision.explain(&namespace.key, format!("waiting for {} to be deleted", left.join(", ")));
+    }
 }
 
 #[cfg(test)]

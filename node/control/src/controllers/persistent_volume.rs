@@ -8,12 +8,10 @@
 //! Invariant: a volume is released only if the snapshot has no claim with the UID that it is bound
 //! to.
 
-use std::collections::BTreeMap;
-
 use quorate_objects::{
-    kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, STORAGECLASSES},
+    kinds::STORAGECLASSES,
     object::Object,
-    persistent_volume::{self, DEFAULT_CLASS},
+    persistent_volume::DEFAULT_CLASS,
     snapshot::{Snapshot, Stored},
 };
 
@@ -27,42 +25,29 @@ mod claim;
 mod provision;
 mod reclaim;
 
-/// Reconciles all claims and volumes.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let mut claims = state.objects.list(&PERSISTENTVOLUMECLAIMS).peekable();
-    if claims.peek().is_some() {
-        let users = ClaimUsers::new(state.objects);
-        for claim in claims {
-            claim::reconcile(state.objects, claim, users.for_claim(&claim.object), context, &mut decision);
-        }
-    }
-    for volume in state.objects.list(&PERSISTENTVOLUMES) {
-        reclaim::reconcile(state.objects, volume, context, &mut decision);
-    }
-    decision
+/// Reconciles a PersistentVolumeClaim.
+pub(crate) fn reconcile_claim(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    claim: &Stored,
+    decision: &mut Decision,
+) {
+    claim::reconcile(state.objects, claim, &claim_users(state.objects, &claim.object), context, decision);
 }
 
-/// The unfinished pods that use each claim, by namespace and claim name.
-#[derive(Debug)]
-pub(crate) struct ClaimUsers<'a>(BTreeMap<(&'a str, &'a str), Vec<&'a Object>>);
+/// Reconciles a PersistentVolume.
+pub(crate) fn reconcile_volume(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    volume: &Stored,
+    decision: &mut Decision,
+) {
+    reclaim::reconcile(state.objects, volume, context, decision);
+}
 
-impl<'a> ClaimUsers<'a> {
-    /// Indexes all pods.
-    pub(crate) fn new(objects: &'a Snapshot) -> Self {
-        let mut users: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for pod in objects.list(&PODS).map(|pod| &pod.object).filter(|pod| !pod.as_pod().is_finished()) {
-            for claim in persistent_volume::claims(pod) {
-                users.entry((pod.namespace().unwrap_or_default(), claim)).or_default().push(pod);
-            }
-        }
-        Self(users)
-    }
-
-    /// Returns the pods that use a claim.
-    pub(crate) fn for_claim<'s>(&'s self, claim: &'s Object) -> &'s [&'s Object] {
-        self.0.get(&(claim.namespace().unwrap_or_default(), claim.name())).map_or(&[], Vec::as_slice)
-    }
+/// Returns the unfinished pods that use a claim.
+pub(crate) fn claim_users<'a>(objects: &'a Snapshot, claim: &Object) -> Vec<&'a Object> {
+    objects.pods_using_claim(claim).map(|pod| &pod.object).filter(|pod| !pod.as_pod().is_finished()).collect()
 }
 
 /// Returns the storage class that a claim names, or the default class.

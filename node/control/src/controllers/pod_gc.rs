@@ -3,7 +3,7 @@
 //! An evicted pod is retained to show the cause, so repeated evictions accumulate pods. The newest
 //! [`MAX_EVICTED_PODS`] are retained. Other finished pods are left to their owner or the user.
 
-use quorate_objects::kinds::PODS;
+use quorate_objects::snapshot::Flag;
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
@@ -20,9 +20,8 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let mut decision = Decision::default();
     let mut evicted: Vec<_> = state
         .objects
-        .list(&PODS)
+        .flagged(Flag::EvictedPod)
         .filter(|pod| pod.object.as_pod().is_finished() && !pod.object.is_terminating())
-        .filter(|pod| pod.object.as_pod().status().reason() == Some("Evicted"))
         .collect();
     if evicted.len() > MAX_EVICTED_PODS {
         evicted.sort_by_cached_key(|pod| (time(&pod.object, &["metadata", "creationTimestamp"]), pod.modified));
@@ -34,6 +33,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::PODS;
     use serde_json::json;
 
     use super::*;

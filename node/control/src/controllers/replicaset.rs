@@ -9,12 +9,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{
-    kinds::{PODS, REPLICASETS},
-    meta::selector::Selector,
-    object::Object,
-    snapshot::Stored,
-};
+use quorate_objects::{kinds::PODS, object::Object, snapshot::Stored};
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
 
@@ -28,7 +23,7 @@ use crate::{
     },
     state::ClusterState,
     workload::{
-        adoption::{ControllerIndex, selector},
+        adoption::{Adopter, selector},
         owner_index::namespace_accepts_objects,
         pod_template::{self, TxnBudget},
     },
@@ -43,29 +38,19 @@ pub(crate) const MAX_PODS_PER_STEP: usize = 25;
 /// The condition type of a set that cannot create its pods.
 pub(crate) const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Reconciles ReplicaSets: creates and deletes pods, and updates each set's status.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let mut pods = ControllerIndex::new(state, &PODS);
-    for set in state.objects.list(&REPLICASETS) {
-        match selector(&set.object) {
-            Ok(selector) => reconcile_set(state, context, set, &selector, &mut pods, &mut decision),
-            Err(reason) => decision.explain(&set.key, reason),
-        }
-    }
-    decision
-}
-
-fn reconcile_set<'a>(
-    state: &ClusterState<'a>,
+/// Reconciles a ReplicaSet: creates and deletes pods, and updates its status.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
     set: &Stored,
-    selector: &Selector,
-    pods: &mut ControllerIndex<'a>,
     decision: &mut Decision,
 ) {
+    let selector = match selector(&set.object) {
+        Ok(selector) => selector,
+        Err(reason) => return decision.explain(&set.key, reason),
+    };
     let terminating = set.object.is_terminating();
-    let mut active = pods.claim(set, selector, decision);
+    let mut active = Adopter { objects: state.objects, owner: set, selector: &selector }.claim(&PODS, decision);
     active.retain(|pod| pod.object.as_pod().is_active());
 
     let desired = usize::try_from(number(&set.object, &["spec", "replicas"]).unwrap_or(1)).unwrap_or_default();

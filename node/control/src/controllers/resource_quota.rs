@@ -3,7 +3,7 @@
 //! Usage increases in the transaction that creates an object. This controller recounts it to
 //! account for deletions, and writes the status only if it differs.
 
-use quorate_objects::{admission::with_quota_status, kinds::RESOURCEQUOTAS};
+use quorate_objects::{admission::with_quota_status, snapshot::Stored};
 use quorate_proto::kv::txn::Txn;
 
 use crate::{
@@ -12,13 +12,9 @@ use crate::{
     state::ClusterState,
 };
 
-/// Reconciles the status of all ResourceQuotas.
-pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    for quota in state.objects.list(&RESOURCEQUOTAS) {
-        decision.propose(update(Txn::new(), quota, &with_quota_status(quota, state.objects, state.registry)));
-    }
-    decision
+/// Reconciles the status of a ResourceQuota.
+pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>, quota: &Stored, decision: &mut Decision) {
+    decision.propose(update(Txn::new(), quota, &with_quota_status(quota, state.objects, state.registry)));
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@
 //! step.
 
 use quorate_objects::{
-    kinds::{CONTROLLERREVISIONS, PODS, STATEFULSETS},
+    kinds::{CONTROLLERREVISIONS, PODS},
     object::Object,
     persistent_volume::MAX_CLAIMS,
     snapshot::Stored,
@@ -27,7 +27,7 @@ use crate::{
     object::{edit::update_as_lock, event},
     state::ClusterState,
     workload::{
-        adoption::{ControllerIndex, selector},
+        adoption::{Adopter, selector},
         controller_revision::{REVISION, RevisionHistory},
         owner_index::namespace_accepts_objects,
         pod_template::TxnBudget,
@@ -49,35 +49,29 @@ const MAX_PODS_PER_STEP: usize = 25;
 /// with its claims and the update of the set.
 const OPERATION_LIMIT: usize = MAX_OPERATIONS - 2 * (MAX_CLAIMS + 2);
 
-/// Reconciles StatefulSets: creates and deletes pods, and updates each set's status.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let mut sets = state.objects.list(&STATEFULSETS).filter(|set| !set.object.is_terminating()).peekable();
-    if sets.peek().is_none() {
-        return decision;
+/// Reconciles a StatefulSet: creates and deletes pods, and updates its status.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    set: &Stored,
+    decision: &mut Decision,
+) {
+    if set.object.is_terminating() {
+        return;
     }
-    let [mut pods, mut revisions] = [&PODS, &CONTROLLERREVISIONS].map(|kind| ControllerIndex::new(state, kind));
-    for set in sets {
-        let parsed = selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?)));
-        let (selector, spec) = match parsed {
-            Ok(parsed) => parsed,
-            Err(reason) => {
-                decision.explain(&set.key, reason);
-                continue;
-            }
-        };
-        let is_member_name = |name: &str| ordinal::parse(&set.object, name).is_some();
-        let pods = pods.claim_named(set, &selector, is_member_name, &mut decision);
-        let revisions = revisions.claim(set, &selector, &mut decision);
-        match RevisionHistory::new(state.objects, set, &revisions, None, context) {
-            Ok(revisions) => {
-                let set = SetReconciler { set, spec: &spec, revisions: &revisions, state, context };
-                set.reconcile(&pods, &mut decision);
-            }
-            Err(reason) => decision.explain(&set.key, reason),
+    let (selector, spec) = match selector(&set.object).and_then(|selector| Ok((selector, Spec::parse(&set.object)?))) {
+        Ok(parsed) => parsed,
+        Err(reason) => return decision.explain(&set.key, reason),
+    };
+    let adopter = Adopter { objects: state.objects, owner: set, selector: &selector };
+    let pods = adopter.claim_named(&PODS, |name| ordinal::parse(&set.object, name).is_some(), decision);
+    let revisions = adopter.claim(&CONTROLLERREVISIONS, decision);
+    match RevisionHistory::new(state.objects, set, &revisions, None, context) {
+        Ok(revisions) => {
+            SetReconciler { set, spec: &spec, revisions: &revisions, state, context }.reconcile(&pods, decision);
         }
+        Err(reason) => decision.explain(&set.key, reason),
     }
-    decision
 }
 
 /// A StatefulSet with the inputs of its reconcile.

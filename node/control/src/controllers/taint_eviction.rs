@@ -26,7 +26,7 @@ use std::{
 
 use quorate_objects::{
     k8s::api::core::v1::{Taint, Toleration},
-    kinds::{NODES, PODS},
+    kinds::NODES,
     object::Object,
     pod::{CONTAINERS_ENDED, FORCED},
     snapshot::Stored,
@@ -73,12 +73,9 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let began = state.leader_start_time(context);
     let nodes = state.objects.list(&NODES).map(|node| (node.object.name(), TaintedNode::new(node, &outage, state)));
     let tainted: BTreeMap<&str, TaintedNode<'_>> = nodes.filter(|(_, node)| node.is_affected()).collect();
-    if tainted.is_empty() {
-        return decision;
-    }
     let mut recounted = BTreeSet::new();
-    for pod in state.objects.list(&PODS) {
-        let Some(tainted) = pod.object.as_pod().node_name().and_then(|node| tainted.get(node)) else { continue };
+    let pods = tainted.iter().flat_map(|(name, node)| state.objects.pods_on_node(name).map(move |pod| (pod, node)));
+    for (pod, tainted) in pods {
         let tolerations = tainted.effective_tolerations(&pod.object);
         if !pod.object.is_terminating()
             && tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some())

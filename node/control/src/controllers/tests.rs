@@ -1,13 +1,12 @@
 //! Property test of all controllers together, under random events.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use proptest::prelude::*;
 use quorate_objects::kinds::{NODES, REPLICASETS};
 use quorate_proto::kv::key::Key;
 use serde_json::json;
 
-use super::*;
 use crate::testing::{Cluster, deployment};
 
 #[derive(Debug, Clone)]

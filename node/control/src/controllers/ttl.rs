@@ -1,14 +1,8 @@
 //! TTL controller for join tokens and events.
-//!
-//! Invariant: in an idle cluster the controller wakes at most once per [`MIN_INTERVAL`] and writes
-//! only deletions.
 
 use std::time::Duration;
 
-use quorate_objects::{
-    kinds::{EVENTS, JOINTOKENS},
-    snapshot::Stored,
-};
+use quorate_objects::snapshot::Stored;
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use crate::{
@@ -17,36 +11,37 @@ use crate::{
     state::ClusterState,
 };
 
-/// Minimum time between wake-ups. Objects that expire within it are deleted together.
-const MIN_INTERVAL: Duration = Duration::from_secs(60);
+/// Deletes a join token when it expires.
+pub(crate) fn reconcile_join_token(
+    _: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    token: &Stored,
+    decision: &mut Decision,
+) {
+    if let Some(expires) = time(&token.object, &["spec", "expires"]) {
+        delete_at(expires, token, context, decision);
+    }
+}
 
-/// Deletes expired join tokens and events.
-pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-    let mut decision = Decision::default();
-    let lifetime = state.settings.event_lifetime;
-    let tokens =
-        state.objects.list(&JOINTOKENS).filter_map(|token| Some((token, time(&token.object, &["spec", "expires"])?)));
+/// Deletes an event at the end of its retention period.
+pub(crate) fn reconcile_event(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    event: &Stored,
+    decision: &mut Decision,
+) {
+    let Some(seen) = event.object.last_event_time() else { return };
     // After a cold start, events may come from clocks that were not set yet. Age them from the
     // leader's start.
-    let earliest = state.cold_start_time(context).unwrap_or(Timestamp::MIN);
-    let events = state.objects.list(&EVENTS).filter_map(|event| {
-        let seen = event.object.last_event_time()?.max(earliest);
-        Some((event, seen.checked_add(lifetime).unwrap_or(Timestamp::MAX)))
-    });
-    let (mut expired, mut next): (Vec<&Stored>, Option<Timestamp>) = (Vec::new(), None);
-    for (stored, expires) in tokens.chain(events) {
-        if expires <= context.wall {
-            expired.push(stored);
-        } else {
-            next = Some(next.map_or(expires, |earlier| earlier.min(expires)));
-        }
+    let seen = seen.max(state.cold_start_time(context).unwrap_or(Timestamp::MIN));
+    delete_at(seen.checked_add(state.settings.event_lifetime).unwrap_or(Timestamp::MAX), event, context, decision);
+}
+
+fn delete_at(expires: Timestamp, stored: &Stored, context: &ReconcileContext<'_>, decision: &mut Decision) {
+    match Duration::try_from(expires.duration_since(context.wall)) {
+        Ok(left) if !left.is_zero() => decision.wake_at(context.now + left),
+        _ => decision.propose(Txn::new().remove(stored.key.clone(), stored.modified)),
     }
-    decision.propose_each(expired.iter().map(|stored| Txn::new().remove(stored.key.clone(), stored.modified)));
-    if let Some(next) = next {
-        let left = Duration::try_from(next.duration_since(context.wall)).unwrap_or_default();
-        decision.wake_at(context.now + left.max(MIN_INTERVAL));
-    }
-    decision
 }
 
 #[cfg(test)]

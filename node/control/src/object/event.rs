@@ -92,7 +92,10 @@ pub(crate) fn record_failed_create(
             ["firstTimestamp", "lastTimestamp"].map(|field| time(&existing.object, &[field]).unwrap_or_default());
         let interval = Duration::try_from(last.duration_since(first)).unwrap_or_default().max(INITIAL_REPEAT_INTERVAL);
         let is_known = existing.object.text(&["message"]) == Some(message.as_str());
-        if !is_known || last.checked_add(interval).unwrap_or(Timestamp::MAX) <= context.wall {
+        let repeat_at = last.checked_add(interval).unwrap_or(Timestamp::MAX);
+        if is_known && repeat_at > context.wall {
+            decision.wake_at(context.now + repeat_at.duration_since(context.wall).unsigned_abs());
+        } else {
             let count = number(&existing.object, &["count"]).unwrap_or(1).saturating_add(1);
             let mut updated = existing.object.clone();
             updated.merge(&json!({"message": message, "lastTimestamp": rfc3339(context.wall), "count": count}));

@@ -15,7 +15,10 @@ use std::{
 };
 
 use quorate_objects::{
-    kinds::{IMAGES, Kind, NAMESPACES, NODES, PODS, PRIORITYCLASSES},
+    kinds::{
+        DEPLOYMENTS, IMAGES, Kind, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES,
+        REPLICASETS, SERVICES, STORAGECLASSES,
+    },
     pod::resources::is_best_effort,
     snapshot::{Difference, Snapshot, Stored},
 };
@@ -31,8 +34,17 @@ use super::{
     },
     image_locality::{self, ImageIndex},
     node_info::{NodeInfo, NodeOrderKey, RegisteredNode},
-    pod_info::{PodInfo, QueueKey, is_relevant},
+    pod_info::{PodInfo, is_relevant},
+    queue::{Blocker, SchedulingQueue},
+    resources::Resources,
 };
+
+/// The kinds other than pods and nodes that a verdict can depend on.
+const SCHEDULING_INPUTS: [&Kind; 5] =
+    [&NAMESPACES, &PERSISTENTVOLUMECLAIMS, &PERSISTENTVOLUMES, &SERVICES, &STORAGECLASSES];
+
+/// The kinds whose metadata and spec determine whether a verdict mentions a deadlocked rollout.
+const ROLLOUT_INPUTS: [&Kind; 2] = [&DEPLOYMENTS, &REPLICASETS];
 
 /// All state that scheduling a pod needs.
 #[derive(Debug, Default)]
@@ -49,8 +61,8 @@ pub(super) struct SchedulerCache {
     pub(super) images: ImageIndex,
     /// Topologies by label, computed on demand. Cleared when nodes or their labels change.
     pub(super) topologies: BTreeMap<String, Arc<Topology>>,
-    /// Pending pods in scheduling order.
-    pub(super) pending: BTreeMap<QueueKey, Arc<PodInfo>>,
+    /// The pending pods.
+    pub(super) queue: SchedulingQueue,
     /// All pods, with the slots of their nodes.
     pods: HashMap<Key, (Arc<PodInfo>, Option<usize>)>,
     order: BTreeSet<NodeOrderKey>,
@@ -61,9 +73,10 @@ impl SchedulerCache {
     pub(super) fn apply_changes(&mut self, objects: &Snapshot) {
         let last = mem::replace(&mut self.objects, objects.clone());
         let mut priorities_changed = false;
-        for Difference { before, after } in objects.changes_since(&last) {
-            let Some(stored) = after.or(before) else { continue };
-            let key = &stored.key;
+        for difference @ Difference { key, before, after } in objects.changes_since(&last) {
+            if can_change_verdicts(difference) {
+                self.queue.unpark(Blocker::Cluster);
+            }
             let is = |kind: &Kind| kind.matches_key(key);
             if is(&PODS) {
                 self.update_pod(key, after);
@@ -77,10 +90,18 @@ impl SchedulerCache {
             priorities_changed |= is(&PRIORITYCLASSES);
         }
         if priorities_changed {
-            for pod in self.pending.values().cloned().collect::<Vec<_>>() {
+            for pod in self.queue.pods().cloned().collect::<Vec<_>>() {
                 self.update_pod(&pod.stored.key, Some(&pod.stored));
             }
         }
+    }
+
+    /// Returns whether [`Self::apply_changes`] has more to do than to skip a few objects.
+    pub(super) fn is_outdated(&self, objects: &Snapshot) -> bool {
+        let is_input = |change: Difference<'_>| {
+            [&PODS, &PRIORITYCLASSES].iter().any(|kind| kind.matches_key(change.key)) || can_change_verdicts(change)
+        };
+        objects.differs_widely_from(&self.objects) || objects.changes_since(&self.objects).any(is_input)
     }
 
     fn update_pod(&mut self, key: &Key, stored: Option<&Arc<Stored>>) {
@@ -92,7 +113,7 @@ impl SchedulerCache {
                     self.remove_from_node(&pod, slot, pod.presence());
                     self.nodes.release(slot);
                 }
-                None => drop(self.pending.remove(&pod.queue_key())),
+                None => self.queue.remove(&pod),
             }
             self.constraints.release(pod.constraints);
             if self.classes.release(pod.class) {
@@ -103,7 +124,7 @@ impl SchedulerCache {
         let slot = pod.stored.object.as_pod().node_name().map(|name| self.nodes.acquire(name, NodeInfo::default).0);
         match slot {
             Some(slot) => self.add_to_node(&pod, slot, pod.presence()),
-            None => drop(self.pending.insert(pod.queue_key(), Arc::clone(&pod))),
+            None => self.queue.push(Arc::clone(&pod)),
         }
         self.pods.insert(key.clone(), (pod, slot));
     }
@@ -134,6 +155,7 @@ impl SchedulerCache {
         }
         if !versions.is_some_and(|(last, next)| last.filters_like(next)) {
             self.constraints.values_mut().for_each(|constraints| constraints.invalidate(slot));
+            self.queue.unpark(Blocker::Nodes);
         }
         let [before, after] = [last.as_ref(), self.nodes[slot].registered.as_ref()];
         self.images.update_node(slot, before.map(RegisteredNode::object), after.map(RegisteredNode::object));
@@ -206,6 +228,22 @@ impl SchedulerCache {
         self.topologies.insert(label.to_owned(), Arc::clone(&topology));
         topology
     }
+}
+
+/// Returns whether a change can alter the verdict of a pod that is [`Blocker::Cluster`].
+fn can_change_verdicts(Difference { key, before, after }: Difference<'_>) -> bool {
+    let is = |kind: &Kind| kind.matches_key(key);
+    let differs = |part: &str| before.map(|old| old.object.at(&[part])) != after.map(|new| new.object.at(&[part]));
+    if is(&PODS) {
+        let pods = [before, after].map(|stored| stored.map(|stored| &stored.object));
+        let pods = pods.map(|pod| pod.filter(|pod| pod.as_pod().node_name().is_some() && is_relevant(pod)));
+        let [had, has] = pods.map(|pod| pod.map(Resources::from_pod));
+        return pods.iter().any(Option::is_some) && (differs("metadata") || differs("spec") || had != has);
+    }
+    if ROLLOUT_INPUTS.into_iter().any(is) {
+        return differs("metadata") || differs("spec");
+    }
+    is(&NODES) || SCHEDULING_INPUTS.into_iter().any(is)
 }
 
 /// Builds an interning key from `more` and the given fields of a pod.

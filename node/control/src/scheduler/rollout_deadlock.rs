@@ -56,9 +56,9 @@ pub(super) fn is_deadlocked(
 fn blocking_sets<'a>(objects: &'a Snapshot, pod: &Object) -> Option<BTreeSet<&'a str>> {
     let own = controller(objects, &REPLICASETS, pod)?;
     let deployment = controller(objects, &DEPLOYMENTS, own)?;
-    let sets = objects.list_in(&REPLICASETS, deployment.namespace()?).map(|set| &set.object);
+    let sets = objects.controlled_by(&REPLICASETS, deployment).into_iter().map(|set| &set.object);
     let has_pods = |set: &Object| number(set, &["spec", "replicas"]) != Some(0);
-    let earlier = sets.filter(|set| set.is_controlled_by(deployment) && revision(set) < revision(own) && has_pods(set));
+    let earlier = sets.filter(|set| revision(set) < revision(own) && has_pods(set));
     let earlier: BTreeSet<&str> = earlier.map(Object::uid).collect();
     (!earlier.is_empty() && deployment::keeps_old_pods(deployment, objects)).then_some(earlier)
 }

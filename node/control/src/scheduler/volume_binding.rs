@@ -18,7 +18,7 @@ use quorate_proto::kv::{key::Key, txn::Txn};
 
 use super::filter::FitError;
 use crate::{
-    controllers::persistent_volume::{ClaimUsers, data_loss_reason, provision, storage_class},
+    controllers::persistent_volume::{claim_users, data_loss_reason, provision, storage_class},
     decision::ReconcileContext,
 };
 
@@ -87,8 +87,7 @@ impl<'a> Claim<'a> {
         }
         let exclusive = object.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteOncePod");
         if exclusive
-            && let Some(other) =
-                ClaimUsers::new(objects).for_claim(object).iter().find(|user| user.as_pod().node_name().is_some())
+            && let Some(other) = claim_users(objects, object).iter().find(|user| user.as_pod().node_name().is_some())
         {
             return Err(format!("has access mode ReadWriteOncePod and is already used by pod {}", other.name()));
         }

@@ -47,7 +47,7 @@ impl ReadinessTracker {
         let last = self.last.replace(objects.clone());
         let is_first = last.is_none();
         let last = last.unwrap_or_default();
-        for Difference { before, after } in objects.changes_since(&last) {
+        for Difference { before, after, .. } in objects.changes_since(&last) {
             let Some(pod) = after.or(before).filter(|stored| PODS.matches_key(&stored.key)) else { continue };
             if after.is_none() {
                 self.pods.remove(&pod.key);
@@ -62,6 +62,12 @@ impl ReadinessTracker {
                 self.pods.insert(pod.key.clone(), ReadyTransition { reported_at, seen: now, prior_duration });
             }
         }
+    }
+
+    /// Returns whether [`Self::observe`] would take long.
+    #[must_use]
+    pub fn is_far_behind(&self, objects: &Snapshot) -> bool {
+        self.last.as_ref().is_none_or(|last| objects.differs_widely_from(last))
     }
 
     /// Returns how long a ready pod has been ready, or `None` if no transition was observed.

@@ -7,11 +7,12 @@
 //! Invariant: an object is adopted by at most one controller. The adoption compares the adopter's
 //! revision, so a deleted controller adopts nothing.
 
-use std::collections::BTreeMap;
-
 use quorate_objects::{
-    k8s::apimachinery::pkg::apis::meta::v1::LabelSelector, kinds::Kind, meta::selector::Selector, object::Object,
-    snapshot::Stored,
+    k8s::apimachinery::pkg::apis::meta::v1::LabelSelector,
+    kinds::Kind,
+    meta::selector::Selector,
+    object::Object,
+    snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
@@ -19,56 +20,41 @@ use serde_json::Value;
 use crate::{
     decision::Decision,
     object::edit::{update, view},
-    state::ClusterState,
-    workload::owner_index::{by_controller, controlled_by},
+    workload::owner_index::controlled_by,
 };
 
-/// Pods, ReplicaSets or ControllerRevisions, indexed by their controller.
-#[derive(Debug)]
-pub(crate) struct ControllerIndex<'a> {
-    /// Controlled objects, by controller UID.
-    owned: BTreeMap<&'a str, Vec<&'a Stored>>,
-    /// Active objects without a controller, by namespace.
-    orphans: BTreeMap<&'a str, Vec<&'a Stored>>,
+/// The view of one controller on the pods, ReplicaSets or ControllerRevisions that it may own.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Adopter<'a, 'owner> {
+    pub(crate) objects: &'a Snapshot,
+    pub(crate) owner: &'owner Stored,
+    pub(crate) selector: &'owner Selector,
 }
 
-impl<'a> ControllerIndex<'a> {
-    /// Indexes all objects of a kind.
-    pub(crate) fn new(state: &ClusterState<'a>, kind: &Kind) -> Self {
-        let mut orphans: BTreeMap<&str, Vec<&Stored>> = BTreeMap::new();
-        let is_orphan = |pod: &Object| pod.controller_uid().is_none() && pod.as_pod().is_active();
-        for pod in state.objects.list(kind).filter(|pod| is_orphan(&pod.object)) {
-            if let Some(namespace) = pod.object.namespace() {
-                orphans.entry(namespace).or_default().push(pod);
-            }
-        }
-        Self { owned: by_controller(state.objects, kind), orphans }
-    }
-
-    /// Releases the objects of `owner` that no longer match, adopts matching orphans, and returns
-    /// the resulting set.
-    pub(crate) fn claim(&mut self, owner: &Stored, selector: &Selector, decision: &mut Decision) -> Vec<&'a Stored> {
-        self.claim_named(owner, selector, |_| true, decision)
+impl<'a> Adopter<'a, '_> {
+    /// Releases the owner's objects of a kind that no longer match, adopts matching orphans, and
+    /// returns the resulting set.
+    pub(crate) fn claim(self, kind: &Kind, decision: &mut Decision) -> Vec<&'a Stored> {
+        self.claim_named(kind, |_| true, decision)
     }
 
     /// Like [`Self::claim`], but adopts only objects whose name satisfies `is_member_name`.
     pub(crate) fn claim_named(
-        &mut self,
-        owner: &Stored,
-        selector: &Selector,
+        self,
+        kind: &Kind,
         is_member_name: impl Fn(&str) -> bool,
         decision: &mut Decision,
     ) -> Vec<&'a Stored> {
-        let owned = self.owned.get(owner.object.uid()).map_or(&[][..], Vec::as_slice);
+        let Self { objects, owner, selector } = self;
         let (mut pods, mismatched): (Vec<&Stored>, Vec<&Stored>) =
-            owned.iter().partition(|pod| selector.selects(&pod.object));
+            objects.controlled_by(kind, &owner.object).into_iter().partition(|pod| selector.selects(&pod.object));
         for pod in mismatched.into_iter().filter(|pod| pod.object.as_pod().is_active()) {
             decision.propose(release(pod, &owner.object));
         }
-        let fits = |pod: &Object| selector.selects(pod) && is_member_name(pod.name());
-        let adopt_from = owner.object.namespace().filter(|_| !owner.object.is_terminating());
-        if let Some(orphans) = adopt_from.and_then(|namespace| self.orphans.get_mut(namespace)) {
-            for pod in orphans.extract_if(.., |pod| fits(&pod.object)) {
+        let Some(namespace) = owner.object.namespace().filter(|_| !owner.object.is_terminating()) else { return pods };
+        let is_orphan = |pod: &Object| pod.controller_uid().is_none() && pod.as_pod().is_active();
+        for pod in objects.select(kind, namespace, selector) {
+            if is_orphan(&pod.object) && is_member_name(pod.object.name()) {
                 decision.propose(adopt(pod, owner));
                 pods.push(pod);
             }

@@ -1,30 +1,17 @@
-//! Owner references and the index of objects by controller.
+//! Owner references.
 //!
 //! Owners are identified by UID, so a recreated object with the same name is not the owner.
 
-use std::collections::BTreeMap;
-
 use quorate_objects::{
-    kinds::{Kind, NAMESPACES, STATEFULSETS},
+    kinds::{NAMESPACES, STATEFULSETS},
     object::Object,
-    snapshot::{Snapshot, Stored},
+    snapshot::Snapshot,
 };
 use serde_json::{Value, json};
 
 /// Returns whether a pod belongs to a StatefulSet, so that its replacement will have the same name.
 pub(crate) fn has_stable_identity(pod: &Object) -> bool {
     pod.controller().is_some_and(|owner| owner.kind == STATEFULSETS.kind)
-}
-
-/// Indexes the objects of a kind by the UID of their controller.
-pub(crate) fn by_controller<'a>(objects: &'a Snapshot, kind: &Kind) -> BTreeMap<&'a str, Vec<&'a Stored>> {
-    let mut index: BTreeMap<&str, Vec<&Stored>> = BTreeMap::new();
-    for stored in objects.list(kind) {
-        if let Some(uid) = stored.object.controller_uid() {
-            index.entry(uid).or_default().push(stored);
-        }
-    }
-    index
 }
 
 /// Builds the controller owner reference that points to `owner`.

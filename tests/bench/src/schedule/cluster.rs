@@ -81,7 +81,7 @@ impl Cluster {
 
     /// Commits a decision and returns the number of pods bound.
     pub(crate) fn commit_decision(&mut self, decision: &Decision) -> Result<usize, String> {
-        if let Some((key, reason)) = decision.reasons.first_key_value() {
+        if let Some((key, reason)) = decision.reasons.get_min() {
             return Err(format!("{key} is pending: {reason}"));
         }
         decision.operations.iter().try_for_each(|txn| self.commit(txn))?;

@@ -3,6 +3,7 @@
 //! The test clock starts at 08:16:40 UTC.
 
 use proptest::prelude::*;
+use quorate_objects::kinds::CRONJOBS;
 use quorate_objects::kinds::{EVENTS, NAMESPACES, PODS};
 use quorate_proto::kv::key::Key;
 use serde_json::{Value, json};
@@ -77,7 +78,7 @@ fn creates_job_on_schedule_named_after_its_time() {
 fn wakes_at_next_schedule_time() {
     let mut cluster = Cluster::with_nodes(0);
     cluster.apply(cronjob("work", "0 9 * * *", &json!({"timeZone": "Europe/Berlin"})));
-    let decision = cluster.decide_with(reconcile);
+    let decision = cluster.decide_each(&CRONJOBS, reconcile);
     let tomorrow = Duration::from_secs(24 * 60 * 60 - 16 * 60 - 40);
     assert_eq!(
         (decision.operations, decision.wake_at),
@@ -221,7 +222,7 @@ fn replace_policy_deletes_all_running_jobs_in_batches() {
     let key = cluster.apply(cronjob("work", "* * * * *", &json!({})));
     for _ in 0..70 {
         sleep(&mut cluster, 60);
-        let decision = cluster.decide_with(reconcile);
+        let decision = cluster.decide_each(&CRONJOBS, reconcile);
         cluster.execute(&decision);
     }
     assert_eq!(runs(&cluster).len(), 70);
@@ -229,7 +230,7 @@ fn replace_policy_deletes_all_running_jobs_in_batches() {
     sleep(&mut cluster, 60);
     let mut counts = Vec::new();
     while counts.last() != Some(&1) {
-        let decision = cluster.decide_with(reconcile);
+        let decision = cluster.decide_each(&CRONJOBS, reconcile);
         cluster.execute(&decision);
         counts.push(runs(&cluster).len());
     }
@@ -270,7 +271,7 @@ fn suspended_cronjob_runs_latest_time_after_resume() {
     let key = cluster.apply(cronjob("work", "* * * * *", &json!({"suspend": true})));
     let decision = cluster.advance(300);
     assert_eq!((runs(&cluster), decision.reasons[&key].as_str()), (vec![], "suspended"));
-    assert_eq!(cluster.decide_with(reconcile).wake_at, None);
+    assert_eq!(cluster.decide_each(&CRONJOBS, reconcile).wake_at, None);
     cluster.patch(&key, &json!({"spec": {"suspend": false}}));
     cluster.run();
     assert_eq!(runs(&cluster), ["30000021 Running"]);
@@ -281,10 +282,10 @@ fn repeated_decision_creates_job_once() {
     let mut cluster = Cluster::with_nodes(1);
     cluster.apply(cronjob("work", "* * * * *", &json!({})));
     sleep(&mut cluster, 30);
-    let [ours, theirs] = [(); 2].map(|()| cluster.decide_with(reconcile));
+    let [ours, theirs] = [(); 2].map(|()| cluster.decide_each(&CRONJOBS, reconcile));
     assert_eq!((cluster.execute(&ours), cluster.execute(&theirs)), (0, 1));
     assert_eq!(runs(&cluster), ["30000017 Running"]);
-    assert_eq!(cluster.decide_with(reconcile).operations, vec![]);
+    assert_eq!(cluster.decide_each(&CRONJOBS, reconcile).operations, vec![]);
 }
 
 #[test]
@@ -314,7 +315,7 @@ fn no_job_in_terminating_namespace_or_for_invalid_spec() {
         &NAMESPACES.key(None, "default").unwrap(),
         &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}),
     );
-    let decision = cluster.decide_with(reconcile);
+    let decision = cluster.decide_each(&CRONJOBS, reconcile);
     assert_eq!(decision.operations, vec![]);
     assert_eq!(decision.reasons[&key], "cannot create job for 2027-01-15T08:17:00Z: the namespace is terminating");
     for (schedule, zone, why) in [

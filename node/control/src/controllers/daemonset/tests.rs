@@ -1,5 +1,6 @@
 //! DaemonSet controller tests.
 
+use quorate_objects::kinds::DAEMONSETS;
 use std::time::Duration;
 
 use proptest::prelude::*;
@@ -384,7 +385,7 @@ fn creates_pods_in_batches() {
     let key = cluster.apply(daemonset("web", "web:1"));
     let mut counts = Vec::new();
     while counts.last() != Some(&60) {
-        let decision = cluster.decide_with(reconcile);
+        let decision = cluster.decide_each(&DAEMONSETS, reconcile);
         cluster.execute(&decision);
         counts.push(cluster.active("web").len());
     }

@@ -2,9 +2,10 @@
 //!
 //! The transaction compares `before`. Only `after` is modified.
 
-use std::{borrow::Cow, collections::BTreeMap, time::Duration};
+use std::{borrow::Cow, time::Duration};
 
 use quorate_objects::{
+    kinds::PODS,
     object::Object,
     snapshot::Stored,
     workload::rollout::{MAX_REPLICAS, ROLLOUT_OPTIONS},
@@ -13,7 +14,7 @@ use quorate_proto::kv::txn::Revision;
 
 use super::rollout::SetSize;
 use crate::{
-    decision::ReconcileContext,
+    decision::{Decision, ReconcileContext},
     object::{
         edit::{number, set_spec},
         pod::available_in,
@@ -35,17 +36,20 @@ pub(super) struct SetState<'a> {
 }
 
 impl<'a> SetState<'a> {
+    /// Counts the pods of a set, and requests a reconcile for when the next one becomes available.
     pub(super) fn new(
         set: &'a Stored,
-        pods: &BTreeMap<&str, Vec<&Stored>>,
         state: &ClusterState<'_>,
         context: &ReconcileContext<'_>,
+        decision: &mut Decision,
     ) -> Self {
         let object = &set.object;
-        let pods = pods.get(object.uid()).map_or(&[][..], Vec::as_slice);
+        let pods = state.objects.controlled_by(&PODS, object);
         let active: Vec<&Stored> = pods.iter().copied().filter(|pod| pod.object.as_pod().is_active()).collect();
         let min_ready = number(object, &["spec", "minReadySeconds"]).unwrap_or_default().max(0);
         let min_ready = Duration::from_secs(min_ready.unsigned_abs());
+        let waits = active.iter().filter_map(|pod| available_in(pod, min_ready, state, context));
+        waits.filter(|wait| !wait.is_zero()).for_each(|wait| decision.wake_at(context.now + wait));
         let count = |counts: &dyn Fn(&Stored) -> bool| {
             i64::try_from(active.iter().filter(|pod| counts(pod)).count()).unwrap_or(i64::MAX)
         };

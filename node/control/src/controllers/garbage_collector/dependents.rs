@@ -4,8 +4,6 @@
 //! only if the snapshot has no blocking dependent and the owner is unchanged since that snapshot. A
 //! dependent that is created later is garbage collected with the owner.
 
-use std::collections::BTreeMap;
-
 use quorate_objects::{
     kinds::{PODS, Registry},
     meta::finalizers::{FOREGROUND, ORPHAN},
@@ -21,57 +19,44 @@ use crate::{
         edit::{mark_deleted, update},
         pod::delete_pod,
     },
+    state::ClusterState,
 };
 
-/// Deletes or orphans the dependents of owners that have the `foregroundDeletion` or `orphan`
-/// finalizer.
-pub(super) fn propagate_deletion(
-    objects: &Snapshot,
-    registry: &Registry,
+/// Returns whether an object is terminating with the `foregroundDeletion` or `orphan` finalizer.
+pub(crate) fn awaits_dependents(owner: &Stored) -> bool {
+    owner.object.is_terminating() && owner.object.finalizers().iter().any(|name| [FOREGROUND, ORPHAN].contains(name))
+}
+
+/// Deletes or orphans the dependents of an owner that [`awaits_dependents`].
+pub(crate) fn propagate_deletion(
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
+    owner: &Stored,
     decision: &mut Decision,
 ) {
-    let is_waiting = |owner: &&Stored| {
-        owner.object.is_terminating()
-            && owner.object.finalizers().iter().any(|name| [FOREGROUND, ORPHAN].contains(name))
-    };
-    let owners: Vec<&Stored> = objects.all().map(AsRef::as_ref).filter(is_waiting).collect();
-    if owners.is_empty() {
-        return;
+    let uid = owner.object.uid();
+    let orphans = owner.object.finalizers().contains(&ORPHAN);
+    let mut blocking = 0;
+    for dependent in state.objects.dependents(uid) {
+        blocking += usize::from(orphans || blocks_deletion(&dependent.object, uid));
+        decision.propose(match PODS.matches_key(&dependent.key) {
+            _ if orphans || is_shared(state.objects, state.registry, &dependent.object, uid) => {
+                update(Txn::new(), dependent, &without_owner(&dependent.object, uid))
+            }
+            true => delete_pod(Txn::new(), dependent, context.wall),
+            false => update(Txn::new(), dependent, &with_foreground_deletion(&dependent.object, context)),
+        });
     }
-    let owned = by_owner(objects);
-    for owner in owners {
-        let uid = owner.object.uid();
-        let dependents = owned.get(uid).map_or(&[][..], Vec::as_slice);
-        let orphans = owner.object.finalizers().contains(&ORPHAN);
-        for (dependent, _) in dependents {
-            decision.propose(match PODS.matches_key(&dependent.key) {
-                _ if orphans || is_shared(objects, registry, &dependent.object, uid) => {
-                    update(Txn::new(), dependent, &without_owner(&dependent.object, uid))
-                }
-                true => delete_pod(Txn::new(), dependent, context.wall),
-                false => update(Txn::new(), dependent, &with_foreground_deletion(&dependent.object, context)),
-            });
-        }
-        match dependents.iter().filter(|(_, blocks)| orphans || *blocks).count() {
-            0 => decision.propose(update(Txn::new(), owner, &without_gc_finalizers(&owner.object))),
-            left => decision.explain(&owner.key, format!("waiting for {left} dependent objects")),
-        }
+    match blocking {
+        0 => decision.propose(update(Txn::new(), owner, &without_gc_finalizers(&owner.object))),
+        left => decision.explain(&owner.key, format!("waiting for {left} dependent objects")),
     }
 }
 
-/// Indexes all objects by owner UID, each with its `blockOwnerDeletion` flag.
-fn by_owner(objects: &Snapshot) -> BTreeMap<&str, Vec<(&Stored, bool)>> {
-    let mut owned: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for stored in objects.all() {
-        for reference in stored.object.items(&["metadata", "ownerReferences"]) {
-            let blocks = reference.get("blockOwnerDeletion") == Some(&Value::Bool(true));
-            if let Some(uid) = reference.get("uid").and_then(Value::as_str) {
-                owned.entry(uid).or_default().push((&**stored, blocks));
-            }
-        }
-    }
-    owned
+/// Returns whether an object's reference to `owner` has `blockOwnerDeletion`.
+fn blocks_deletion(object: &Object, owner: &str) -> bool {
+    let mut references = object.items(&["metadata", "ownerReferences"]).iter();
+    references.any(|reference| reference["uid"] == owner && reference["blockOwnerDeletion"] == true)
 }
 
 /// Marks a dependent for foreground deletion, so that its own dependents are deleted first.

@@ -1,5 +1,7 @@
 //! Job controller tests.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use quorate_objects::{
     kinds::NODES,

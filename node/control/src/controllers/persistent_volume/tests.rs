@@ -1,10 +1,12 @@
 //! Persistent volume tests.
 
-use quorate_objects::kinds::{NODES, PERSISTENTVOLUMES};
+use quorate_objects::{
+    kinds::{NODES, PERSISTENTVOLUMES},
+    persistent_volume,
+};
 use quorate_proto::kv::key::Key;
 use serde_json::json;
 
-use super::*;
 use crate::testing::{Cluster, claim, pod, pod_with_claim};
 
 /// Creates a cluster with three nodes and the default storage class.

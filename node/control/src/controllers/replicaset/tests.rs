@@ -1,6 +1,7 @@
 //! ReplicaSet controller tests.
 
 use quorate_objects::kinds::Kind;
+use quorate_objects::kinds::REPLICASETS;
 
 use super::*;
 use crate::testing::{Cluster, pod, replicaset};
@@ -40,7 +41,7 @@ fn replacement_is_created_once_if_status_is_unchanged() {
     let first = cluster.active("web")[0].key.clone();
     cluster.patch(&first, &json!({"status": {"phase": "Failed"}}));
     let before = cluster.get(&key).object.clone();
-    let [ours, theirs] = [(); 2].map(|()| cluster.decide_with(reconcile));
+    let [ours, theirs] = [(); 2].map(|()| cluster.decide_each(&REPLICASETS, reconcile));
     assert_eq!((cluster.execute(&ours), cluster.execute(&theirs)), (0, 1));
     assert_eq!((cluster.active("web").len(), &cluster.get(&key).object), (3, &before));
 }
@@ -51,7 +52,7 @@ fn creates_pods_in_batches() {
     cluster.apply(replicaset("web", 60));
     let mut counts = Vec::new();
     while counts.last() != Some(&60) {
-        let decision = cluster.decide_with(reconcile);
+        let decision = cluster.decide_each(&REPLICASETS, reconcile);
         cluster.execute(&decision);
         counts.push(cluster.active("web").len());
     }
@@ -152,7 +153,7 @@ fn pod_is_available_after_min_ready_seconds() {
     let key = cluster.apply(set);
     let available = |cluster: &Cluster| cluster.get(&key).object.at(&["status", "availableReplicas"]).cloned();
     cluster.run();
-    let decision = cluster.decide_with(reconcile);
+    let decision = cluster.decide_each(&REPLICASETS, reconcile);
     assert_eq!((available(&cluster), decision.wake_at), (Some(0.into()), Some(cluster.now + Duration::from_secs(10))));
     cluster.advance(9);
     assert_eq!(available(&cluster), Some(0.into()));
@@ -165,7 +166,7 @@ fn creates_no_pods_in_terminating_namespace() {
     let mut cluster = Cluster::with_nodes(1);
     cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default", "deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     cluster.apply(replicaset("web", 1));
-    let decision = cluster.decide_with(reconcile);
+    let decision = cluster.decide_each(&REPLICASETS, reconcile);
     assert!(
         decision.operations.iter().flat_map(|txn| &txn.writes).all(|write| Kind::from_key(write.key()) != Some(&PODS))
     );

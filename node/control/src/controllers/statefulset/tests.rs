@@ -1,5 +1,6 @@
 //! StatefulSet controller tests.
 
+use quorate_objects::kinds::STATEFULSETS;
 use quorate_objects::{
     kinds::{EVENTS, NODES, PERSISTENTVOLUMECLAIMS},
     persistent_volume,
@@ -319,7 +320,7 @@ fn prunes_revisions_to_history_limit() {
 fn repeated_decision_creates_pods_once() {
     let mut cluster = cluster();
     cluster.apply(set(3, &json!({"podManagementPolicy": "Parallel"})));
-    let [ours, theirs] = [(); 2].map(|()| cluster.decide_with(reconcile));
+    let [ours, theirs] = [(); 2].map(|()| cluster.decide_each(&STATEFULSETS, reconcile));
     assert_eq!((cluster.execute(&ours), cluster.execute(&theirs)), (0, theirs.operations.len()));
     assert_eq!(pod_lines(&cluster).len(), 3);
 }

@@ -1,5 +1,6 @@
 //! Taint eviction tests.
 
+use quorate_objects::kinds::PODS;
 use quorate_proto::clock::rfc3339;
 use serde_json::json;
 

@@ -1,5 +1,6 @@
 //! TTL controller tests.
 
+use quorate_objects::kinds::{EVENTS, JOINTOKENS};
 use quorate_proto::clock::rfc3339;
 use serde_json::json;
 
@@ -18,9 +19,9 @@ fn deletes_expired_join_tokens_and_events() {
     }
     let counts = |cluster: &Cluster| (cluster.objects.list(&JOINTOKENS).count(), cluster.objects.list(&EVENTS).count());
 
-    assert_eq!(cluster.settle().wake_at, Some(start + MIN_INTERVAL), "wakes at most once a minute");
+    assert_eq!(cluster.settle().wake_at, Some(start + Duration::from_secs(30)));
     assert_eq!(counts(&cluster), (1, 150));
-    cluster.now = start + MIN_INTERVAL;
+    cluster.now = start + Duration::from_secs(30);
     assert_eq!(cluster.settle().wake_at, Some(start + Duration::from_secs(3600)));
     assert_eq!(counts(&cluster), (0, 150));
     cluster.now = start + Duration::from_secs(3600);

@@ -1,0 +1,252 @@
+//! Controller manager: runs each controller only on the objects that a change affects.
+//!
+//! A task is one controller's reconcile of one object. It runs when its object changes, when
+//! anything that it read last time changes, when its `wake_at` is due, and again after it has
+//! proposed a transaction. Controllers themselves stay pure and level-triggered: they do not learn
+//! what changed.
+//!
+//! Invariant: a task that is not queued would propose nothing and give the same reasons if it ran
+//! now. [`ControllerManager::missed_updates`] checks this with a full pass.
+//!
+//! Invariant: in a merged decision, at most one transaction writes each key, and no transaction
+//! compares a key that an earlier one writes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    time::Duration,
+};
+
+use quorate_objects::snapshot::{DependencyTracker, Difference, Snapshot, Stored};
+use quorate_proto::{
+    clock::{Instant, Timestamp},
+    kv::{
+        key::Key,
+        txn::{MAX_OPERATIONS, MAX_TXN},
+    },
+};
+
+use crate::{
+    controllers::{CONTROLLERS, Controller},
+    decision::{Decision, Reasons, ReconcileContext},
+    state::{ClusterState, Settings},
+    work_queue::WorkQueue,
+};
+
+/// Number of transactions after which a pass leaves the remaining tasks queued. It bounds the time
+/// until the next pass, which may have to handle a lost node.
+const MAX_TRANSACTIONS: usize = 64;
+
+/// A step of the wall clock beyond this invalidates all deadlines that were derived from it.
+const MAX_CLOCK_STEP: Duration = Duration::from_secs(1);
+
+/// One controller's reconcile of one object, or of the cluster. Ordered by precedence.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Task {
+    /// Index into [`CONTROLLERS`].
+    controller: usize,
+    object: Option<Key>,
+}
+
+/// The inputs that any task may use without the tracker's knowledge. They rarely change.
+#[derive(Debug, Clone, Copy)]
+struct Premises {
+    settings: Settings,
+    is_cold_start: bool,
+    leading_since: Instant,
+    /// [`Self::leading_since`] on the wall clock. It moves when that clock is stepped.
+    leader_start_time: Timestamp,
+}
+
+/// Runs all controllers except the [`Scheduler`](crate::Scheduler) incrementally.
+#[derive(Debug, Default)]
+pub struct ControllerManager {
+    tracker: DependencyTracker<Task>,
+    queue: WorkQueue<Task>,
+    /// Whether the [`Controller::Observer`] tasks must run. They bypass the queue.
+    are_observers_due: bool,
+    premises: Option<Premises>,
+    explanations: Explanations,
+}
+
+impl ControllerManager {
+    /// Reports a change in the leader's observations, such as a node that resumed its heartbeats.
+    pub const fn observations_changed(&mut self) {
+        self.are_observers_due = true;
+    }
+
+    /// Queues the tasks that are affected by the changes in `state` or whose deadline has passed.
+    /// Returns whether [`Self::reconcile`] has any work to do.
+    pub fn enqueue(&mut self, state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> bool {
+        let mut tasks = Vec::new();
+        let outdated = self.tracker.advance(state.objects, |Difference { before, after, .. }| {
+            tasks.extend(before.into_iter().chain(after).flat_map(|stored| object_tasks(stored)));
+        });
+        let premises = Premises::from_state(state, context);
+        if !self.premises.is_some_and(|known| known.still_hold(&premises)) {
+            self.premises = Some(premises);
+            tasks.extend(all_tasks(state.objects));
+        }
+        tasks.extend(outdated);
+        tasks.extend(std::iter::from_fn(|| self.queue.pop_due(context.now)));
+        tasks.into_iter().for_each(|task| self.push(task));
+        self.are_observers_due || !self.queue.is_empty()
+    }
+
+    /// Runs the queued tasks and merges their decisions. The arguments must be those of the
+    /// preceding [`Self::enqueue`]. The deadline and the reasons cover all tasks.
+    pub fn reconcile(&mut self, state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
+        let are_observers_due = mem::take(&mut self.are_observers_due);
+        let mut observers = cluster_tasks().filter(|task| are_observers_due && task.is_observer());
+        let (mut proposals, mut count) = (BTreeMap::new(), 0);
+        while let Some(task) = observers.next().or_else(|| (count < MAX_TRANSACTIONS).then(|| self.queue.pop())?) {
+            let object = task.object.as_ref().and_then(|key| state.objects.get(key)).map(AsRef::as_ref);
+            let decision =
+                self.tracker.run(&task, |objects| task.run(object, &ClusterState { objects, ..*state }, context));
+            self.queue.set_deadline(&task, decision.wake_at);
+            self.explanations.replace(&task, decision.reasons);
+            if !decision.operations.is_empty() {
+                count += decision.operations.len();
+                proposals.insert(task, decision.operations);
+            }
+        }
+
+        let (mut operations, mut written) = (Vec::new(), BTreeSet::new());
+        for (task, proposed) in proposals {
+            for txn in proposed {
+                let compared = txn.compares.iter().map(|compare| &compare.key);
+                if !compared.chain(txn.writes.iter().map(|write| write.key())).any(|key| written.contains(key)) {
+                    written.extend(txn.writes.iter().map(|write| write.key().clone()));
+                    operations.push(txn);
+                } else if task.object.is_some() {
+                    // The object's remaining steps may build on this one, for example on an adoption.
+                    break;
+                }
+            }
+            // A proposal can fail without changing anything that the task has read.
+            self.push(task);
+        }
+        Decision { operations, wake_at: self.queue.next_deadline(), reasons: self.explanations.merged.clone() }
+    }
+
+    /// Runs a full pass, and describes each task that is not queued although its result has changed.
+    /// Observers are exempt, because they see the passing of time between their deadlines.
+    #[must_use]
+    pub fn missed_updates(&self, state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Vec<String> {
+        let mut tasks: BTreeSet<Task> = all_tasks(state.objects).collect();
+        tasks.extend(self.explanations.by_task.keys().cloned());
+        let idle = tasks.into_iter().filter(|task| !task.is_observer() && !self.queue.contains(task));
+        idle.filter_map(|task| {
+            let object = task.object.as_ref().and_then(|key| state.objects.get(key)).map(AsRef::as_ref);
+            let Decision { operations, reasons, .. } = task.run(object, state, context);
+            let known = self.explanations.by_task.get(&task).cloned().unwrap_or_default();
+            (!operations.is_empty() || reasons != known)
+                .then(|| format!("{task:?} would propose {operations:?} and explain {reasons:?} instead of {known:?}"))
+        })
+        .collect()
+    }
+
+    fn push(&mut self, task: Task) {
+        if task.is_observer() {
+            self.are_observers_due = true;
+        } else {
+            self.queue.push(task);
+        }
+    }
+}
+
+impl Task {
+    fn is_observer(&self) -> bool {
+        matches!(CONTROLLERS[self.controller], Controller::Observer(_))
+    }
+
+    /// Runs the controller. A transaction that exceeds the store's limits becomes a reason.
+    fn run(&self, object: Option<&Stored>, state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
+        let mut decision = Decision::default();
+        match &CONTROLLERS[self.controller] {
+            Controller::Cluster(reconcile) | Controller::Observer(reconcile) => decision = reconcile(state, context),
+            Controller::Each(scope, reconcile) => {
+                if let Some(object) = object.filter(|object| scope.contains(object)) {
+                    reconcile(state, context, object, &mut decision);
+                }
+            }
+        }
+        let oversized =
+            decision.operations.extract_if(.., |txn| txn.operations() > MAX_OPERATIONS || txn.size() > MAX_TXN);
+        for txn in oversized {
+            let reason = format!("transaction of {} bytes exceeds the limit of {MAX_TXN} bytes", txn.size());
+            decision.reasons.extend(txn.writes.first().map(|write| (write.key().clone(), reason)));
+        }
+        decision
+    }
+}
+
+fn object_tasks(stored: &Stored) -> impl Iterator<Item = Task> {
+    let applies = |(_, controller): &(usize, &Controller)| matches!(controller, Controller::Each(scope, _) if scope.contains(stored));
+    CONTROLLERS
+        .iter()
+        .enumerate()
+        .filter(applies)
+        .map(|(controller, _)| Task { controller, object: Some(stored.key.clone()) })
+}
+
+fn cluster_tasks() -> impl Iterator<Item = Task> {
+    let whole = CONTROLLERS.iter().enumerate().filter(|(_, controller)| !matches!(controller, Controller::Each(..)));
+    whole.map(|(controller, _)| Task { controller, object: None })
+}
+
+fn all_tasks(objects: &Snapshot) -> impl Iterator<Item = Task> {
+    cluster_tasks().chain(objects.all().flat_map(|stored| object_tasks(stored)))
+}
+
+impl Premises {
+    fn from_state(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Self {
+        Self {
+            settings: *state.settings,
+            is_cold_start: state.previous_leader.is_none(),
+            leading_since: state.leading_since,
+            leader_start_time: state.leader_start_time(context),
+        }
+    }
+
+    fn still_hold(&self, now: &Self) -> bool {
+        let exact = |premises: &Self| (premises.settings, premises.is_cold_start, premises.leading_since);
+        let step = now.leader_start_time.duration_since(self.leader_start_time).unsigned_abs();
+        exact(self) == exact(now) && step <= MAX_CLOCK_STEP
+    }
+}
+
+/// The reasons from the latest run of each task. If several tasks explain one object, the last in
+/// order of precedence wins.
+#[derive(Debug, Default)]
+struct Explanations {
+    by_task: BTreeMap<Task, Reasons>,
+    by_object: BTreeMap<Key, BTreeSet<Task>>,
+    merged: Reasons,
+}
+
+impl Explanations {
+    fn replace(&mut self, task: &Task, reasons: Reasons) {
+        let previous = self.by_task.remove(task).unwrap_or_default();
+        let objects: Vec<Key> = previous.keys().chain(reasons.keys()).cloned().collect();
+        if !reasons.is_empty() {
+            self.by_task.insert(task.clone(), reasons);
+        }
+        for object in objects {
+            let reason = |task: &Task| self.by_task.get(task)?.get(&object);
+            let mut tasks = self.by_object.remove(&object).unwrap_or_default();
+            tasks.insert(task.clone());
+            tasks.retain(|task| reason(task).is_some());
+            match tasks.last().and_then(reason) {
+                Some(reason) => {
+                    self.merged.insert(object.clone(), reason.clone());
+                    self.by_object.insert(object, tasks);
+                }
+                None => drop(self.merged.remove(&object)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
