@@ -15,11 +15,15 @@ pub(crate) mod local_overlay;
 use std::sync::Arc;
 
 use quorate_objects::snapshot::{Snapshot, SnapshotError};
+use quorate_offload::{offload, offload_if};
 use quorate_proto::{kv::txn::Revision, rpc::kv::PREFIX};
 use quorate_raft::{Store, WatchError};
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+/// Largest batch that is parsed on the runtime's worker, which takes about 2 ms.
+const MAX_INLINE_CHANGES: usize = 64;
 
 /// Receiver for this node's latest snapshot.
 pub(crate) type Snapshots = watch::Receiver<Arc<Snapshot>>;
@@ -43,8 +47,10 @@ pub enum CacheError {
 /// # Errors
 /// Fails if the store cannot be read or contains an invalid object.
 pub(crate) fn load(store: &Store) -> Result<Snapshot, CacheError> {
-    let (revision, rows) = store.rows_outside(PREFIX).map_err(CacheError::Read)?;
-    Ok(Snapshot::load(revision, rows)?)
+    offload(|| {
+        let (revision, rows) = store.rows_outside(PREFIX).map_err(CacheError::Read)?;
+        Ok(Snapshot::load(revision, rows)?)
+    })
 }
 
 /// The channels on which snapshots are published.
@@ -103,9 +109,9 @@ pub(crate) async fn run(
                 Err(WatchError::Stopped) => return Ok(()),
                 Err(_) => break,
             };
-            for change in batch.revisions.iter().flat_map(|revision| revision.iter()) {
-                snapshot.apply(change)?;
-            }
+            let mut changes = batch.revisions.iter().flat_map(|revision| revision.iter());
+            let is_long = changes.clone().nth(MAX_INLINE_CHANGES).is_some();
+            offload_if(is_long, || changes.try_for_each(|change| snapshot.apply(change)))?;
             snapshot.advance(batch.upto);
             publisher.publish(&snapshot, !batch.revisions.is_empty());
         }

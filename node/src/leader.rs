@@ -15,15 +15,18 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use quorate_apiserver::ObjectStore;
-use quorate_control::{Decision, ReadinessTracker, Recommendations, ReconcileContext, Scheduler, Settings};
+use quorate_control::{
+    ClusterState, ControllerManager, Decision, ReadinessTracker, Recommendations, ReconcileContext, Scheduler, Settings,
+};
 use quorate_objects::snapshot::Snapshot;
+use quorate_offload::offload_if;
 use quorate_proto::{
     clock::{Clock, Instant},
     error::{ApiError, chain},
     ids::NodeId,
     kv::{
         query::ReadConsistency,
-        txn::{Outcome, Txn},
+        txn::{Outcome, Revision, Txn},
     },
     random::Random,
 };
@@ -76,6 +79,8 @@ pub(crate) struct LeaderTasks {
     pub reasons: Arc<PendingReasons>,
     /// Plans the voter set.
     pub planner: VoterPlanner,
+    /// Whether to check every incremental pass against a full one.
+    pub verify_incremental: bool,
     /// Time source.
     pub clock: Arc<dyn Clock>,
     /// Source of generated names and UIDs.
@@ -128,11 +133,14 @@ impl LeaderTasks {
         self.create_missing_objects().await;
         let (snapshots, triggers, clock) = (self.snapshots.clone(), self.trigger.subscribe(), Arc::clone(&self.clock));
         let leading = Arc::new(self);
-        let mut readiness = ReadinessTracker::default();
+        let (mut manager, mut readiness) = (ControllerManager::default(), ReadinessTracker::default());
+        let mut observations = leading.trigger.subscribe();
         let pass = move |snapshot: Arc<Snapshot>| {
+            if observations.borrow_and_update().has_changed() {
+                manager.observations_changed();
+            }
             let (leading, recommended) = (Arc::clone(&leading), Arc::clone(&recommended.borrow()));
-            readiness.observe(&snapshot, leading.clock.now(), leading.clock.wall());
-            let decision = leading.reconcile(&snapshot, &recommended, &readiness, since);
+            let decision = leading.reconcile(&mut manager, &snapshot, &recommended, &mut readiness, since);
             async move { leading.apply_decision(DecisionSource::Controllers, decision).await }
         };
         reconcile_loop::run(snapshots, triggers, clock, end, pass).await;
@@ -149,7 +157,8 @@ impl LeaderTasks {
         let ends = end.clone();
         let pass = move |snapshot: Arc<Snapshot>| {
             let (leading, end) = (Arc::clone(&leading), ends.clone());
-            let decision = scheduler.reconcile(&snapshot, &leading.reconcile_context());
+            let context = leading.reconcile_context();
+            let decision = offload_if(scheduler.has_work(&snapshot), || scheduler.reconcile(&snapshot, &context));
             async move {
                 let idle = decision.operations.is_empty();
                 let wake_at = leading.apply_decision(DecisionSource::Scheduler, decision).await;
@@ -205,11 +214,14 @@ impl LeaderTasks {
 
     fn reconcile(
         &self,
+        manager: &mut ControllerManager,
         snapshot: &Snapshot,
         recommendations: &Recommendations,
-        ready: &ReadinessTracker,
+        ready: &mut ReadinessTracker,
         since: Instant,
     ) -> Decision {
+        let (context, is_far_behind) = (self.reconcile_context(), ready.is_far_behind(snapshot));
+        offload_if(is_far_behind, || ready.observe(snapshot, context.now, context.wall));
         let (last_heartbeat, returned, last) =
             (self.heartbeats.last(), self.heartbeats.returned(), *self.previous_leader.borrow());
         let last = last.and_then(|(leader, at)| Some((registration::name_of(snapshot, leader)?, at)));
@@ -217,7 +229,7 @@ impl LeaderTasks {
             |name: &String| returned.get(name).is_none_or(|at| self.clock.now().since(*at) >= STUCK_THRESHOLD);
         let stuck = self.store.stuck(STUCK_THRESHOLD).into_iter();
         let stuck = stuck.filter_map(|node| registration::name_of(snapshot, node)).filter(has_had_time).collect();
-        let known = quorate_control::ClusterState {
+        let state = ClusterState {
             objects: snapshot,
             registry: quorate_objects::kinds::Registry::builtin(),
             last_heartbeat: &last_heartbeat,
@@ -229,39 +241,47 @@ impl LeaderTasks {
             recommendations,
             ready,
         };
-        quorate_control::reconcile_all(&known, &self.reconcile_context())
+        let has_work = offload_if(is_far_behind, || manager.enqueue(&state, &context));
+        if self.verify_incremental {
+            assert_eq!(manager.missed_updates(&state, &context), [""; 0], "a full pass would decide differently");
+        }
+        offload_if(has_work, || manager.reconcile(&state, &context))
     }
 
     /// Proposes a decision's operations. Returns when to reconcile again even if nothing changes.
     async fn apply_decision(&self, source: DecisionSource, decision: Decision) -> Option<Instant> {
         let Decision { operations, wake_at, reasons } = decision;
-        for (key, reason) in &reasons {
-            tracing::debug!(%key, reason, "object is pending");
-        }
         self.reasons.record(source, reasons);
         if operations.is_empty() {
             return wake_at;
         }
-        let all_proposed = stream::iter(operations)
-            .map(|txn| self.propose(txn))
-            .buffer_unordered(MAX_IN_FLIGHT)
-            .fold(true, async |all, proposed| all && proposed)
-            .await;
-        if all_proposed { wake_at } else { Some(self.clock.now() + RETRY_DELAY) }
+        let proposals = stream::iter(operations).map(|txn| self.propose(txn)).buffer_unordered(MAX_IN_FLIGHT);
+        let outcomes: Vec<Option<Revision>> = proposals.collect().await;
+        let Some(latest) = outcomes.into_iter().try_fold(Revision(0), |latest, revision| Some(latest.max(revision?)))
+        else {
+            return Some(self.clock.now() + RETRY_DELAY);
+        };
+        // A pass on an older snapshot would only repeat the transactions that were just applied.
+        if let Err(error) = self.objects.snapshot(ReadConsistency::AtLeast(latest)).await {
+            tracing::debug!(because = error.because, "the object cache lags behind the applied decision");
+        }
+        wake_at
     }
 
-    /// Proposes one transaction. A stale transaction is not a failure: the conflicting change wakes
-    /// the loop again.
-    async fn propose(&self, txn: Txn) -> bool {
+    /// Proposes one transaction. Returns the revision that it wrote, or zero if it was stale. That is
+    /// not a failure, because the conflicting change wakes the loop again.
+    async fn propose(&self, txn: Txn) -> Option<Revision> {
         match self.store.propose(self.random.request_id(), txn).await {
-            Ok(Outcome::Applied(revision)) => tracing::debug!(%revision, "applied decision"),
-            Ok(Outcome::Stale(key)) => tracing::debug!(%key, "decision was stale"),
+            Ok(Outcome::Applied(revision)) => Some(revision),
+            Ok(Outcome::Stale(key)) => {
+                tracing::debug!(%key, "decision was stale");
+                Some(Revision(0))
+            }
             Err(error) => {
                 tracing::debug!(error = %chain(&error), "failed to propose decision");
-                return false;
+                None
             }
         }
-        true
     }
 }
 

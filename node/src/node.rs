@@ -64,8 +64,11 @@ pub struct NodeDeps {
     pub runtime: Arc<dyn Runtime>,
     /// Whether the runtime is simulated.
     pub simulated: bool,
-    /// Number of CPU cores. More cores allow more concurrent container starts.
-    pub cores: usize,
+    /// Maximum number of concurrent container starts.
+    pub parallel_starts: usize,
+    /// Whether to check every incremental pass against a full one, and panic on a difference. Only
+    /// the simulator can afford this.
+    pub verify_incremental: bool,
     /// The DNS responder and its settings. `None` in a single-process simulated cluster.
     pub dns: Option<(Responder, Arc<DnsSettings>)>,
     /// The pod network that connections are proxied to. `None` for simulated pods.
@@ -208,6 +211,7 @@ impl Node {
             metrics,
             reasons,
             planner,
+            verify_incremental: deps.verify_incremental,
             clock: Arc::clone(&deps.clock),
             random: Arc::clone(&deps.random),
         };
@@ -332,7 +336,7 @@ impl NodeDeps {
             dns: self.settings.dns_address(),
             zone: self.settings.zone.clone(),
             drain: quorate_agent::Config::DRAIN_TIMEOUT,
-            parallel_starts: quorate_agent::Config::parallel_starts(self.cores),
+            parallel_starts: self.parallel_starts,
         }
     }
 }
@@ -368,6 +372,7 @@ impl AgentTask {
             withdrawal: self.withdrawal,
             peers: self.peers,
             presence: self.presence,
+            verify_incremental: deps.verify_incremental,
             clock: Arc::clone(&deps.clock),
             random: Arc::clone(&deps.random),
         };

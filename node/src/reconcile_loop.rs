@@ -3,19 +3,15 @@
 //! [`crate::task`].
 //!
 //! The loop is level-triggered. Startup and failover take the normal path: the first pass runs
-//! immediately on the current snapshot. A pass does not learn what changed. It returns the time at
-//! which to run again even if nothing changes. Under heavy churn, the loop backs off between passes
-//! (see [`DutyCycle`]).
+//! immediately on the current snapshot. A pass returns the time at which to run again even if
+//! nothing changes. Changes that arrive during a pass are handled together by the next one.
 //!
 //! Invariant: passes of one loop never overlap, and a change during a pass causes another pass.
 
 use std::{future::Future, sync::Arc};
 
 use quorate_objects::snapshot::Snapshot;
-use quorate_proto::{
-    clock::{Clock, Instant},
-    limits::duty_cycle::DutyCycle,
-};
+use quorate_proto::clock::{Clock, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +56,7 @@ pub(crate) async fn run<Pass>(
 ) where
     Pass: Future<Output = Option<Instant>>,
 {
-    let (mut wake_at, mut duty) = (None, DutyCycle::default());
+    let mut wake_at = None;
     snapshots.mark_changed();
     loop {
         tokio::select! {
@@ -70,16 +66,9 @@ pub(crate) async fn run<Pass>(
             () = sleep_until(&*clock, wake_at) => {}
         }
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
-        let started = clock.now();
-        let applying = pass(snapshot);
-        let next = duty.record_work(started, clock.now());
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            wake = applying => wake_at = wake,
-        }
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = sleep_until(&*clock, Some(next)) => {}
+        match shutdown.run_until_cancelled(pass(snapshot)).await {
+            Some(deadline) => wake_at = deadline,
+            None => return,
         }
     }
 }

@@ -52,7 +52,10 @@ use quorate_proto::{
     random::Random as _,
 };
 use serde_json::{Value, json};
-use tokio::{runtime::RngSeed, time::timeout};
+use tokio::{
+    runtime::{RngSeed, UnhandledPanic},
+    time::timeout,
+};
 use tokio_util::task::TaskTracker;
 
 use self::{
@@ -98,6 +101,7 @@ pub fn run<F: Future>(seed: u64, script: impl FnOnce(Sim) -> F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
+        .unhandled_panic(UnhandledPanic::ShutdownRuntime)
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
         .expect("failed to build the single-threaded runtime");

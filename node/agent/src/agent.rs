@@ -40,7 +40,7 @@ use crate::{
         reporter::{Outbox, Reporter},
         runtime_health::RuntimeHealth,
     },
-    sync::{self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor},
+    sync::{self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor, plan_cache::PlanCache},
 };
 
 /// Capacity of the channel from actions and probes to the sync loop.
@@ -94,6 +94,8 @@ pub struct AgentDependencies {
     pub clock: Arc<dyn Clock>,
     /// The random source.
     pub random: Arc<dyn Random>,
+    /// Whether to plan every pod in every pass, and panic if skipping one would have been wrong.
+    pub verify_incremental: bool,
 }
 
 impl Agent {
@@ -111,6 +113,7 @@ impl Agent {
             presence: local_endpoints,
             clock,
             random,
+            verify_incremental,
         } = parts;
         let (health, health_receiver) = watch::channel(None);
         let (info, info_receiver) = watch::channel(None);
@@ -165,6 +168,8 @@ impl Agent {
             info,
             local_endpoints,
             pods: BTreeMap::new(),
+            plans: PlanCache::default(),
+            verify_incremental,
             devices: DeviceAllocations::default(),
             removals: BTreeMap::new(),
             observed: None,

@@ -19,7 +19,7 @@ use crate::{
 type DevicesByContainer = BTreeMap<(String, String), Vec<String>>;
 
 /// The current assignment of devices to containers.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Hash)]
 pub(crate) struct DeviceAllocations {
     by_container: DevicesByContainer,
     /// Number of devices on the node, by kind.

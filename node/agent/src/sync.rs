@@ -8,11 +8,11 @@
 //! listing, so missing information never stops a container.
 
 pub(crate) mod backoff;
-mod change_filter;
 pub(crate) mod endpoint_drain;
 pub(crate) mod execute;
 mod lifecycle_hook;
 pub(crate) mod plan;
+pub(crate) mod plan_cache;
 pub(crate) mod pod_state;
 pub(crate) mod pod_worker;
 pub(crate) mod runtime_spec;
@@ -26,10 +26,8 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
-use quorate_objects::{
-    kinds::{NODES, PODS},
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::NODES, snapshot::Snapshot};
+use quorate_offload::offload;
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     kv::txn::Revision,
@@ -46,6 +44,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::{
     execute::{ActionExecutor, Outcome, SyncMessage},
     plan::PodPlan,
+    plan_cache::{Fingerprint, PlanCache},
     pod_worker::PodWorker,
 };
 use crate::{
@@ -91,6 +90,10 @@ pub(crate) struct SyncLoop {
     pub(crate) local_endpoints: watch::Sender<Vec<LocalEndpoint>>,
     /// Pod workers by pod UID.
     pub(crate) pods: BTreeMap<String, PodWorker>,
+    /// The pods whose plans are current.
+    pub(crate) plans: PlanCache,
+    /// Whether to plan current pods too, to check that this has no effect.
+    pub(crate) verify_incremental: bool,
     /// Current device allocations.
     pub(crate) devices: DeviceAllocations,
     /// Persistent volume removals by volume UID: the task, and the earliest retry time if the
@@ -116,7 +119,6 @@ impl SyncLoop {
         let mut wake_at = self.clock.now();
         let (mut listed, mut info_refreshed) = (wake_at, wake_at);
         let mut failing: Option<Instant> = None;
-        let mut known: Arc<Snapshot> = Arc::default();
         let mut duty = DutyCycle::default();
         loop {
             let sleep = wake_at.since(self.clock.now());
@@ -126,8 +128,8 @@ impl SyncLoop {
                     if update.is_err() {
                         return;
                     }
-                    let older = std::mem::replace(&mut known, Arc::clone(&snapshots.borrow_and_update()));
-                    change_filter::has_relevant_changes(&known, &older, &self.config.node)
+                    let snapshot = Arc::clone(&snapshots.borrow_and_update());
+                    self.plans.advance(&snapshot, &self.config.node)
                 }
                 () = changed.notified() => {
                     self.stale = true;
@@ -149,7 +151,10 @@ impl SyncLoop {
                 continue;
             }
             let now = self.clock.now();
-            self.stale |= now.since(listed) >= RESYNC_INTERVAL;
+            if now.since(listed) >= RESYNC_INTERVAL {
+                self.stale = true;
+                self.plans.invalidate_all();
+            }
             let initialized = self.observed.is_some() && self.info.borrow().is_some();
             if self.stale || !initialized {
                 let snapshot = Arc::clone(&snapshots.borrow());
@@ -178,8 +183,8 @@ impl SyncLoop {
                 }
                 self.stale = false;
             }
-            known = Arc::clone(&snapshots.borrow_and_update());
-            let next = self.sync_pods(&known);
+            let snapshot = Arc::clone(&snapshots.borrow_and_update());
+            let next = offload(|| self.sync_pods(&snapshot));
             wake_at = next.map_or(listed + RESYNC_INTERVAL, |next| next.min(listed + RESYNC_INTERVAL));
             // Limit the duty cycle, so that the runtime is not listed after each of many starts and
             // exits.
@@ -228,7 +233,8 @@ impl SyncLoop {
         Ok(())
     }
 
-    /// Plans every pod and starts the planned actions. Returns the time of the next pass.
+    /// Plans every pod whose plan is not current and starts the planned actions. Returns the time of
+    /// the next pass.
     fn sync_pods(&mut self, snapshot: &Snapshot) -> Option<Instant> {
         let listed = match &self.observed {
             Some(listed) if snapshot.revision() > Revision(0) => Arc::clone(listed),
@@ -237,6 +243,7 @@ impl SyncLoop {
         let observed: Vec<&Container> =
             listed.iter().filter(|container| self.is_managed(container, snapshot)).collect();
         let (now, wall) = (self.clock.now(), self.clock.wall());
+        self.plans.advance(snapshot, &self.config.node);
         let bound_here = self.read_pods(snapshot, now);
         let mut by_pod: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
         for &container in &observed {
@@ -248,7 +255,6 @@ impl SyncLoop {
         self.allocate_devices(&observed);
         let bound = self.pods.values().filter_map(|worker| worker.bound.as_deref());
         let deferred = deferred::deferred_resizes(&self.config.node, snapshot, bound);
-        let mut wake_at = None;
         // Skip bound pods that cannot be decoded, so that a release that can decode them takes
         // over. Until the runtime is prepared, skip all pods except terminating ones.
         let prepared = self.info.borrow().is_some();
@@ -257,9 +263,20 @@ impl SyncLoop {
             .iter()
             .filter(|(_, worker)| worker.is_terminating(&bound_here) || (prepared && worker.bound.is_some()));
         let uids: Vec<String> = known.map(|(uid, _)| uid.clone()).collect();
+        self.plans.retain(&uids);
+        let shared_inputs = (machine, &self.devices, &predecessors);
+        let (shared_inputs, tracked) = (Fingerprint::new(shared_inputs), self.plans.snapshot());
         for uid in uids {
             let Some(mut worker) = self.pods.remove(&uid) else { continue };
             let observed = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
+            let revision = worker.bound.as_ref().map(|bound| bound.modified);
+            let inputs = Fingerprint::new((shared_inputs, revision, observed, deferred.get(&uid)));
+            let is_current = self.plans.is_current(&uid, inputs, now);
+            if is_current && !self.verify_incremental {
+                self.pods.insert(uid, worker);
+                continue;
+            }
+            let (snapshot, expected) = (&tracked, is_current.then(|| worker.effects()));
             let plan = if let Some(bound) = worker.bound.clone() {
                 let bound = match deferred.get(&uid) {
                     Some(why) => Arc::new(bound.with_deferred_resize(why)),
@@ -283,17 +300,22 @@ impl SyncLoop {
             if worker.start_measurement_if_due(now) {
                 self.spawn_background(self.executor.clone().measure_storage(worker.reference.clone()));
             }
-            wake_at = [wake_at, plan.wake_at, probes, worker.measure_at].into_iter().flatten().min();
+            self.plans.insert(&uid, inputs, [plan.wake_at, probes, worker.measure_at].into_iter().flatten().min());
             let forget = plan.cleaned_up && worker.bound.is_none();
             plan.save_to(&mut worker.state);
             self.start_actions(&mut worker, plan);
-            if !forget {
+            if let Some(expected) = expected {
+                assert_eq!(worker.effects(), expected, "the plan of pod {} was not current", worker.reference.name);
+            }
+            if forget {
+                self.plans.invalidate(&uid);
+            } else {
                 self.pods.insert(uid, worker);
             }
         }
         self.publish_local_endpoints();
         self.remove_volumes(snapshot, now);
-        [wake_at, self.run_housekeeping_if_due(now)].into_iter().flatten().min()
+        [self.plans.next_deadline(), self.run_housekeeping_if_due(now)].into_iter().flatten().min()
     }
 
     /// Returns the terminating pods that have a running container or an action in flight.
@@ -386,10 +408,7 @@ impl SyncLoop {
     /// those of pods that cannot be decoded.
     fn read_pods(&mut self, snapshot: &Snapshot, now: Instant) -> BTreeSet<String> {
         let mut bound_here = BTreeSet::new();
-        for stored in snapshot.list(&PODS) {
-            if stored.object.as_pod().node_name() != Some(&self.config.node) {
-                continue;
-            }
+        for stored in snapshot.pods_on_node(&self.config.node) {
             let uid = stored.object.uid();
             bound_here.insert(uid.to_owned());
             let known = self.pods.get(uid).and_then(|worker| worker.bound.as_ref());
@@ -519,6 +538,10 @@ impl SyncLoop {
     /// Handles the result of an action or probe. Returns whether a sync pass is needed.
     fn handle_message(&mut self, message: SyncMessage) -> bool {
         let now = self.clock.now();
+        match message.pod_uid() {
+            Some(uid) => self.plans.invalidate(uid),
+            None => self.plans.invalidate_all(),
+        }
         match message {
             SyncMessage::PodEvent { pod, event } => {
                 if let Some(mut worker) = self.pods.remove(&pod.uid) {

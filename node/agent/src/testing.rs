@@ -296,8 +296,18 @@ impl RunningAgent {
         let (snapshots, withdrawal) = (store.watch(), Arc::new(Arc::clone(store)));
         let peers = Arc::new(Arc::clone(store));
         let (presence, endpoint_updates) = watch::channel(Vec::new());
-        let parts =
-            AgentDependencies { config, runtime, snapshots, reporter, withdrawal, peers, presence, clock, random };
+        let parts = AgentDependencies {
+            config,
+            runtime,
+            snapshots,
+            reporter,
+            withdrawal,
+            peers,
+            presence,
+            clock,
+            random,
+            verify_incremental: false,
+        };
         let agent = Agent::start(parts, &tasks, &shutdown);
         Self { agent, local_endpoints: endpoint_updates, tasks, shutdown }
     }

@@ -6,11 +6,7 @@
 use std::time::Duration;
 
 use quorate_apiserver::pipeline::node_leave;
-use quorate_objects::{
-    kinds::{NODES, PODS},
-    snapshot::Snapshot,
-    workload::disruption_budget,
-};
+use quorate_objects::{kinds::NODES, snapshot::Snapshot, workload::disruption_budget};
 use quorate_proto::{
     codec::cap,
     error::chain,
@@ -175,8 +171,7 @@ pub(crate) fn add_plan(overview: &mut ClusterHealth, view: &MembershipView, plan
 
 /// Describes what blocks the eviction of a leaving node's pods, or returns an empty string.
 fn eviction_blocker(snapshot: &Snapshot, node: &str) -> String {
-    let pods = snapshot.list(&PODS).map(|pod| &pod.object);
-    let mut bound = pods.filter(|pod| pod.as_pod().node_name() == Some(node));
+    let mut bound = snapshot.pods_on_node(node).map(|pod| &pod.object);
     let forbidden = bound.find_map(|pod| disruption_budget::charge_eviction(Txn::new(), pod, snapshot).err());
     forbidden.map(|forbidden| format!("; {forbidden}")).unwrap_or_default()
 }

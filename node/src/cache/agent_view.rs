@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use quorate_objects::{kinds::PODS, snapshot::Snapshot};
+use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{kv::txn::Change, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +26,7 @@ fn agent_view(own: &str, snapshot: &Arc<Snapshot>, member_state: MemberState) ->
     if member_state != MemberState::Removed {
         return Arc::clone(snapshot);
     }
-    let bound = snapshot.list(&PODS).filter(|pod| pod.object.as_pod().node_name() == Some(own));
+    let bound = snapshot.pods_on_node(own);
     let mut without = Snapshot::clone(snapshot);
     for pod in bound {
         let deletion = Change { revision: snapshot.revision(), key: pod.key.clone(), now: None };
@@ -54,6 +54,7 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::PODS;
     use quorate_objects::object::Object;
     use quorate_proto::kv::txn::Txn;
     use serde_json::json;

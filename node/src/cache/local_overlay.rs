@@ -10,7 +10,10 @@
 use std::sync::Arc;
 
 use quorate_agent::LocalEndpoint;
-use quorate_objects::{kinds::PODS, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::{NODES, PODS, SERVICES},
+    snapshot::Snapshot,
+};
 use quorate_proto::kv::txn::{Change, Versioned};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -22,29 +25,44 @@ use crate::cache::Snapshots;
 pub struct LocalOverlay {
     snapshots: Snapshots,
     own: watch::Receiver<Vec<LocalEndpoint>>,
+    /// The latest snapshot that was returned or found irrelevant.
+    seen: Arc<Snapshot>,
 }
 
 impl LocalOverlay {
     /// Creates an overlay of `own` on `snapshots`.
     #[must_use]
-    pub const fn new(snapshots: Snapshots, own: watch::Receiver<Vec<LocalEndpoint>>) -> Self {
-        Self { snapshots, own }
+    pub fn new(snapshots: Snapshots, own: watch::Receiver<Vec<LocalEndpoint>>) -> Self {
+        Self { snapshots, own, seen: Arc::default() }
     }
 
     /// Returns the latest state.
     #[must_use]
     pub fn latest(&mut self) -> Arc<Snapshot> {
-        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
-        apply_overlay(&snapshot, &self.own.borrow_and_update())
+        self.seen = Arc::clone(&self.snapshots.borrow_and_update());
+        apply_overlay(&self.seen, &self.own.borrow_and_update())
     }
 
-    /// Waits for a state newer than the last one returned. Returns false if a source has closed.
+    /// Waits until a pod, Service or node differs from the last state returned. Returns false if a
+    /// source has closed.
     pub async fn changed(&mut self) -> bool {
-        tokio::select! {
-            changed = self.snapshots.changed() => changed.is_ok(),
-            changed = self.own.changed() => changed.is_ok(),
+        loop {
+            tokio::select! {
+                changed = self.snapshots.changed() => if changed.is_err() { return false },
+                changed = self.own.changed() => return changed.is_ok(),
+            }
+            let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
+            if affects_routes(&snapshot, &self.seen) {
+                return true;
+            }
+            self.seen = snapshot;
         }
     }
+}
+
+fn affects_routes(snapshot: &Snapshot, older: &Snapshot) -> bool {
+    let is_input = |key| [&PODS, &SERVICES, &NODES].iter().any(|kind| kind.matches_key(key));
+    snapshot.differs_widely_from(older) || snapshot.changes_since(older).any(|change| is_input(change.key))
 }
 
 /// Applies the actual state of this node's pods to a snapshot. Costs one lookup per pod, and more
@@ -153,7 +171,13 @@ mod tests {
         own.send_replace(vec![presence("web", Some(2), true)]);
         assert!(state.changed().await);
         _ = state.latest();
-        snapshots.send_replace(Arc::new(Snapshot::default()));
+        let mut snapshot = Snapshot::default();
+        let settings = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}});
+        create(&mut snapshot, &quorate_objects::kinds::CONFIGMAPS, settings);
+        snapshots.send_replace(Arc::new(snapshot.clone()));
+        assert_eq!(futures_util::FutureExt::now_or_never(state.changed()), None, "a ConfigMap is irrelevant");
+        create(&mut snapshot, &PODS, pod("web", "10.214.1.2"));
+        snapshots.send_replace(Arc::new(snapshot));
         assert!(state.changed().await);
         drop(own);
         assert!(!state.changed().await);

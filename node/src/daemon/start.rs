@@ -55,6 +55,9 @@ use crate::{
 /// Time within which a store usually opens. Local requests wait this long before they are rejected.
 const OPEN_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+/// A simulated container start only waits, so the number of cores does not limit the concurrency.
+const SIMULATED_PARALLEL_STARTS: usize = 256;
+
 /// Slots for components that are created later. The port accepts streams for components that are
 /// themselves built on it.
 #[derive(Default, Clone)]
@@ -205,6 +208,7 @@ pub(super) async fn start(
         addresses: daemon.addresses.clone(),
         version: version(),
     };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let deps = NodeDeps {
         local,
         settings: record.cluster.clone(),
@@ -213,7 +217,12 @@ pub(super) async fn start(
         links: Arc::clone(&links) as _,
         runtime: daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range),
         simulated,
-        cores: std::thread::available_parallelism().map_or(1, usize::from),
+        parallel_starts: if simulated {
+            SIMULATED_PARALLEL_STARTS
+        } else {
+            quorate_agent::Config::parallel_starts(cores)
+        },
+        verify_incremental: false,
         dns: Some((responder, dns_settings)),
         pod_network: (!simulated).then(|| pod_network(record)),
         clock: Arc::clone(&daemon.clock),

@@ -3,17 +3,15 @@
 //! Each decision covers all of its objects, so its reasons replace the previous ones. Reasons are
 //! derived and never stored. A new leader has its own after its first decision.
 //!
-//! Invariant: reasons are bounded in number and length, and a node that is not the leader has none.
+//! Invariant: a node that is not the leader has no reasons.
 
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use quorate_control::Reasons;
 use quorate_proto::kv::key::Key;
-
-/// Maximum number of reasons retained per source.
-const MAX_REASONS: usize = 4096;
 
 /// Maximum length of a reason in bytes.
 const MAX_REASON_LEN: usize = 1024;
@@ -30,17 +28,13 @@ pub(crate) enum DecisionSource {
 /// The pending reasons from the latest decisions.
 #[derive(Debug, Default)]
 pub(crate) struct PendingReasons {
-    last: Mutex<BTreeMap<DecisionSource, BTreeMap<Key, String>>>,
+    last: Mutex<BTreeMap<DecisionSource, Reasons>>,
 }
 
 impl PendingReasons {
     /// Replaces the reasons of `source` with those of a newer decision.
-    pub(crate) fn record(&self, source: DecisionSource, reasons: BTreeMap<Key, String>) {
-        let short = |(key, mut reason): (Key, String)| {
-            reason.truncate(reason.floor_char_boundary(MAX_REASON_LEN));
-            (key, reason)
-        };
-        self.last().insert(source, reasons.into_iter().take(MAX_REASONS).map(short).collect());
+    pub(crate) fn record(&self, source: DecisionSource, reasons: Reasons) {
+        self.last().insert(source, reasons);
     }
 
     /// Clears all reasons when this node loses leadership.
@@ -52,10 +46,11 @@ impl PendingReasons {
     /// this node has made no decision.
     pub(crate) fn get(&self, object: &Key) -> Option<Vec<String>> {
         let last = self.last();
-        (!last.is_empty()).then(|| last.values().filter_map(|reasons| reasons.get(object).cloned()).collect())
+        let shortened = |reason: &String| reason[..reason.floor_char_boundary(MAX_REASON_LEN)].to_owned();
+        (!last.is_empty()).then(|| last.values().filter_map(|reasons| reasons.get(object)).map(shortened).collect())
     }
 
-    fn last(&self) -> MutexGuard<'_, BTreeMap<DecisionSource, BTreeMap<Key, String>>> {
+    fn last(&self) -> MutexGuard<'_, BTreeMap<DecisionSource, Reasons>> {
         self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -74,24 +69,20 @@ mod tests {
     fn latest_decision_replaces_earlier_reasons() {
         let reasons = PendingReasons::default();
         assert_eq!(reasons.get(&pod(1)), None, "no decision yet");
-        reasons.record(DecisionSource::Scheduler, [(pod(1), "0/3 nodes are available".to_owned())].into());
-        reasons.record(DecisionSource::Controllers, BTreeMap::new());
+        reasons.record(DecisionSource::Scheduler, Reasons::unit(pod(1), "0/3 nodes are available".to_owned()));
+        reasons.record(DecisionSource::Controllers, Reasons::new());
         assert_eq!(reasons.get(&pod(1)).unwrap(), ["0/3 nodes are available"]);
         assert_eq!(reasons.get(&pod(2)).unwrap(), [""; 0]);
-        reasons.record(DecisionSource::Scheduler, BTreeMap::new());
+        reasons.record(DecisionSource::Scheduler, Reasons::new());
         assert_eq!(reasons.get(&pod(1)).unwrap(), [""; 0]);
         reasons.clear();
         assert_eq!(reasons.get(&pod(1)), None);
     }
 
     #[test]
-    fn reasons_are_bounded_in_number_and_length() {
+    fn long_reason_is_truncated() {
         let reasons = PendingReasons::default();
-        reasons.record(
-            DecisionSource::Scheduler,
-            (0..=MAX_REASONS).map(|number| (pod(number), "é".repeat(MAX_REASON_LEN))).collect(),
-        );
+        reasons.record(DecisionSource::Scheduler, Reasons::unit(pod(0), "é".repeat(MAX_REASON_LEN)));
         assert_eq!(reasons.get(&pod(0)).unwrap()[0].len(), MAX_REASON_LEN);
-        assert_eq!(reasons.get(&pod(MAX_REASONS)).unwrap(), [""; 0]);
     }
 }

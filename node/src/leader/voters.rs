@@ -13,11 +13,7 @@ use std::{
 };
 
 use quorate_apiserver::pipeline::node_leave;
-use quorate_objects::{
-    kinds::{NODES, PODS},
-    object::Object,
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
 use quorate_proto::{
     clock::{Clock, Instant},
     error::chain,
@@ -182,12 +178,8 @@ fn departures(snapshot: &Snapshot, voters: &BTreeSet<NodeId>) -> Vec<(String, Tx
 /// Counts the pods that must terminate before `node` can leave. Pods that tolerate the leaving
 /// taint are removed with the node.
 pub(crate) fn blocking_pod_count(snapshot: &Snapshot, node: &str) -> usize {
-    let runs = |pod: &Object| {
-        pod.as_pod().node_name() == Some(node)
-            && !pod.as_pod().is_terminated()
-            && (pod.is_terminating() || !tolerates_leaving(pod))
-    };
-    snapshot.list(&PODS).filter(|pod| runs(&pod.object)).count()
+    let runs = |pod: &Object| !pod.as_pod().is_terminated() && (pod.is_terminating() || !tolerates_leaving(pod));
+    snapshot.pods_on_node(node).filter(|pod| runs(&pod.object)).count()
 }
 
 /// Returns whether a pod tolerates the leaving taint indefinitely.
@@ -203,6 +195,7 @@ fn tolerates_leaving(pod: &Object) -> bool {
 #[cfg(test)]
 mod tests {
     use quorate_objects::kinds::CLUSTERS;
+    use quorate_objects::kinds::PODS;
     use serde_json::{Value, json};
 
     use super::*;

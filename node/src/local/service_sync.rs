@@ -1,20 +1,25 @@
 //! Service sync: publishes endpoints and DNS records to this node's service proxy and DNS server.
 //!
-//! It runs on every node, whenever the store or the state of the node's own pods changes.
+//! It runs on every node, whenever a pod, a Service or a node changes.
 //!
 //! Invariant: the DNS server and the proxy see states in store order, and unchanged data is not
 //! published again.
 
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, mem, net::Ipv4Addr, sync::Arc};
 
 use quorate_dns::{Responder, Settings, Sources, Zone};
 use quorate_network::proxy::{PodAddresses, Proxy};
 use quorate_objects::{
     endpoints::{self, Endpoints, HostPort, ServiceEndpoints},
     kinds::{NODES, PODS},
-    snapshot::Snapshot,
+    snapshot::{Difference, Snapshot},
 };
-use quorate_proto::{clock::Clock, kv::txn::Revision, limits::duty_cycle::DutyCycle};
+use quorate_offload::offload;
+use quorate_proto::{
+    clock::Clock,
+    kv::{key::Key, txn::Revision},
+    limits::duty_cycle::DutyCycle,
+};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -36,14 +41,17 @@ pub(crate) struct ServiceSync {
     pub clock: Arc<dyn Clock>,
 }
 
-/// The data that was last published.
-#[derive(Default, PartialEq, Eq)]
-struct PublishedState {
+/// The data to publish, updated incrementally.
+#[derive(Default)]
+struct DerivedState {
+    snapshot: Arc<Snapshot>,
+    endpoints: Endpoints,
     services: Arc<[ServiceEndpoints]>,
+    /// The namespace and address of every pod that has one.
+    pods: BTreeMap<Key, (String, Ipv4Addr)>,
+    nodes: Vec<(String, Ipv4Addr)>,
     host_ports: Vec<HostPort>,
     addresses: PodAddresses,
-    pods: Vec<(String, Ipv4Addr)>,
-    nodes: Vec<(String, Ipv4Addr)>,
 }
 
 impl ServiceSync {
@@ -59,17 +67,15 @@ impl ServiceSync {
         if shutdown.run_until_cancelled(known).await != Some(true) {
             return;
         }
-        let mut services = Endpoints::default();
-        let (mut last, mut duty): (Option<PublishedState>, _) = (None, DutyCycle::default());
+        let (mut derived, mut duty, mut is_first) = (DerivedState::default(), DutyCycle::default(), true);
         loop {
             let begun = self.clock.now();
-            let snapshot = state.latest();
-            let next = derive(&snapshot, &mut services, &self.node);
-            if last.as_ref() != Some(&next) {
-                self.publish(&next, &snapshot);
-                last = Some(next);
-            }
-            self.routed.send_replace(snapshot.revision());
+            offload(|| {
+                if derived.update(state.latest(), &self.node) | mem::take(&mut is_first) {
+                    self.publish(&derived);
+                }
+            });
+            self.routed.send_replace(derived.snapshot.revision());
             let resume_at = duty.record_work(begun, self.clock.now());
             let changed = async {
                 sleep_until(&*self.clock, Some(resume_at)).await;
@@ -81,31 +87,36 @@ impl ServiceSync {
         }
     }
 
-    fn publish(&self, next: &PublishedState, snapshot: &Snapshot) {
+    fn publish(&self, derived: &DerivedState) {
         if let Some(proxy) = &self.proxy {
-            proxy.publish(Arc::clone(&next.services), next.host_ports.clone());
-            proxy.publish_pods(next.addresses.clone());
+            proxy.publish(Arc::clone(&derived.services), derived.host_ports.clone());
+            proxy.publish_pods(derived.addresses.clone());
         }
-        let sources = Sources { services: &next.services, pods: &next.pods, nodes: &next.nodes };
-        self.responder.publish(Arc::new(Zone::build(&self.settings, &sources, snapshot.revision().0)));
+        let pods: Vec<_> = derived.pods.values().cloned().collect();
+        let sources = Sources { services: &derived.services, pods: &pods, nodes: &derived.nodes };
+        self.responder.publish(Arc::new(Zone::build(&self.settings, &sources, derived.snapshot.revision().0)));
     }
 }
 
-fn derive(snapshot: &Snapshot, services: &mut Endpoints, node: &str) -> PublishedState {
-    let pods = snapshot.list(&PODS).map(|stored| &stored.object).filter(|pod| !pod.as_pod().is_finished());
-    let pods = pods.filter_map(|pod| {
-        let address = pod.as_pod().ip()?;
-        Some((pod.namespace()?.to_owned(), address))
-    });
-    let nodes = snapshot
-        .list(&NODES)
-        .filter_map(|stored| Some((stored.object.name().to_owned(), registration::ipv4(&stored.object)?)));
-    PublishedState {
-        services: services.apply_changes(snapshot),
-        host_ports: endpoints::host_ports(snapshot, node),
-        addresses: pod_addresses(snapshot, node),
-        pods: pods.collect(),
-        nodes: nodes.collect(),
+impl DerivedState {
+    /// Updates to a newer snapshot, and returns whether anything that is published has changed.
+    fn update(&mut self, snapshot: Arc<Snapshot>, node: &str) -> bool {
+        let services = self.endpoints.apply_changes(&snapshot);
+        let mut changed = !Arc::ptr_eq(&services, &self.services);
+        for Difference { key, after, .. } in snapshot.changes_since(&self.snapshot) {
+            let pod = after.map(|pod| &pod.object).filter(|pod| PODS.matches_key(key) && !pod.as_pod().is_finished());
+            changed |= match pod.and_then(|pod| Some((pod.namespace()?.to_owned(), pod.as_pod().ip()?))) {
+                Some(entry) => self.pods.insert(key.clone(), entry.clone()) != Some(entry),
+                None => self.pods.remove(key).is_some(),
+            };
+        }
+        let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+        let nodes = nodes.filter_map(|node| Some((node.name().to_owned(), registration::ipv4(node)?))).collect();
+        changed |= mem::replace(&mut self.nodes, nodes) != self.nodes;
+        changed |= mem::replace(&mut self.host_ports, endpoints::host_ports(&snapshot, node)) != self.host_ports;
+        changed |= mem::replace(&mut self.addresses, pod_addresses(&snapshot, node)) != self.addresses;
+        (self.services, self.snapshot) = (services, snapshot);
+        changed
     }
 }
 
@@ -114,10 +125,8 @@ fn derive(snapshot: &Snapshot, services: &mut Endpoints, node: &str) -> Publishe
 fn pod_addresses(snapshot: &Snapshot, node: &str) -> PodAddresses {
     let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
     let nodes = nodes.filter_map(|node| Some((node.name().to_owned(), registration::pod_range(node)?)));
-    let pods = snapshot.list(&PODS).map(|stored| &stored.object);
-    let own = pods
-        .filter(|pod| pod.as_pod().node_name() == Some(node) && !pod.as_pod().is_finished())
-        .filter_map(|pod| pod.as_pod().ip());
+    let pods = snapshot.pods_on_node(node).map(|stored| stored.object.as_pod());
+    let own = pods.filter(|pod| !pod.is_finished()).filter_map(|pod| pod.ip());
     PodAddresses { nodes: nodes.collect(), local: own.collect() }
 }
 

@@ -13,6 +13,7 @@ use std::{
 };
 
 use quorate_objects::{
+    endpoints::{self, Endpoints},
     kinds::{DEPLOYMENTS, NODES, PODS, REPLICASETS},
     meta::quantity::Quantity,
     object::Object,
@@ -59,7 +60,7 @@ impl InvariantChecker {
 
     /// Checks every snapshot that a node receives, until the node stops.
     pub(super) async fn watch(self: Arc<Self>, node: String, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
-        let mut last = Revision::default();
+        let (mut last, mut services) = (Revision::default(), Endpoints::default());
         snapshots.mark_changed();
         while snapshots.changed().await.is_ok() {
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
@@ -73,6 +74,9 @@ impl InvariantChecker {
                 );
             }
             last = snapshot.revision();
+            if *services.apply_changes(&snapshot) != *endpoints::derive(&snapshot) {
+                state.record_violation(now, &node, &format!("incremental endpoints are wrong at revision {last}"));
+            }
             state.check(now, &node, &snapshot);
         }
     }

@@ -192,7 +192,8 @@ impl Host {
             runtime: Arc::new(Arc::clone(&self.runtime)),
             simulated: true,
             // A fixed core count makes runs identical across machines.
-            cores: CPUS as usize,
+            parallel_starts: quorate_agent::Config::parallel_starts(CPUS as usize),
+            verify_incremental: true,
             dns: None,
             pod_network: None,
             clock: Arc::clone(clock) as _,

@@ -26,9 +26,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/mesh", &["proto"]),
     ("dns", &["proto", "proto/objects"]),
     ("node/control", &["proto", "proto/objects"]),
-    ("node/agent", &["proto", "proto/objects"]),
+    ("node/offload", &[]),
+    ("node/agent", &["proto", "proto/objects", "node/offload"]),
     ("node/network", &["proto", "proto/objects"]),
-    ("node/apiserver", &["proto", "proto/objects"]),
+    ("node/apiserver", &["proto", "proto/objects", "node/offload"]),
     (
         "node",
         &[
@@ -41,6 +42,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node/mesh",
             "node/network",
             "node/apiserver",
+            "node/offload",
         ],
     ),
     ("cli", &["proto", "proto/objects", "node/mesh", "node"]),

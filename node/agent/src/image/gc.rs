@@ -27,6 +27,7 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
+use quorate_offload::offload;
 use quorate_proto::{
     clock::{Clock, Instant},
     kv::txn::Revision,
@@ -228,13 +229,14 @@ async fn collect_garbage(
     (high, low): (u64, u64),
 ) -> Result<(), RuntimeError> {
     let (images, listed, now) = (runtime.images().await?, runtime.list().await?, clock.now());
-    let (finished_at, first) = (finish_times(&listed, snapshot, clock), last_used.is_empty());
+    let (finished_at, first) = (offload(|| finish_times(&listed, snapshot, clock)), last_used.is_empty());
     update_last_used(last_used, &images, &listed, &finished_at, now);
     // The referenced images are unknown until a snapshot is loaded.
     if !usage_exceeds(runtime.image_disk_space().await?, high) || snapshot.revision() == Revision(0) {
         return Ok(());
     }
-    let cleanup = GcRun { runtime, peers, referenced: ReferencedImages::from_snapshot(snapshot), last_used, now, low };
+    let referenced = offload(|| ReferencedImages::from_snapshot(snapshot));
+    let cleanup = GcRun { runtime, peers, referenced, last_used, now, low };
     // Defer to the next run if images were removed, since that may suffice. Also do so on the first
     // run, when last-used times are not known yet.
     if cleanup.remove_images(&images).await? || first {

@@ -99,6 +99,20 @@ pub(crate) enum SyncMessage {
     RuntimeInfo(RuntimeInfo),
 }
 
+impl SyncMessage {
+    /// Returns the UID of the pod that the message is about, or `None` if it may concern any pod.
+    pub(crate) fn pod_uid(&self) -> Option<&str> {
+        match self {
+            Self::ActionFinished { uid, .. }
+            | Self::ProbeFinished { uid, .. }
+            | Self::StorageMeasured { uid, .. }
+            | Self::EndpointDrained { uid } => Some(uid),
+            Self::PodEvent { pod, .. } => Some(&pod.uid),
+            _ => None,
+        }
+    }
+}
+
 /// The result of a hook. The outer error means that it could not be run, and the inner one that it
 /// failed.
 type HookResult = Result<Result<(), String>, RuntimeError>;

@@ -148,6 +148,11 @@ impl PodWorker {
         self.state.termination.as_ref().filter(|_| !self.may_run(observed))
     }
 
+    /// Returns what planning has caused so far: the slots with an action, and the reported status.
+    pub(crate) fn effects(&self) -> (BTreeSet<String>, Option<Arc<serde_json::Value>>) {
+        (self.busy.clone(), self.state.status.as_ref().map(|status| Arc::clone(&status.patch)))
+    }
+
     /// Returns the inputs for planning this pod.
     pub(crate) const fn context<'a>(
         &'a self,

@@ -42,7 +42,7 @@ pub(crate) fn resolve_claim(snapshot: &Snapshot, node: &str, namespace: &str, na
 }
 
 /// A pod that is still terminating on this node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct TerminatingPod {
     namespace: String,
     /// Names of the pod's claims. `None` if the pod object is deleted and they are unknown.

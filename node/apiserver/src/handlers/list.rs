@@ -10,6 +10,7 @@ use futures_util::{
     stream::{self, Stream},
 };
 use quorate_objects::snapshot::{Snapshot, Stored};
+use quorate_offload::{offload, offload_if};
 use quorate_proto::{
     clock::Timestamp,
     error::ApiError,
@@ -25,6 +26,9 @@ const FRAME_SIZE: usize = 512 << 10;
 /// Maximum number of objects or rows per frame.
 const MAX_ITEMS: usize = 500;
 
+/// Longest list that is encoded on the runtime's worker.
+const MAX_INLINE_ITEMS: usize = 16;
+
 /// Streams all selected objects, followed by `End`.
 pub(crate) fn responses(
     selection: &Selection,
@@ -33,7 +37,7 @@ pub(crate) fn responses(
     now: Timestamp,
 ) -> Result<impl Stream<Item = Response> + Send + use<>, ApiError> {
     let selected = ParsedSelection::parse(selection, registry)?;
-    let objects: Vec<Arc<Stored>> = selected.matching(snapshot).cloned().collect();
+    let objects: Vec<Arc<Stored>> = offload(|| selected.matching(snapshot).cloned().collect());
     let revision = snapshot.revision();
     let frames = stream::unfold(Some(0), move |next| {
         let frame = next.map(|start| {
@@ -81,14 +85,16 @@ fn fill_frame<T>(
     start: usize,
     render: impl Fn(&Stored) -> (usize, T),
 ) -> (Vec<T>, Option<usize>) {
-    let (mut items, mut size) = (Vec::new(), 0);
-    for (index, stored) in objects.iter().enumerate().skip(start) {
-        let (length, item) = render(stored);
-        if !items.is_empty() && (items.len() == MAX_ITEMS || size + length > FRAME_SIZE) {
-            return (items, Some(index));
+    offload_if(objects.len() > MAX_INLINE_ITEMS, || {
+        let (mut items, mut size) = (Vec::new(), 0);
+        for (index, stored) in objects.iter().enumerate().skip(start) {
+            let (length, item) = render(stored);
+            if !items.is_empty() && (items.len() == MAX_ITEMS || size + length > FRAME_SIZE) {
+                return (items, Some(index));
+            }
+            size += length;
+            items.push(item);
         }
-        size += length;
-        items.push(item);
-    }
-    (items, None)
+        (items, None)
+    })
 }

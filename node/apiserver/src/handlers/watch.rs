@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_util::{
-    StreamExt,
+    FutureExt as _, StreamExt,
     stream::{self, Stream},
 };
 use quorate_objects::snapshot::{Snapshot, Stored};
@@ -78,7 +78,9 @@ impl ObjectWatch {
         let first: Vec<Arc<Stored>> = present.values().cloned().collect();
         let existing = {
             let watch = self.clone();
+            // Yield regularly, because the consumer may never have to wait.
             stream::iter(first)
+                .then(|stored| tokio::task::coop::consume_budget().map(|()| stored))
                 .flat_map(move |stored| stream::iter(watch.render(EventKind::Added, &ObjectVersion::new(stored))))
         };
         let bookmark = stream::iter([Response::Bookmark(snapshot.revision())]);
@@ -106,7 +108,7 @@ impl ObjectWatch {
 
     fn present(&self, snapshot: &Snapshot, known: impl Fn(&Stored) -> bool) -> BTreeMap<Key, Arc<Stored>> {
         let selected = self.selected.matching(snapshot).filter(|stored| known(stored));
-        selected.map(|stored| (stored.key.clone(), Arc::clone(stored))).collect()
+        quorate_offload::offload(|| selected.map(|stored| (stored.key.clone(), Arc::clone(stored))).collect())
     }
 
     fn table_header(&self) -> Option<Response> {

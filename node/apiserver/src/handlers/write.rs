@@ -7,6 +7,8 @@
 //!
 //! Invariant: a dry run is planned like any other write and proposes nothing.
 
+use quorate_objects::kinds::RESOURCEQUOTAS;
+use quorate_offload::offload_if;
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::{query::ReadConsistency, txn::Outcome},
@@ -51,7 +53,9 @@ impl Shared {
                 settings: &self.settings,
                 registry: &registry,
             };
-            let plan = pipeline::plan(write, &snapshot, &context)?;
+            // Admission counts all objects that a quota covers.
+            let has_quotas = snapshot.list(&RESOURCEQUOTAS).next().is_some();
+            let plan = offload_if(has_quotas, || pipeline::plan(write, &snapshot, &context))?;
             if write.dry_run || plan.txn.writes.is_empty() {
                 return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));
             }

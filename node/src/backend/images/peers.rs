@@ -153,7 +153,7 @@ pub(super) fn architecture<'a>(snapshot: &'a Snapshot, node: &str) -> &'a str {
 /// Returns whether `node` may fetch the image.
 pub(super) fn is_authorized(snapshot: &Snapshot, node: &str, id: &str) -> bool {
     let loaded = snapshot.list(&IMAGES).any(|stored| stored.object.text(&["spec", "id"]) == Some(id));
-    let bound = snapshot.list(&PODS).filter(|stored| stored.object.as_pod().node_name() == Some(node));
+    let bound = snapshot.pods_on_node(node);
     loaded
         || bound.filter_map(|pod| template_owner(&pod.object, snapshot)).any(|owner| {
             let pinned = quorate_objects::image::all_pinned(&owner.object);

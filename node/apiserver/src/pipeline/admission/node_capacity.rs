@@ -39,8 +39,8 @@ pub(crate) fn reserve(
         return Ok(txn);
     }
     let mut capacity = NodeCapacity::from_node(&node.object);
-    let pods = snapshot.list(&PODS).map(|pod| &pod.object);
-    let bound = pods.filter(|pod| !pod.as_pod().is_finished() && pod.as_pod().node_name() == Some(name));
+    let pods = snapshot.pods_on_node(name).map(|pod| &pod.object);
+    let bound = pods.filter(|pod| !pod.as_pod().is_finished());
     bound.for_each(|pod| capacity.allocate(&ResourceList::from_pod(pod, "requests")));
     match capacity.resize(&had, &requested) {
         // Write the unchanged Node, so that its revision acts as an optimistic lock.

@@ -222,10 +222,12 @@ impl EndpointsSelection {
 impl EndpointsInformer {
     /// Returns the currently selected endpoints.
     fn items(&mut self) -> Vec<EndpointsItem> {
-        let services = self.endpoints.apply_changes(&self.state);
-        let mut items = items(self.selected.kind, &services, &self.state);
-        items.retain(|item| self.selected.selects(item));
-        items
+        quorate_offload::offload(|| {
+            let services = self.endpoints.apply_changes(&self.state);
+            let mut items = items(self.selected.kind, &services, &self.state);
+            items.retain(|item| self.selected.selects(item));
+            items
+        })
     }
 
     /// Returns the events for the differences from what was last sent.
