@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long test-upgrade nextest build-tests sim mutants fuzz chaos bench-store bench-schedule bench-deploy build install fmt lint clean help
+.PHONY: demo check test test-long test-upgrade nextest build-tests sim mutants fuzz chaos bench-store bench-control bench-schedule bench-deploy build install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -69,6 +69,11 @@ chaos: install ## Inject faults into real processes for MINUTES=5, chosen by SEE
 bench-store: install ## Benchmark the store against etcd: 45 minutes, or a few with QUICK=1
 	@tools/install etcd
 	tools/bench-store $(if $(QUICK),--quick)
+
+bench-control: install ## Benchmark the controllers at up to 30,000 pods, or 3,000 with QUICK=1
+	@. tools/env
+	cargo build --release $(FEATURES) --bin quorate --bin bench-control
+	"$$CARGO_TARGET_DIR/release/bench-control" $(if $(QUICK),--quick)
 
 bench-schedule: install ## Benchmark the scheduler on 100, 1,000 and 5,000 simulated nodes
 	@. tools/env

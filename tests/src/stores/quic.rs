@@ -25,7 +25,7 @@ use quorate_proto::{
     },
     random::Random as _,
     rpc::{
-        ClusterStatus, Request, Response,
+        ClusterStatus, OutputFormat, Reference, Request, Response, Selection,
         cluster_status::ClusterHealth,
         kv::{KvRequest, KvResponse, MAX_DELIVERY},
     },
@@ -87,6 +87,45 @@ impl Connection {
         match self.request(&Request::Apply { request: self.request_id(), object, dry_run: false }).await? {
             Response::Changed { .. } => Ok(()),
             other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Reads an object in the default namespace. Also returns the revision of the read.
+    ///
+    /// # Errors
+    /// The API error, or the transport error if there is no response.
+    pub async fn get_object(&self, kind: &str, name: &str) -> Result<(Revision, Document), BoxError> {
+        let object = Reference { kind: kind.to_owned(), namespace: Some("default".to_owned()), name: name.to_owned() };
+        match self.request(&Request::Get { object, read: ReadConsistency::Linearizable }).await? {
+            Response::Objects { revision, mut objects } => {
+                Ok((revision, objects.pop().ok_or("the response is empty")?))
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Lists all objects of a kind.
+    ///
+    /// # Errors
+    /// The API error, or the transport error if the list is incomplete.
+    pub async fn list_objects(&self, kind: &str) -> Result<Vec<Document>, BoxError> {
+        let selection = Selection {
+            kind: kind.to_owned(),
+            namespace: None,
+            labels: String::new(),
+            fields: String::new(),
+            format: OutputFormat::Objects,
+            read: ReadConsistency::Linearizable,
+        };
+        let (mut stream, mut all) = (self.client.open().await?, Vec::new());
+        stream.write_frame(&Request::List(selection), cap::API).await?;
+        stream.finish()?;
+        loop {
+            match stream.read_frame(cap::API).await?.ok_or("the stream closed before the end of the list")? {
+                Response::Objects { objects, .. } => all.extend(objects),
+                Response::End => return Ok(all),
+                other => return Err(unexpected(&other)),
+            }
         }
     }
 
