@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long test-upgrade nextest build-tests sim mutants fuzz chaos bench-store bench-control bench-schedule bench-deploy build install fmt lint clean help
+.PHONY: demo check test test-long test-vm test-upgrade nextest build-tests sim mutants fuzz chaos bench-store bench-control bench-schedule bench-deploy build package install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -23,10 +23,15 @@ test: install lint build-tests ## `check`, plus simulations and tests of real pr
 	. tools/env
 	$(NEXTEST) $(ARGS)
 
-test-long: install build-tests ## The slow tests, then mutants, fuzzing and chaos; needs root
+test-long: install build-tests ## The slow tests, then mutants, fuzzing, chaos and the VM test; needs root
 	@. tools/env
 	$(NEXTEST) --profile long
-	$(MAKE) --no-print-directory mutants fuzz chaos
+	$(MAKE) --no-print-directory mutants fuzz chaos test-vm
+
+test-vm: ## Install the x86-64 .deb, or DEB=path, in a Debian VM and reboot it; needs root
+	@deb="$(DEB)"
+	if [ -z "$$deb" ]; then deb=$$(echo "$$(tools/package x86_64-unknown-linux-gnu)"/quorate_*_amd64.deb); fi
+	tools/vm/test "$$deb"
 
 test-upgrade: install build-tests ## Upgrade three hosts one by one from OLD=path/to/binary; needs root
 	@if [ ! -f "$(OLD)" ] || [ ! -x "$(OLD)" ]; then
@@ -86,6 +91,9 @@ build: install ## Build the release binary
 	@. tools/env
 	cargo build --release -p quorate --bin quorate
 	echo "$$CARGO_TARGET_DIR/release/quorate"
+
+package: ## Build a .deb and a tarball for x86-64 and arm64, or for ARCH=x86_64 or aarch64
+	@tools/package $(addsuffix -unknown-linux-gnu,$(ARCH))
 
 install: ## Install missing packages
 	@tools/install

@@ -10,7 +10,10 @@ const SOURCE: &str = "pause/main.rs";
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=pause");
     let output = Path::new(&env::var("OUT_DIR")?).join("pause");
+    // Cargo sets the variable if a linker is configured for the target, as when cross-compiling.
+    let linker = env::var("RUSTC_LINKER").ok().map(|linker| format!("-Clinker={linker}"));
     let status = Command::new(env::var("RUSTC")?)
+        .args(linker)
         .args(["--edition", "2024", "--crate-name", "pause", "--target", &env::var("TARGET")?])
         .args(["-O", "-C", "target-feature=+crt-static", "-C", "panic=abort", "-C", "strip=symbols", "-C", "lto=fat"])
         .arg("-o")
