@@ -32,6 +32,8 @@ pub struct ResponseSections {
     pub code: ResponseCode,
     /// Whether this server is authoritative for the name.
     pub authoritative: bool,
+    /// Whether the upstream server has validated the records with DNSSEC (the AD bit).
+    pub authentic: bool,
     /// The answer section.
     pub answers: Vec<Record>,
     /// The authority section, which holds the SOA record of a negative response.

@@ -42,7 +42,7 @@ pub struct Limits {
     pub forwards: usize,
     /// Maximum forwarded queries in flight per client address.
     pub forwards_per_client: usize,
-    /// Number of cached responses per upstream server.
+    /// Number of cached responses per upstream server. A response counts once per 512 bytes.
     pub cache: u64,
     /// Maximum open TCP connections per listen address. Further connections are closed immediately.
     pub connections: usize,

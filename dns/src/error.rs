@@ -7,17 +7,6 @@ use std::{io, net::SocketAddr};
 use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
 
-/// Failure to start the DNS server.
-#[derive(Debug, Error)]
-pub enum StartError {
-    /// A listen address could not be bound.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// The upstream servers could not be configured.
-    #[error("failed to configure the upstream DNS servers")]
-    Upstream(#[source] hickory_net::NetError),
-}
-
 /// Failure to bind a listen address.
 #[derive(Debug, Error)]
 #[error("failed to bind the DNS server to {address} over {transport}")]

@@ -1,5 +1,8 @@
 //! Caching forwarder for external names, using the host's upstream DNS servers.
 //!
+//! The client receives the upstream response code, the AD bit and all record sections. The forwarder
+//! neither follows CNAME chains nor validates signatures.
+//!
 //! Servers are queried in order, as in glibc, because the first may know private names that the
 //! others deny. The next server is queried only after a timeout or failure, and an unresponsive
 //! server is skipped for a while.
@@ -8,24 +11,20 @@
 //! Queries beyond the in-flight limits get SERVFAIL immediately. This bounds memory when upstreams
 //! are slow, and stops one client's unresolvable queries from starving other clients.
 
+mod cache;
+mod exchange;
+mod special_use;
+
 use std::{
-    future::poll_fn,
     net::{IpAddr, SocketAddr},
-    pin::pin,
     sync::atomic::{AtomicU64, Ordering},
-    task::Poll,
     time::Duration,
 };
 
-use hickory_net::{DnsError, NetError, runtime::TokioRuntimeProvider};
+use hickory_net::NetError;
 use hickory_proto::{
-    op::ResponseCode,
-    rr::{Name, Record, RecordType},
-};
-use hickory_resolver::{
-    TokioResolver,
-    config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig},
-    lookup::Lookup,
+    op::{Message, ResponseCode},
+    rr::{Name, RecordType},
 };
 use quorate_proto::{
     clock::Instant,
@@ -33,68 +32,50 @@ use quorate_proto::{
 };
 use tokio::time::{self, timeout};
 
-use crate::{answer::ResponseSections, config::Limits};
+use self::{
+    cache::ResponseCache,
+    exchange::{ATTEMPT_TIMEOUT, UpstreamQuery, exchange},
+};
+use crate::{answer::ResponseSections, config::Limits, message::DnssecFlags};
 
-/// Timeout for one upstream server.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Total timeout for a query. Pods retry after 2 s and give up after 4 s.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of seconds for which a server is skipped after it fails to respond.
 const SKIP_SECONDS: u64 = 15;
-/// Maximum time to cache NXDOMAIN, regardless of the zone's SOA record.
-const NEGATIVE_TTL: Duration = Duration::from_secs(30);
 
 /// One upstream DNS server.
 struct UpstreamServer {
-    resolver: TokioResolver,
-    /// Number of responses received from this server.
+    address: SocketAddr,
+    cache: ResponseCache,
+    /// Number of responses received from this server. Cache hits do not count.
     responses: AtomicU64,
     /// Time until which the server is skipped, in seconds since the [`Forwarder`] was created.
     skip_until: AtomicU64,
 }
 
 impl UpstreamServer {
-    fn new(at: SocketAddr, limits: Limits) -> Result<Self, NetError> {
-        let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
-            connection.port = at.port();
-            connection
-        });
-        let server = NameServerConfig::new(at.ip(), true, connections.into());
-        let config = ResolverConfig::from_name_servers(vec![server]);
-        let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-        let options = builder.options_mut();
-        options.timeout = ATTEMPT_TIMEOUT;
-        options.attempts = 1;
-        options.cache_size = limits.cache;
-        options.negative_max_ttl = Some(NEGATIVE_TTL);
-        options.try_tcp_on_error = true;
-        // Ignore the host's `/etc/hosts`. Pods have their own.
-        options.use_hosts_file = ResolveHosts::Never;
-        Ok(Self { resolver: builder.build()?, responses: AtomicU64::new(0), skip_until: AtomicU64::new(0) })
+    fn new(address: SocketAddr, limits: Limits) -> Self {
+        let cache = ResponseCache::new(limits.cache);
+        Self { address, cache, responses: AtomicU64::new(0), skip_until: AtomicU64::new(0) }
     }
 
-    /// Queries this server. `now` is in seconds since the forwarder was created.
-    async fn lookup(&self, name: &Name, kind: RecordType, time_limit: Duration, now: u64) -> Result<Lookup, NetError> {
-        let responses_before = self.responses.load(Ordering::Relaxed);
-        let mut pending = pin!(self.resolver.lookup(name.clone(), kind));
-        // An immediate result comes from the cache and is no evidence that the server is still up.
-        if let Poll::Ready(cached) = poll_fn(|context| Poll::Ready(pending.as_mut().poll(context))).await {
-            return cached;
-        }
-        let result = timeout(time_limit, pending).await.unwrap_or(Err(NetError::Timeout));
-        match &result {
-            Ok(_) | Err(NetError::Dns(_)) => {
+    /// Queries this server or its cache. `now` is in seconds since the forwarder was created.
+    async fn lookup(&self, query: &UpstreamQuery, time_limit: Duration, now: u64) -> Result<Message, NetError> {
+        let fetch = async {
+            let responses_before = self.responses.load(Ordering::Relaxed);
+            // Boxed, so that queries for cluster names do not carry this large future.
+            let result = timeout(time_limit, Box::pin(exchange(self.address, query))).await;
+            let result = result.unwrap_or(Err(NetError::Timeout));
+            if result.is_ok() {
                 self.responses.fetch_add(1, Ordering::Relaxed);
-            }
-            Err(NetError::Busy) => {}
-            // A server that responded to other queries in the meantime is up. Only this name is
-            // slow.
-            Err(_) if self.responses.load(Ordering::Relaxed) == responses_before => {
+            } else if self.responses.load(Ordering::Relaxed) == responses_before {
+                // A server that responded to other queries in the meantime is not skipped, because
+                // only this name is slow.
                 self.skip_until.store(now + SKIP_SECONDS, Ordering::Relaxed);
             }
-            Err(_) => {}
-        }
-        result
+            result
+        };
+        self.cache.get_or_fetch(query, fetch).await
     }
 }
 
@@ -111,32 +92,49 @@ pub(crate) struct Forwarder {
 
 impl Forwarder {
     /// Creates a forwarder for `resolvers`, or returns `None` if the list is empty.
-    pub(crate) fn new(resolvers: &[SocketAddr], limits: Limits) -> Result<Option<Self>, NetError> {
+    pub(crate) fn new(resolvers: &[SocketAddr], limits: Limits) -> Option<Self> {
         if resolvers.is_empty() {
-            return Ok(None);
+            return None;
         }
-        let servers = resolvers.iter().map(|at| UpstreamServer::new(*at, limits)).collect::<Result<_, _>>()?;
+        let servers = resolvers.iter().map(|at| UpstreamServer::new(*at, limits)).collect();
         let in_flight = FairShareLimiter::new(limits.forwards).with_max_per_address(limits.forwards_per_client);
         let (throttle, started_at) = (Throttle::default(), time::Instant::now());
-        Ok(Some(Self { servers, in_flight, throttle, started_at }))
+        Some(Self { servers, in_flight, throttle, started_at })
     }
 
     /// Resolves records of one type on behalf of the client at `source`.
-    pub(crate) async fn forward(&self, name: &Name, kind: RecordType, source: IpAddr) -> ResponseSections {
+    pub(crate) async fn forward(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        flags: DnssecFlags,
+        source: IpAddr,
+    ) -> ResponseSections {
+        let mut name = name.clone();
+        name.set_fqdn(true);
+        if let Some(response) = special_use::resolve(&name, kind) {
+            return response;
+        }
         let Some(_permit) = self.in_flight.try_acquire(source) else {
             if self.throttle.allows(Instant(self.started_at.elapsed())) {
                 tracing::warn!(%name, from = %source, "too many concurrent upstream DNS queries");
             }
             return ResponseSections::empty(ResponseCode::ServFail);
         };
-        let mut name = name.clone();
-        name.set_fqdn(true);
-        match timeout(QUERY_TIMEOUT, self.lookup(&name, kind)).await {
-            Ok(Ok(found)) => ResponseSections { answers: found.answers().to_vec(), ..ResponseSections::default() },
-            Ok(Err(NetError::Dns(DnsError::NoRecordsFound(negative)))) => ResponseSections {
-                code: negative.response_code,
-                authorities: negative.soa.into_iter().map(|soa| Record::into_record_of_rdata(*soa)).collect(),
-                ..ResponseSections::default()
+        let query = UpstreamQuery { name: name.clone().into(), kind, flags };
+        match timeout(QUERY_TIMEOUT, self.lookup(&query)).await {
+            // An extended response code refers to the EDNS exchange with the upstream server.
+            Ok(Ok(response)) if response.metadata.response_code.high() > 0 => {
+                tracing::debug!(%name, %kind, code = %response.metadata.response_code, "upstream DNS query failed");
+                ResponseSections::empty(ResponseCode::ServFail)
+            }
+            Ok(Ok(response)) => ResponseSections {
+                code: response.metadata.response_code,
+                authoritative: false,
+                authentic: response.metadata.authentic_data,
+                answers: response.answers,
+                authorities: response.authorities,
+                additionals: response.additionals,
             },
             Ok(Err(error)) => {
                 tracing::debug!(%name, %kind, %error, "upstream DNS query failed");
@@ -149,8 +147,9 @@ impl Forwarder {
         }
     }
 
-    /// Returns the result of the first server that neither times out nor fails.
-    async fn lookup(&self, name: &Name, kind: RecordType) -> Result<Lookup, NetError> {
+    /// Returns the response of the first server that neither times out nor fails. If all fail,
+    /// returns the last error response.
+    async fn lookup(&self, query: &UpstreamQuery) -> Result<Message, NetError> {
         let now = self.started_at.elapsed().as_secs();
         let (mut servers, silent): (Vec<&UpstreamServer>, Vec<&UpstreamServer>) =
             self.servers.iter().partition(|server| server.skip_until.load(Ordering::Relaxed) <= now);
@@ -160,11 +159,17 @@ impl Forwarder {
         let time_limit = if servers.len() == 1 { QUERY_TIMEOUT } else { ATTEMPT_TIMEOUT };
         let mut result = Err(NetError::NoConnections);
         for server in servers {
-            result = server.lookup(name, kind, time_limit, now).await;
-            if matches!(result, Ok(_) | Err(NetError::Dns(DnsError::NoRecordsFound(_)))) {
-                break;
+            match server.lookup(query, time_limit, now).await {
+                Ok(response) if matches!(response.response_code, ResponseCode::NoError | ResponseCode::NXDomain) => {
+                    return Ok(response);
+                }
+                Ok(response) => result = Ok(response),
+                Err(error) => result = result.or(Err(error)),
             }
         }
         result
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -21,7 +21,7 @@ pub mod server;
 mod shuffle;
 
 pub use config::{Config, Limits, Settings, SettingsError};
-pub use error::{BindError, StartError};
+pub use error::BindError;
 pub use message::Transport;
 pub use responder::Responder;
 pub use zone::{Sources, Zone};

@@ -23,7 +23,7 @@ use crate::answer::ResponseSections;
 pub(crate) const MAX_QUERY_SIZE: usize = 4096;
 /// Maximum UDP response size in bytes. Larger responses risk loss through fragmentation (DNS flag
 /// day 2020).
-const MAX_UDP_PAYLOAD: u16 = 1232;
+pub(crate) const MAX_UDP_PAYLOAD: u16 = 1232;
 /// UDP response size in bytes for clients that advertise none (RFC 1035 §4.2.1).
 const MIN_UDP_PAYLOAD: u16 = 512;
 /// Maximum number of additional records in a query: EDNS, a cookie, a signature.
@@ -38,6 +38,24 @@ pub enum Transport {
     Tcp,
     /// A QUIC stream.
     Quic,
+}
+
+/// The DNSSEC flags of a query that are forwarded upstream.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) struct DnssecFlags {
+    /// The DO bit: the client requests signatures.
+    pub(crate) dnssec_ok: bool,
+    /// The CD bit: the client accepts records that fail validation.
+    pub(crate) checking_disabled: bool,
+}
+
+impl DnssecFlags {
+    pub(crate) fn from_request(request: &Request) -> Self {
+        Self {
+            dnssec_ok: request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
+            checking_disabled: request.metadata.checking_disabled,
+        }
+    }
 }
 
 /// Classification of a message by its header.
@@ -100,12 +118,15 @@ impl<'a> Response<'a> {
         metadata.authoritative = sections.authoritative;
         metadata.recursion_available = recursion;
         metadata.response_code = sections.code;
+        let DnssecFlags { dnssec_ok, .. } = DnssecFlags::from_request(request);
+        // Only a client that sets DO or AD receives the AD bit (RFC 6840 §5.8).
+        metadata.authentic_data = sections.authentic && (dnssec_ok || request.metadata.authentic_data);
         let datagram = request.max_payload().clamp(MIN_UDP_PAYLOAD, MAX_UDP_PAYLOAD);
         let edns = request.edns.as_ref().map(|_| {
             let mut edns = Edns::new();
             // hickory truncates a UDP response to the payload size that the response itself
             // advertises.
-            edns.set_max_payload(datagram).set_version(0);
+            edns.set_max_payload(datagram).set_version(0).set_dnssec_ok(dnssec_ok);
             edns
         });
         let max_size = match transport {

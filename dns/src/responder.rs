@@ -20,9 +20,8 @@ use quorate_proto::random::Random;
 use crate::{
     answer::{self, Resolution, ResponseSections},
     config::{Config, Limits, Settings},
-    error::StartError,
     forward::Forwarder,
-    message::{self, HeaderCheck, Response, Transport},
+    message::{self, DnssecFlags, HeaderCheck, Response, Transport},
     shuffle::ShuffleRng,
     zone::Zone,
 };
@@ -48,7 +47,7 @@ struct Inner {
 
 impl Responder {
     /// Creates a responder without a zone for a server that listens on `listening`.
-    pub(crate) fn new(config: Config, listening: Vec<SocketAddr>, random: &dyn Random) -> Result<Self, StartError> {
+    pub(crate) fn new(config: Config, listening: Vec<SocketAddr>, random: &dyn Random) -> Self {
         let responder = Self {
             inner: Arc::new(Inner {
                 settings: config.settings,
@@ -60,8 +59,8 @@ impl Responder {
                 listening,
             }),
         };
-        responder.set_upstreams(&config.upstreams)?;
-        Ok(responder)
+        responder.set_upstreams(&config.upstreams);
+        responder
     }
 
     /// Replaces the zone.
@@ -70,16 +69,11 @@ impl Responder {
     }
 
     /// Replaces the upstream servers and clears the cache. This server's own addresses are ignored.
-    ///
-    /// # Errors
-    /// Fails if the servers cannot be configured. The previous ones then stay in use.
-    pub fn set_upstreams(&self, resolvers: &[SocketAddr]) -> Result<(), StartError> {
+    pub fn set_upstreams(&self, resolvers: &[SocketAddr]) {
         let Inner { settings, upstream, limits, listening, .. } = &*self.inner;
         let is_local = |at: &SocketAddr| at.ip() == IpAddr::V4(settings.server) || listening.contains(at);
         let others: Vec<SocketAddr> = resolvers.iter().copied().filter(|at| !is_local(at)).collect();
-        let next = Forwarder::new(&others, *limits).map_err(StartError::Upstream)?;
-        upstream.store(next.map(Arc::new));
-        Ok(())
+        upstream.store(Forwarder::new(&others, *limits).map(Arc::new));
     }
 
     /// Returns the current zone, or `None` before the first one is published.
@@ -113,14 +107,14 @@ impl Responder {
     pub(crate) async fn respond<'a>(&self, request: &'a Request, transport: Transport) -> Response<'a> {
         let response = match request.request_info() {
             Ok(_) if request.version() > 0 => ResponseSections::empty(ResponseCode::BADVERS),
-            Ok(info) => self.resolve(info.query.original(), info.src.ip()).await,
+            Ok(info) => self.resolve(info.query.original(), DnssecFlags::from_request(request), info.src.ip()).await,
             Err(_) => ResponseSections::empty(ResponseCode::FormErr),
         };
         Response::new(request, response, self.inner.upstream.load().is_some(), transport)
     }
 
     /// Resolves a query from the zone, or by forwarding it upstream.
-    async fn resolve(&self, question: &Query, source: IpAddr) -> ResponseSections {
+    async fn resolve(&self, question: &Query, flags: DnssecFlags, source: IpAddr) -> ResponseSections {
         if !self.is_allowed_client(source) {
             return ResponseSections::empty(ResponseCode::Refused);
         }
@@ -130,16 +124,17 @@ impl Responder {
         match (resolution, upstream.as_deref()) {
             (Resolution::Complete(response), _) | (Resolution::Alias(response, _), None) => response,
             (Resolution::External, Some(upstream)) => {
-                upstream.forward(&question.name, question.query_type, source).await
+                upstream.forward(&question.name, question.query_type, flags, source).await
             }
             // Without upstream servers, refuse external names instead of claiming that they do not
             // exist.
             (Resolution::External, None) => ResponseSections::empty(ResponseCode::Refused),
             (Resolution::Alias(mut ours, target), Some(upstream)) => {
-                let theirs = upstream.forward(&target, question.query_type, source).await;
+                let theirs = upstream.forward(&target, question.query_type, flags, source).await;
                 ours.code = theirs.code;
                 ours.answers.extend(theirs.answers);
                 ours.authorities = theirs.authorities;
+                ours.additionals = theirs.additionals;
                 ours
             }
         }

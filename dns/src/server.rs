@@ -16,7 +16,7 @@
 //! queried. All tasks stop on shutdown.
 
 pub mod doq;
-mod framing;
+pub(crate) mod framing;
 mod tcp;
 
 use std::{io, net::SocketAddr};
@@ -35,7 +35,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     config::Config,
-    error::{BindError, StartError},
+    error::BindError,
     message::{self, HeaderCheck, Transport},
     responder::Responder,
 };
@@ -54,16 +54,16 @@ struct Sockets {
 /// until the first [`Responder::publish`].
 ///
 /// # Errors
-/// Fails if an address cannot be bound or the upstream servers cannot be configured.
+/// Fails if an address cannot be bound.
 pub fn start(
     config: Config,
     random: &dyn Random,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
-) -> Result<Responder, StartError> {
+) -> Result<Responder, BindError> {
     let sockets: Vec<Sockets> = config.listen.iter().copied().map(bind).collect::<Result<_, _>>()?;
     let limits = config.limits;
-    let responder = Responder::new(config, sockets.iter().map(|socket| socket.address).collect(), random)?;
+    let responder = Responder::new(config, sockets.iter().map(|socket| socket.address).collect(), random);
     for Sockets { address, udp, tcp } in sockets {
         // Each socket has its own server, so that the exit of any one is detected.
         let mut over_udp = Server::new(Handler(responder.clone()));

@@ -63,9 +63,11 @@ impl Zone {
     pub fn build(settings: &Arc<Settings>, sources: &Sources<'_>, revision: u64) -> Self {
         let mut zone = Self { settings: Arc::clone(settings), serial: revision as u32, names: HashMap::new() };
         let server = RData::A(settings.server.into());
-        let version = RData::TXT(TXT::new(vec![SPECIFICATION.to_owned()]));
         zone.add(zone.name_server(), server, SERVICE_TTL, false);
-        zone.add(zone.cluster_name(&["dns-version"]), version, SERVICE_TTL, false);
+        // The conversion fails only for a text of more than 255 bytes.
+        if let Ok(version) = TXT::try_from(SPECIFICATION.to_owned()) {
+            zone.add(zone.cluster_name(&["dns-version"]), RData::TXT(version), SERVICE_TTL, false);
+        }
         for (node, address) in sources.nodes {
             let labels: Vec<&str> = node.split('.').chain(["node"]).collect();
             zone.add(zone.cluster_name(&labels), RData::A((*address).into()), SERVICE_TTL, false);

@@ -91,7 +91,7 @@ async fn over_udp_raw(responder: &Responder, bytes: &[u8]) -> Vec<u8> {
     buffer
 }
 
-async fn over_udp(responder: &Responder, message: &Message) -> Message {
+pub(crate) async fn over_udp(responder: &Responder, message: &Message) -> Message {
     Message::from_vec(&over_udp_raw(responder, &message.to_vec().unwrap()).await).unwrap()
 }
 
@@ -100,7 +100,7 @@ pub(crate) async fn resolves_over_udp(responder: &Responder) -> bool {
     !addresses(&over_udp(responder, &build_query("web.shop.svc.cluster.local.")).await).is_empty()
 }
 
-async fn over_tcp(responder: &Responder, messages: &[Message]) -> Vec<Message> {
+pub(crate) async fn over_tcp(responder: &Responder, messages: &[Message]) -> Vec<Message> {
     over_tcp_each(responder, messages, messages.len()).await
 }
 
@@ -346,9 +346,9 @@ async fn queries_use_the_latest_upstreams() {
     let (local, _guard) = start_with_zone(&[]);
     let request = build_query("web.shop.svc.example.com.");
     assert_eq!(over_udp(&local, &request).await.metadata.response_code, ResponseCode::Refused);
-    local.set_upstreams(upstream.addresses()).unwrap();
+    local.set_upstreams(upstream.addresses());
     assert_eq!(addresses(&over_udp(&local, &request).await), ["192.0.2.80"]);
-    local.set_upstreams(local.addresses()).unwrap();
+    local.set_upstreams(local.addresses());
     assert_eq!(
         over_udp(&local, &request).await.metadata.response_code,
         ResponseCode::Refused,
@@ -472,7 +472,6 @@ async fn port_in_use_error_has_a_hint() {
     let taken = first.addresses()[0];
     let config = Config { listen: vec![taken], ..config(settings(), &[]) };
     let error = server::start(config, &ConstantRandom(7), &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
-    let StartError::Bind(error) = error else { panic!("{error}") };
     let api_error = error.to_api_error();
     assert_eq!(api_error.what, format!("failed to bind the DNS server to {taken} over UDP"));
     assert!(api_error.hint.unwrap().contains(&format!("sport = {}", taken.port())));

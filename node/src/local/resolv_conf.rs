@@ -10,7 +10,6 @@
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 use quorate_dns::Responder;
-use quorate_proto::error::chain;
 use tokio_util::sync::CancellationToken;
 
 use crate::{peer::local_addresses, task::Periodic};
@@ -36,12 +35,8 @@ pub(crate) async fn run(file: &Path, mut current: Vec<SocketAddr>, names: Respon
         if now.is_empty() || now == current {
             continue;
         }
-        match names.set_upstreams(&now) {
-            Ok(()) => tracing::info!(resolvers = ?now, "upstream DNS servers changed"),
-            Err(error) => {
-                tracing::warn!(error = %chain(&error), resolvers = ?now, "failed to switch upstream DNS servers");
-            }
-        }
+        names.set_upstreams(&now);
+        tracing::info!(resolvers = ?now, "upstream DNS servers changed");
         current = now;
     }
 }
