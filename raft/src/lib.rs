@@ -24,11 +24,6 @@
 //! Invariant: an acknowledged write is durable on a majority, reads are monotonic, and an idle
 //! store writes nothing.
 
-#[cfg(not(tokio_unstable))]
-compile_error!(
-    "deterministic simulation requires `--cfg tokio_unstable`: a RUSTFLAGS variable overrides .cargo/config.toml"
-);
-
 mod config;
 mod consensus;
 mod fault;

@@ -9,6 +9,7 @@
 
 pub(crate) mod client;
 pub(crate) mod rpc;
+mod send_times;
 pub(crate) mod snapshot_receiver;
 
 use std::{pin::Pin, time::Duration};

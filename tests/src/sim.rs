@@ -103,6 +103,8 @@ pub fn run<F: Future>(seed: u64, script: impl FnOnce(Sim) -> F) -> F::Output {
         .start_paused(true)
         .unhandled_panic(UnhandledPanic::ShutdownRuntime)
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
+        // A failed assertion in any task, including openraft's, fails the run.
+        .unhandled_panic(UnhandledPanic::ShutdownRuntime)
         .build()
         .expect("failed to build the single-threaded runtime");
     runtime.block_on(async move { script(Sim::new(seed)).await })

@@ -41,6 +41,11 @@ impl Runtime {
         Seeded::scope(seed, scaled_time::with_scaler(Some(scaler), future))
     }
 
+    /// Runs `work` with openraft's clock fixed at `time`. Timers are not affected.
+    pub(crate) fn with_frozen_clock<T>(time: tokio::time::Instant, work: impl FnOnce() -> T) -> T {
+        scaled_time::with_frozen_clock(time, work)
+    }
+
     /// Scales one of openraft's RPC timeouts by the current timing profile.
     pub(crate) fn scaled(duration: Duration) -> Duration {
         scaled_time::scaled(duration)

@@ -332,6 +332,14 @@ impl Store {
                 .save_received(draft)
                 .await
                 .map_err(|error| RpcRejection::Malformed(error.to_string()))?;
+            // Deliver the snapshot's commit index as a heartbeat first. If the log already contains
+            // the snapshot's last entry, openraft then applies the log and ignores the snapshot.
+            // Installing it would rewind openraft's log cursor, and the entries after the snapshot
+            // would stay unapplied until the next write. openraft 0.10.2 makes this unnecessary.
+            let committed = snapshot.meta.last_log_id.map(record::LogId::from);
+            let heartbeat = to_append_entries(AppendRequest { vote, previous: None, entries: Vec::new(), committed })
+                .map_err(|error| RpcRejection::Malformed(error.to_string()))?;
+            raft.append_entries(heartbeat).await.map_err(|_| RpcRejection::Stopped)?;
             let installed = raft.install_full_snapshot(vote.into(), snapshot).await;
             installed.map(|response| record::Vote::from(response.vote)).map_err(|_| RpcRejection::Stopped)
         };
@@ -376,6 +384,7 @@ fn to_append_entries(append: AppendRequest) -> std::io::Result<AppendEntriesRequ
     if !append.is_contiguous() {
         return Err(record::corruption_error("log entries are not contiguous".to_owned()));
     }
+    let append = append.without_later_commit();
     Ok(AppendEntriesRequest {
         vote: append.vote.into(),
         prev_log_id: append.previous.map(LogId::from),

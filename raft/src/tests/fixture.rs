@@ -52,6 +52,8 @@ const DEADLINE: Duration = Duration::from_secs(60);
 pub(super) struct Switch {
     stores: Mutex<BTreeMap<NodeId, Store>>,
     cut: Mutex<BTreeSet<NodeId>>,
+    /// Nodes whose outbound messages are lost on arrival.
+    muted: Mutex<BTreeSet<NodeId>>,
     pub(super) snapshot_blocks: AtomicU64,
     /// Transfer time of one snapshot block in milliseconds.
     pub(super) block_delay_millis: AtomicU64,
@@ -71,11 +73,19 @@ impl Switch {
         self.pipe_generation.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Sleeps for the one-way latency between two nodes.
+    /// Drops all messages from a node, including those in flight. It still receives messages.
+    pub(super) fn mute(&self, node: u64) {
+        self.muted.lock().unwrap().insert(NodeId::from(node));
+    }
+
+    /// Sleeps for the one-way latency between two nodes, or forever if the sender is muted.
     async fn delay(&self, from: NodeId, to: NodeId) {
         let latency = [from, to].map(|node| self.latencies.lock().unwrap().get(&node).copied());
         if let Some(latency) = latency.into_iter().flatten().max() {
             sleep(latency).await;
+        }
+        if self.muted.lock().unwrap().contains(&from) {
+            std::future::pending::<()>().await;
         }
     }
 
@@ -136,7 +146,7 @@ impl Network for Port {
 
 fn pipes(switch: &Arc<Switch>, a: NodeId, b: NodeId) -> (Pipe, Pipe) {
     let generation = switch.pipe_generation.load(Ordering::Relaxed);
-    let direction = || {
+    let direction = |from, to| {
         let (sender, receiver) = mpsc::channel::<Bytes>(4);
         let send = PollSender::new(sender).sink_map_err(|_| NetworkError::Failed("the pipe is broken".to_owned()));
         let switch = Arc::clone(switch);
@@ -145,14 +155,14 @@ fn pipes(switch: &Arc<Switch>, a: NodeId, b: NodeId) -> (Pipe, Pipe) {
             if switch.pipe_generation.load(Ordering::Relaxed) > generation {
                 std::future::pending::<()>().await;
             }
-            switch.delay(a, b).await;
+            switch.delay(from, to).await;
             switch.frames.fetch_add(1, Ordering::Relaxed);
             let frame = switch.reach(a, b).map(|_| frame);
             Some((frame, (receiver, switch)))
         });
         (send, receive)
     };
-    let ((to_b, at_b), (to_a, at_a)) = (direction(), direction());
+    let ((to_b, at_b), (to_a, at_a)) = (direction(a, b), direction(b, a));
     (Pipe { send: Box::pin(to_b), receive: at_a.boxed() }, Pipe { send: Box::pin(to_a), receive: at_b.boxed() })
 }
 

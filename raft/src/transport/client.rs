@@ -39,7 +39,7 @@ use tokio::{
 
 use crate::{
     consensus::{
-        log_store::CommittedReader,
+        log_store::{CommittedReader, PurgedReader},
         snapshot_builder::LazySnapshot,
         sync_latency::{InFlightTracker, PeerLatencies, STALL_THRESHOLD},
         type_config::{self, LogId, Runtime, Snapshot, TypeConfig},
@@ -52,6 +52,7 @@ use crate::{
     transport::{
         MessagePriority, Network, NetworkError, Pipe,
         rpc::{self, AppendRequest, AppendResult, Ballot, RpcRejection, RpcRequest, RpcResponse, SnapshotId},
+        send_times::SendTimes,
     },
 };
 
@@ -94,6 +95,8 @@ pub(crate) struct PeerClientFactory {
     /// Returns the committed log ID, which shows whether a quorum was reached without a given
     /// acknowledgement.
     pub(crate) committed: CommittedReader,
+    /// Returns the last purged log ID.
+    pub(crate) purged: PurgedReader,
 }
 
 /// RPC client for one peer.
@@ -106,6 +109,7 @@ pub(crate) struct PeerClient {
     peer_space: Arc<PeerDiskSpace>,
     transfers: Arc<SnapshotTransfers>,
     committed: CommittedReader,
+    purged: PurgedReader,
     /// Whether this client sends only heartbeats.
     heartbeats_only: bool,
 }
@@ -124,6 +128,7 @@ impl PeerClientFactory {
             peer_space,
             transfers,
             committed,
+            purged: Arc::clone(&self.purged),
             heartbeats_only,
         }
     }
@@ -283,15 +288,19 @@ impl PeerClient {
         // follower was slower and will batch instead. If both batched, writes would be delayed.
         let needed = Arc::new(Notify::new());
         let is_needed = Arc::clone(&needed);
+        let send_times = SendTimes::default();
+        let (input, response_times) = (send_times.backdate(input), send_times.clone());
         let sending = async move {
             let mut requests = stream::once(std::future::ready(first)).chain(input).fuse();
             let (mut next, mut delayed_until) = (requests.next().await, None);
+            let mut is_first = true;
             while let Some(request) = next {
                 let append = to_wire_append(&request);
-                if !append.is_contiguous() {
-                    // openraft may read the log while purging it. It sends a snapshot for the
-                    // missing entries when replication restarts.
-                    return Err(failed_pipe(NetworkError::Failed("the log was truncated during a read".to_owned())));
+                // openraft repeats an empty request forever if the next entries were purged, and
+                // sends a snapshot only after the stream has ended. A single such request is valid:
+                // it carries the commit index to a follower that is waiting for a snapshot.
+                if !std::mem::take(&mut is_first) && append.entries.is_empty() && append.previous < (self.purged)() {
+                    return Err(failed_pipe(NetworkError::Failed("the entries to replicate were purged".to_owned())));
                 }
                 let outside_quorum = is_outside_quorum(&append, first_unacked_reader.load(Ordering::Relaxed));
                 if append.entries.is_empty() {
@@ -309,6 +318,7 @@ impl PeerClient {
                 delayed_until = None;
                 let frame = rpc::encode(&append).map_err(|error| transport_error(&error))?;
                 sent.send();
+                send_times.record_send(append.last());
                 send.send(frame).await.map_err(failed_pipe)?;
                 if outside_quorum && !append.entries.is_empty() {
                     // openraft batches all entries written in the meantime into the next request.
@@ -349,6 +359,7 @@ impl PeerClient {
             Some((decode_ack(&frame), Some((receive, outstanding, all_sent, overdue))))
         });
         let receiving = receiving.inspect(move |acknowledged| {
+            response_times.record_response();
             if let Ok(Ok(upto)) = acknowledged {
                 let upto = upto.map(record::LogId::from);
                 self.record_ack(vote, upto);
@@ -472,6 +483,7 @@ fn to_wire_append(request: &AppendEntriesRequest<TypeConfig>) -> AppendRequest {
         entries: request.entries.iter().map(record::Entry::from).collect(),
         committed: sent.or(request.leader_commit).map(record::LogId::from),
     }
+    .without_later_commit()
 }
 
 /// Returns whether the follower is not needed for quorum: the entry at `first_unacked` was
@@ -516,159 +528,4 @@ fn unexpected_response(response: &RpcResponse) -> RpcError {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{
-        sync::{Mutex, atomic::AtomicUsize},
-        task::{Context, Poll, Wake, Waker},
-    };
-
-    use async_trait::async_trait;
-    use futures_util::{FutureExt as _, sink};
-    use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-
-    use super::*;
-
-    /// Fake network with one pipe. It counts sent frames and yields the responses that the test
-    /// supplies.
-    struct FakeNetwork(Mutex<Option<UnboundedReceiver<Bytes>>>, Arc<AtomicUsize>);
-
-    #[async_trait]
-    impl Network for FakeNetwork {
-        async fn call(&self, _: NodeId, _: Bytes, _: MessagePriority, _: Duration) -> Result<Bytes, NetworkError> {
-            Err(NetworkError::TimedOut)
-        }
-
-        async fn open(&self, _: NodeId) -> Result<Pipe, NetworkError> {
-            let mut responses = self.0.lock().unwrap().take().unwrap();
-            let send = sink::unfold(Arc::clone(&self.1), async |sent, _: Bytes| {
-                sent.fetch_add(1, Ordering::Relaxed);
-                Ok::<_, NetworkError>(sent)
-            });
-            let receive = stream::poll_fn(move |context| responses.poll_recv(context)).map(Ok::<_, NetworkError>);
-            Ok(Pipe { send: Box::pin(send), receive: Box::pin(receive) })
-        }
-    }
-
-    /// Counts how often a task is woken.
-    #[derive(Default)]
-    struct WakeCounter(AtomicUsize);
-
-    impl Wake for WakeCounter {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    fn id(index: u64) -> record::LogId {
-        record::LogId { term: 1, node: NodeId(1), index }
-    }
-
-    /// Builds a request with one entry, and its acknowledgement.
-    fn exchange(index: u64) -> (AppendEntriesRequest<TypeConfig>, Bytes) {
-        let entry = record::Entry { id: id(index), body: record::Body::Blank };
-        let request = AppendEntriesRequest {
-            vote: record::Vote { term: 1, node: NodeId(1), committed: true }.into(),
-            prev_log_id: index.checked_sub(1).map(|previous| id(previous).into()),
-            entries: vec![entry.into_openraft().unwrap()],
-            leader_commit: None,
-        };
-        (request, rpc::encode(&AppendResult::Upto(Some(id(index)))).unwrap())
-    }
-
-    /// Builds the client of a leader whose log is committed through index `committed`.
-    fn peer(acknowledgements: UnboundedReceiver<Bytes>, sent: Arc<AtomicUsize>, committed: u64) -> PeerClient {
-        let peers = PeerClientFactory {
-            node: NodeId(1),
-            network: Arc::new(FakeNetwork(Mutex::new(Some(acknowledgements)), sent)),
-            peer_latencies: Arc::default(),
-            ack_history: Arc::default(),
-            peer_space: Arc::default(),
-            transfers: Arc::default(),
-            committed: Arc::new(move || Some(id(committed))),
-        };
-        peers.client(NodeId(2), false)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn entries_are_batched_only_for_followers_outside_quorum() {
-        let (acknowledge, acknowledgements) = unbounded_channel();
-        let (append, mut requests) = unbounded_channel();
-        let sent = Arc::new(AtomicUsize::new(0));
-        let mut peer = peer(acknowledgements, Arc::clone(&sent), 1);
-        let requests = stream::poll_fn(move |context| requests.poll_recv(context));
-        let mut responses = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
-        let write = |index, committed| {
-            let leader_commit = Some(id(committed).into());
-            append.send(AppendEntriesRequest { leader_commit, ..exchange(index).0 }).unwrap();
-        };
-        let mut sent = || {
-            while responses.next().now_or_never().is_some() {}
-            sent.load(Ordering::Relaxed)
-        };
-        append.send(exchange(0).0).unwrap();
-        assert_eq!(sent(), 1);
-        write(1, 0);
-        write(2, 1);
-        assert_eq!(sent(), 2, "the quorum committed an entry that this follower has not acknowledged");
-
-        (0..2).for_each(|index| acknowledge.send(exchange(index).1).unwrap());
-        assert_eq!(sent(), 2);
-        tokio::time::advance(BATCH_DELAY).await;
-        write(3, 1);
-        assert_eq!(sent(), 4, "the follower is needed for quorum");
-
-        write(4, 9);
-        write(5, 9);
-        assert_eq!(sent(), 6, "the follower is catching up");
-
-        let next = 6 + LARGE_BATCH as u64;
-        let entries = (6..next).flat_map(|index| exchange(index).0.entries).collect();
-        append.send(AppendEntriesRequest { entries, leader_commit: Some(id(6).into()), ..exchange(6).0 }).unwrap();
-        write(next, 6);
-        assert_eq!(sent(), 7);
-        tokio::time::advance(COMMIT_NOTIFY_DELAY).await;
-        assert_eq!(sent(), 8, "a large batch shortens the delay");
-
-        write(next + 1, 6);
-        assert_eq!(sent(), 8);
-        acknowledge.send(exchange(next).1).unwrap();
-        assert_eq!(sent(), 9, "the follower was faster than the others, so its delay ends");
-    }
-
-    #[tokio::test]
-    async fn replication_task_wakes_once_per_entry_and_per_ack() {
-        let (acknowledge, acknowledgements) = unbounded_channel();
-        let (append, mut requests) = unbounded_channel();
-        let mut peer = peer(acknowledgements, Arc::default(), 0);
-        let requests = stream::poll_fn(move |context| requests.poll_recv(context));
-        let mut responses = peer.stream_append(requests, RPCOption::new(Duration::from_secs(30))).await.unwrap();
-        let woken = Arc::new(WakeCounter::default());
-        let waker = Waker::from(Arc::clone(&woken));
-        // Poll as an executor would, until the stream is pending and no further wakeup has
-        // occurred.
-        let mut drain_responses = || {
-            let (mut count, mut seen) = (0, None);
-            while seen != Some(woken.0.load(Ordering::Relaxed)) {
-                seen = Some(woken.0.load(Ordering::Relaxed));
-                while let Poll::Ready(response) = responses.poll_next_unpin(&mut Context::from_waker(&waker)) {
-                    response.unwrap().unwrap().unwrap();
-                    count += 1;
-                }
-            }
-            count
-        };
-        assert_eq!(drain_responses(), 0);
-        let mut wakes = Vec::new();
-        for index in 0..4 {
-            let before = woken.0.load(Ordering::Relaxed);
-            let (request, acknowledgement) = exchange(index);
-            append.send(request).unwrap();
-            assert_eq!(drain_responses(), 0);
-            acknowledge.send(acknowledgement).unwrap();
-            assert_eq!(drain_responses(), 1);
-            wakes.push(woken.0.load(Ordering::Relaxed) - before);
-        }
-        // The first request also opens the pipe.
-        assert_eq!(wakes[1..], [2, 2, 2]);
-    }
-}
+mod tests;

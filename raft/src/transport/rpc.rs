@@ -158,8 +158,19 @@ impl AppendRequest {
         self.entries.last().map(|entry| entry.id).or(self.previous)
     }
 
-    /// Returns whether the entries directly follow `previous` and each other. Entries read during a
-    /// concurrent log truncation may not.
+    /// Removes a commit index that belongs to a later leader than the one that sends this request.
+    ///
+    /// openraft checks its leadership before it reads the commit index. If a replication task is
+    /// descheduled between the two while its node is deposed and re-elected, the request combines
+    /// the old vote with the new commit index. A follower that still accepts the old vote would
+    /// apply entries that were never committed. The sender and the receiver both call this, because
+    /// either may run a release without the check. openraft 0.10.2 makes it unnecessary.
+    pub(crate) fn without_later_commit(self) -> Self {
+        let committed = self.committed.filter(|id| (id.term, id.node) <= (self.vote.term, self.vote.node));
+        Self { committed, ..self }
+    }
+
+    /// Returns whether the entries directly follow `previous` and each other.
     pub(crate) fn is_contiguous(&self) -> bool {
         let first = self.previous.map_or(0, |id| id.index + 1);
         (first..).zip(&self.entries).all(|(index, entry)| entry.id.index == index)

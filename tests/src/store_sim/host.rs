@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_raft::{Config, DiskFault, LogLimits, MemoryEngine, Retention, Storage, Store, Timing};
-use tokio::runtime::{Builder, RngSeed, Runtime};
+use tokio::runtime::{Builder, RngSeed, Runtime, UnhandledPanic};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::network::{Body, Endpoint, Message, StoreNetwork};
@@ -89,6 +89,8 @@ impl StoreHost {
             .enable_time()
             .start_paused(true)
             .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
+            // A failed assertion in any task, including openraft's, fails the run.
+            .unhandled_panic(UnhandledPanic::ShutdownRuntime)
             .build()
             .map_err(|error| error.to_string())?;
         let (tasks, port) = (TaskTracker::new(), Arc::new(Endpoint::new(self.id, wire)));
