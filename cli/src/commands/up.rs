@@ -134,7 +134,8 @@ fn engine_socket(url: &str) -> Result<PathBuf, CliError> {
 pub(super) fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), CliError>) -> Result<(), CliError> {
     rlimit::raise_nofile_limit();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let runtime = tokio_runtime::runtime(cores)?;
+    let runtime = tokio_runtime::runtime(cores)
+        .map_err(|error| CliError::usage(START_FAILED, error.to_string(), "correct or unset TOKIO_WORKER_THREADS"))?;
     let result: Result<(), CliError> = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

@@ -4,15 +4,43 @@
 //! The slot speeds up two tasks that message each other, but defeats batching when many share a
 //! connection. With it, the first writer would wake the connection task before the others had
 //! written. One event for a thousand watches, or the responses to concurrent requests, would then
-//! be sent as one packet each.
+//! be sent as one packet each. Tokio can disable the slot only with `--cfg tokio_unstable`, so a
+//! build without that flag keeps it.
 
-use std::{io, time::Duration};
+use std::{env, ffi::OsStr, io, time::Duration};
 
 use tokio::runtime::{Builder, Runtime};
 
-/// Builds the runtime for a machine with `cores` cores.
+/// Tokio's standard environment variable for the number of worker threads.
+const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
+
+/// Maximum value of [`WORKERS_VARIABLE`].
+const MAX_WORKERS: usize = 1024;
+
+/// Builds the runtime for a machine with `cores` cores. `TOKIO_WORKER_THREADS` overrides the number
+/// of worker threads.
+///
+/// # Errors
+/// Fails if that variable is invalid or the runtime cannot be created.
 pub fn runtime(cores: usize) -> io::Result<Runtime> {
-    Builder::new_multi_thread().worker_threads(workers(cores)).disable_lifo_slot().enable_all().build()
+    let requested = env::var_os(WORKERS_VARIABLE).map(|value| parse_workers(&value)).transpose()?;
+    let mut builder = Builder::new_multi_thread();
+    #[cfg(tokio_unstable)]
+    builder.disable_lifo_slot();
+    let runtime = builder.worker_threads(requested.unwrap_or(workers(cores))).enable_all().build()?;
+    if requested.is_some() {
+        tracing::info!("running {} worker threads, as set by {WORKERS_VARIABLE}", runtime.metrics().num_workers());
+    }
+    Ok(runtime)
+}
+
+/// Parses the value of [`WORKERS_VARIABLE`]. Tokio's own parser panics on an invalid value.
+fn parse_workers(value: &OsStr) -> io::Result<usize> {
+    let count = value.to_str().and_then(|text| text.parse().ok());
+    count.filter(|count| (1..=MAX_WORKERS).contains(count)).ok_or_else(|| {
+        let message = format!("{WORKERS_VARIABLE} is {value:?}, not a number from 1 to {MAX_WORKERS}");
+        io::Error::new(io::ErrorKind::InvalidInput, message)
+    })
 }
 
 /// Time to wait for blocking file I/O after the node has stopped.
@@ -34,13 +62,25 @@ const fn workers(cores: usize) -> usize {
 mod tests {
     use std::{sync::mpsc, thread};
 
-    use tokio::{sync::watch, task::yield_now};
-    use tokio_util::task::TaskTracker;
-
     use super::*;
 
     #[test]
+    fn worker_count_must_be_within_limits() {
+        assert_eq!(parse_workers("4".as_ref()).unwrap(), 4);
+        for invalid in ["0", "1025", "four", ""] {
+            assert_eq!(
+                parse_workers(invalid.as_ref()).unwrap_err().to_string(),
+                format!("TOKIO_WORKER_THREADS is \"{invalid}\", not a number from 1 to 1024")
+            );
+        }
+    }
+
+    #[cfg(tokio_unstable)]
+    #[test]
     fn concurrent_writes_are_batched_into_one_packet() {
+        use tokio::{sync::watch, task::yield_now};
+        use tokio_util::task::TaskTracker;
+
         let tasks = TaskTracker::new();
         let (writes, mut written) = watch::channel(0);
         let (sends, mut sent) = watch::channel((0, 0));

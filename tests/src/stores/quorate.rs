@@ -27,6 +27,8 @@ pub struct QuorateCluster {
     directory: PathBuf,
     ports: [u16; 3],
     user: UserIdentity,
+    /// Environment variables for every start of a daemon.
+    environment: Vec<(String, String)>,
     /// The running processes.
     pub nodes: [Option<Process>; 3],
 }
@@ -49,9 +51,20 @@ impl QuorateCluster {
     /// # Errors
     /// If the cluster does not come up.
     pub async fn start(directory: &Path) -> Result<Self, BoxError> {
+        Self::start_with_environment(directory, Vec::new()).await
+    }
+
+    /// Like [`Self::start`], and sets `environment` for every daemon, also after a restart.
+    ///
+    /// # Errors
+    /// If the cluster does not come up.
+    pub async fn start_with_environment(
+        directory: &Path,
+        environment: Vec<(String, String)>,
+    ) -> Result<Self, BoxError> {
         fs::create_dir_all(directory)?;
         let (ports, plain) = (free_ports()?, LaunchOptions::default());
-        let first_node = Process::start(&mut daemon(directory, "n0", ports[0], &["up"], &plain)?)?;
+        let first_node = Process::start(daemon(directory, "n0", ports[0], &["up"], &plain)?.envs(environment.clone()))?;
         let until = Instant::now() + PROMOTION_TIMEOUT;
         let token = loop {
             let socket = format!("unix://{}", directory.join("n0/api.sock").display());
@@ -68,7 +81,8 @@ impl QuorateCluster {
             sleep(Duration::from_millis(100)).await;
         };
         let nodes = [Some(first_node), None, None];
-        let mut cluster = Self { directory: directory.to_owned(), ports, user: user(directory, "default")?, nodes };
+        let mut cluster =
+            Self { directory: directory.to_owned(), ports, user: user(directory, "default")?, environment, nodes };
         cluster.start_node(1, Some(&token), &plain)?;
         cluster.start_node(2, Some(&token), &plain)?;
         while !cluster.all_are_voters().await {
@@ -112,7 +126,7 @@ impl QuorateCluster {
     pub fn start_node(&mut self, node: usize, token: Option<&str>, launch: &LaunchOptions) -> Result<(), BoxError> {
         let verb = token.map_or_else(|| vec!["up"], |token| vec!["join", token]);
         let mut command = daemon(&self.directory, &format!("n{node}"), self.ports[node], &verb, launch)?;
-        self.nodes[node] = Some(Process::start(&mut command)?);
+        self.nodes[node] = Some(Process::start(command.envs(self.environment.clone()))?);
         Ok(())
     }
 

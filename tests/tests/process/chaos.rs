@@ -7,14 +7,14 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::time::Duration;
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use quorate_tests::{
     chaos::{
         ChaosSettings,
         report::{RunSummary, table},
         run,
-        schedule::FaultKind,
+        schedule::{FaultKind, FaultTarget, Round},
     },
     stores::{cluster::StoreCluster, quorate},
 };
@@ -23,6 +23,9 @@ use quorate_tests::{
 /// and then kills a leader and a follower together.
 const SEED: u64 = 9;
 const ROUNDS: u64 = 3;
+
+/// Time limit for a run. Only a failing run reaches it.
+const MAX_DURATION: Duration = Duration::from_secs(600);
 
 #[test]
 fn no_write_is_lost_when_nodes_are_killed_under_load() {
@@ -38,20 +41,56 @@ fn daemon_exits_on_fsync_failure_and_restarts_intact() {
     assert_eq!(run_rounds(FaultKind::Fsync, 1).rounds, 1);
 }
 
+/// Races between openraft's tasks need several worker threads, which a small machine does not use
+/// by default.
+#[test]
+fn history_is_consistent_with_four_workers_and_leader_changes() {
+    const ROUNDS: u64 = 4;
+    let kinds = vec![FaultKind::Kill, FaultKind::Pause];
+    // Every round must stop the leader for longer than an election takes, and both kinds must occur.
+    let changes_leaders = |seed: &u64| {
+        let rounds = || (0..ROUNDS).map(|number| Round::choose(*seed, number, &kinds));
+        rounds().all(|round| round.target == FaultTarget::Leader && (2..6).contains(&round.duration.as_secs()))
+            && rounds().map(|round| round.kind).collect::<BTreeSet<_>>().len() == kinds.len()
+    };
+    let seed = (0..u64::MAX).find(changes_leaders).unwrap();
+    let settings = ChaosSettings { duration: MAX_DURATION, rounds: ROUNDS, kinds, seed };
+    let environment = vec![("TOKIO_WORKER_THREADS".to_owned(), "4".to_owned())];
+    let summary = run_checked(&settings, environment, |directory| {
+        for node in 0..3 {
+            let log = fs::read_to_string(directory.join(format!("n{node}.log"))).unwrap();
+            assert!(log.contains("running 4 worker threads, as set by TOKIO_WORKER_THREADS"), "{log}");
+        }
+    });
+    let enough = summary.rounds == ROUNDS && summary.acknowledged > 100 && summary.reads > 0;
+    assert!(enough, "the run had too little activity\n{}", table(&[summary]));
+}
+
 /// Runs `rounds` rounds of one fault kind and asserts that there was no violation.
 fn run_rounds(kind: FaultKind, rounds: u64) -> RunSummary {
+    let settings = ChaosSettings { duration: MAX_DURATION, rounds, kinds: vec![kind], seed: SEED };
+    run_checked(&settings, Vec::new(), |_| {})
+}
+
+/// Runs daemons with `environment` under faults and asserts that there was no violation. Then calls
+/// `inspect` with the directory that holds their logs.
+fn run_checked(
+    settings: &ChaosSettings,
+    environment: Vec<(String, String)>,
+    inspect: impl FnOnce(&Path),
+) -> RunSummary {
     // Use a real disk, because the default temporary directory may be in memory.
     let directory = tempfile::Builder::new().prefix("chaos-").tempdir_in("/var/tmp").unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let data = directory.path().join("ours");
     let summary: RunSummary = runtime.block_on(async {
-        let cluster =
-            StoreCluster::Quorate(quorate::QuorateCluster::start(&directory.path().join("ours")).await.unwrap());
-        let settings = ChaosSettings { duration: Duration::from_secs(600), rounds, kinds: vec![kind], seed: SEED };
-        run(cluster, &settings).await
+        let cluster = quorate::QuorateCluster::start_with_environment(&data, environment).await.unwrap();
+        run(StoreCluster::Quorate(cluster), settings).await
     });
     if !summary.passed() {
         let preserved = directory.keep();
         panic!("{}\ndata preserved in: {}", summary.format_violations(), preserved.display());
     }
+    inspect(&data);
     summary
 }
