@@ -5,11 +5,19 @@
 use std::{env, fs, path::Path, sync::LazyLock};
 
 use libfuzzer_sys::fuzz_target;
+use quorate_objects::fuzz as readers;
 use quorate_raft::testing::fuzz::{TARGETS, Target};
+
+/// The targets for the files that users write.
+static READER_TARGETS: [Target; 2] = [
+    Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
+    Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
+];
 
 static SELECTED_TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = env::var("TARGET").unwrap_or_default();
-    TARGETS.iter().find(|target| target.name == name).expect("TARGET must name a target in raft/src/testing/fuzz.rs")
+    let target = TARGETS.iter().chain(&READER_TARGETS).find(|target| target.name == name);
+    target.expect("TARGET must name a target in raft/src/testing/fuzz.rs or fuzz/main.rs")
 });
 
 /// Writes the target's seeds to the corpus directory.

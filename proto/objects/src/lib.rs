@@ -6,6 +6,9 @@
 pub mod accessors;
 pub mod admission;
 pub mod endpoints;
+pub mod env_file;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod kinds;
 pub mod manifest;
 pub mod meta;

@@ -1,38 +1,47 @@
 //! Manifest parsing: YAML or JSON to schema-checked objects, with file and line in every error.
 //!
-//! JSON is parsed as YAML. A `List` is flattened and empty documents are skipped. Objects in an
-//! older API version are converted to the storage version. Scalars follow YAML 1.1, as in
-//! Kubernetes: `yes` and `on` are true, and `0644` is octal. Aliases and merge keys are expanded as
-//! by `kubectl`, within size limits, because a few lines could expand to gigabytes.
+//! The reader accepts the files that `kubectl` accepts and produces the same objects. A file is
+//! decoded (`encoding`), split into documents (`stream`) and composed into values (`yaml`), after
+//! any necessary syntax repair (`repair`). JSON is parsed as YAML. Lists are flattened, and objects
+//! in an older API version are converted to the storage version.
 //!
 //! Invariant: a file is parsed completely or rejected. Every limit is checked before memory is
 //! allocated beyond it.
 
+mod encoding;
 mod error;
+mod repair;
+mod scalar;
+mod span;
+mod stream;
 mod yaml;
 
 use serde_json::Value;
 
 use crate::{
+    kinds::Kind,
     meta::version_conversion,
     object::{Object, ObjectError},
     schema::{self, FieldError, FieldReport, Path, Step, Warning},
 };
 
 pub use self::error::{ManifestDiagnostic, ManifestError};
-use self::yaml::SourceSpan;
+use self::{
+    span::SourceSpan,
+    yaml::{Node, Options},
+};
 
-/// Maximum size of a manifest file in bytes.
+/// Maximum size in bytes of a single value or object.
 pub const MAX_BYTES: usize = 3 << 19;
 
-/// Maximum number of documents, and of objects, in a file.
-pub const MAX_DOCUMENTS: usize = 1_000;
+/// Maximum size of a manifest file in bytes.
+pub const MAX_FILE_BYTES: usize = 64 << 20;
 
 /// Maximum nesting depth of lists and maps.
 pub const MAX_DEPTH: usize = 64;
 
-/// Maximum number of values (scalars, lists, maps) in a file.
-pub const MAX_VALUES: usize = 250_000;
+/// Maximum number of values (keys, scalars, lists, maps) in a file.
+pub const MAX_FILE_VALUES: usize = 8_000_000;
 
 /// An object from a manifest.
 #[derive(Debug, Clone)]
@@ -41,7 +50,7 @@ pub struct ManifestObject {
     pub object: Object,
     /// The location where the object starts.
     pub origin: Origin,
-    /// Warnings about fields that are stored but have no effect.
+    /// Warnings about fields that have no effect or may have been misread.
     pub warnings: Vec<Warning>,
     span: SourceSpan,
 }
@@ -60,7 +69,7 @@ impl ManifestObject {
     /// ancestor.
     #[must_use]
     pub fn line(&self, path: &Path) -> u64 {
-        self.span.line(path)
+        self.span.line_of(path)
     }
 
     /// Returns the location of a field, such as `web.yaml:14`.
@@ -95,7 +104,7 @@ impl ManifestReport {
     /// Returns the location of a field, such as `web.yaml:14`.
     #[must_use]
     pub fn locate(&self, path: &Path) -> Origin {
-        Origin { file: self.origin.file.clone(), line: self.span.line(path) }
+        Origin { file: self.origin.file.clone(), line: self.span.line_of(path) }
     }
 }
 
@@ -103,58 +112,52 @@ impl ManifestReport {
 ///
 /// # Errors
 /// Fails if the text exceeds a limit (see [`read`]) or is not valid YAML or JSON.
-pub fn survey(text: &str, file: &str) -> Result<Vec<ManifestReport>, ManifestError> {
-    let mut surveyed = Vec::new();
-    for (value, span) in yaml::documents(text, file)? {
-        flatten(value, span, &mut |value, span| {
-            let value = version_conversion::convert_manifest(value);
-            let (name, origin) = (display_name(&value), Origin { file: file.to_owned(), line: span.first_line() });
-            let (object, survey) = match to_object(value) {
-                Ok(object) => {
-                    let survey = schema::survey(&object);
-                    (Some(object), survey)
-                }
-                Err(error) => {
-                    let (path, message, hint) = describe_error(&error);
-                    let problem = FieldError { path, message, hint: hint.map(str::to_owned) };
-                    (None, FieldReport { errors: vec![problem], ..FieldReport::default() })
-                }
-            };
-            surveyed.push(ManifestReport { name, object, origin, survey, span });
-        });
-    }
-    if surveyed.len() > MAX_DOCUMENTS {
-        return Err(ManifestError::TooManyObjects { file: file.to_owned(), objects: surveyed.len() });
-    }
-    Ok(surveyed)
+pub fn survey(bytes: &(impl AsRef<[u8]> + ?Sized), file: &str) -> Result<Vec<ManifestReport>, ManifestError> {
+    let report = |Node { value, span }| {
+        let value = version_conversion::convert_manifest(value);
+        let (name, origin) = (display_name(&value), Origin { file: file.to_owned(), line: span.line });
+        let (object, mut survey) = match to_object(value) {
+            Ok(object) => {
+                let survey = schema::survey(&object);
+                (Some(object), survey)
+            }
+            Err(error) => {
+                let (path, message, hint) = describe_error(&error);
+                let problem = FieldError { path, message, hint: hint.map(str::to_owned) };
+                (None, FieldReport { errors: vec![problem], ..FieldReport::default() })
+            }
+        };
+        survey.warnings.extend(span.warnings());
+        ManifestReport { name, object, origin, survey, span }
+    };
+    Ok(parse_file(bytes.as_ref(), file)?.into_iter().map(report).collect())
 }
 
 /// Parses a file that uses manifest syntax but holds a single value instead of objects. `file` is
 /// the name used in errors.
 ///
 /// # Errors
-/// Fails if the text exceeds a limit (see [`read`]) or is not valid YAML or JSON.
+/// Fails if the text exceeds [`MAX_BYTES`] or another limit, has a duplicate key, or is not valid
+/// YAML or JSON.
 pub fn parse_value(text: &str, file: &str) -> Result<Value, ManifestError> {
-    let mut documents = yaml::documents(text, file)?;
-    Ok(if documents.len() == 1 { documents.remove(0).0 } else { Value::Null })
+    check_size(text.as_bytes(), MAX_BYTES, file)?;
+    let mut documents = yaml::documents(text, file, Options::VALUE)?;
+    Ok(if documents.len() == 1 { documents.remove(0).value } else { Value::Null })
 }
 
 /// Parses all objects of a file in order. `file` is the name used in errors.
 ///
 /// # Errors
-/// Fails if the text is malformed or exceeds a limit ([`MAX_BYTES`], [`MAX_DOCUMENTS`],
-/// [`MAX_DEPTH`], [`MAX_VALUES`]). Otherwise reports all errors in all objects together.
-pub fn read(text: &str, file: &str) -> Result<Vec<ManifestObject>, ManifestError> {
+/// Fails if the file is malformed or exceeds a limit ([`MAX_FILE_BYTES`], [`MAX_FILE_VALUES`],
+/// [`MAX_DEPTH`]). Otherwise reports all errors in all objects together.
+pub fn read(bytes: &(impl AsRef<[u8]> + ?Sized), file: &str) -> Result<Vec<ManifestObject>, ManifestError> {
     let mut objects = Vec::new();
     let mut diagnostics = Vec::new();
-    for (value, span) in yaml::documents(text, file)? {
-        flatten(value, span, &mut |value, span| match check_object(value, span, file) {
+    for Node { value, span } in parse_file(bytes.as_ref(), file)? {
+        match check_object(value, span, file) {
             Ok(object) => objects.push(object),
             Err(found) => diagnostics.extend(found),
-        });
-    }
-    if objects.len() > MAX_DOCUMENTS {
-        return Err(ManifestError::TooManyObjects { file: file.to_owned(), objects: objects.len() });
+        }
     }
     diagnostics.sort_by_key(|diagnostic| diagnostic.line);
     if diagnostics.is_empty() {
@@ -164,36 +167,55 @@ pub fn read(text: &str, file: &str) -> Result<Vec<ManifestObject>, ManifestError
     }
 }
 
-/// Flattens `v1` `List` objects recursively.
-fn flatten(mut value: Value, span: SourceSpan, found: &mut impl FnMut(Value, SourceSpan)) {
-    let is_list = value.get("kind").and_then(Value::as_str) == Some("List");
-    match value.get_mut("items").map(Value::take) {
-        Some(Value::Array(items)) if is_list => {
-            let spans = span.into_items("items");
-            for (item, span) in items.into_iter().zip(spans) {
-                flatten(item, span, found);
-            }
+fn check_size(bytes: &[u8], limit: usize, file: &str) -> Result<(), ManifestError> {
+    if bytes.len() > limit { Err(ManifestError::TooLarge { file: file.to_owned(), limit }) } else { Ok(()) }
+}
+
+/// Returns the documents of a file, with each list replaced by its items.
+fn parse_file(bytes: &[u8], file: &str) -> Result<Vec<Node>, ManifestError> {
+    check_size(bytes, MAX_FILE_BYTES, file)?;
+    let decoded = encoding::decode(bytes);
+    let mut objects = Vec::new();
+    for document in yaml::documents(&decoded.text, file, Options::file(decoded.lossy))? {
+        flatten(document, &mut objects);
+    }
+    Ok(objects)
+}
+
+/// Flattens a `List`, or a typed list such as `PodList`, recursively. As in responses of the API
+/// server, the items of a typed list may omit their `apiVersion` and `kind`.
+fn flatten(Node { mut value, span }: Node, objects: &mut Vec<Node>) {
+    let text = |field| value.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
+    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let is_list = !kind.is_empty() && Kind::from_type_meta(&api_version, &kind).is_none();
+    let items = match value.get_mut("items").filter(|_| is_list) {
+        Some(Value::Array(items)) => std::mem::take(items),
+        Some(Value::Null) => Vec::new(),
+        _ => return objects.push(Node { value, span }),
+    };
+    let item_kind = kind.strip_suffix("List").filter(|item_kind| !item_kind.is_empty());
+    let spans = span.into_fields().remove("items").map(SourceSpan::into_items).unwrap_or_default();
+    for (mut value, span) in items.into_iter().zip(spans) {
+        if let (Value::Object(item), Some(item_kind)) = (&mut value, item_kind) {
+            item.entry("apiVersion").or_insert_with(|| api_version.as_str().into());
+            item.entry("kind").or_insert_with(|| item_kind.into());
         }
-        Some(items) => {
-            value["items"] = items;
-            found(value, span);
-        }
-        None => found(value, span),
+        flatten(Node { value, span }, objects);
     }
 }
 
 fn check_object(value: Value, span: SourceSpan, file: &str) -> Result<ManifestObject, Vec<ManifestDiagnostic>> {
     let value = version_conversion::convert_manifest(value);
     let name = display_name(&value);
-    let origin = Origin { file: file.to_owned(), line: span.first_line() };
+    let origin = Origin { file: file.to_owned(), line: span.line };
     let object = to_object(value).map_err(|error| vec![invalid_object(&error, name.as_ref(), &span)])?;
     match schema::check(&object) {
-        Ok(warnings) => Ok(ManifestObject { object, origin, warnings, span }),
+        Ok(warnings) => Ok(ManifestObject { object, origin, warnings: [warnings, span.warnings()].concat(), span }),
         Err(problems) => Err(problems
             .into_iter()
             .map(|problem| ManifestDiagnostic {
                 object: name.clone(),
-                line: span.line(&problem.path),
+                line: span.line_of(&problem.path),
                 message: problem.message,
                 hint: problem.hint,
             })
@@ -203,11 +225,11 @@ fn check_object(value: Value, span: SourceSpan, file: &str) -> Result<ManifestOb
 
 fn invalid_object(error: &ObjectError, name: Option<&String>, span: &SourceSpan) -> ManifestDiagnostic {
     let (path, message, hint) = describe_error(error);
-    ManifestDiagnostic { object: name.cloned(), line: span.line(&path), message, hint: hint.map(str::to_owned) }
+    ManifestDiagnostic { object: name.cloned(), line: span.line_of(&path), message, hint: hint.map(str::to_owned) }
 }
 
 /// Converts a value to an object. An object with only `generateName` has an empty name until it is
-/// created. Strings without a value become empty.
+/// created. As in `kubectl`, a cluster-scoped object loses its namespace.
 fn to_object(mut value: Value) -> Result<Object, ObjectError> {
     if let Some(Value::Object(metadata)) = value.get_mut("metadata")
         && metadata.contains_key("generateName")
@@ -215,8 +237,12 @@ fn to_object(mut value: Value) -> Result<Object, ObjectError> {
     {
         metadata.insert("name".to_owned(), "".into());
     }
-    schema::fill_null_strings(&mut value);
-    Object::from_value(value)
+    schema::fill_nulls(&mut value);
+    let mut object = Object::from_value(value)?;
+    if Kind::from_type_meta(object.api_version(), object.kind()).is_some_and(|kind| !kind.namespaced) {
+        object.unset(&["metadata", "namespace"]);
+    }
+    Ok(object)
 }
 
 /// Returns the path, message and hint for a value that is not an object.
@@ -239,8 +265,7 @@ fn display_name(value: &Value) -> Option<String> {
     let (version, kind) = (text(value.get("apiVersion"))?, text(value.get("kind"))?);
     let metadata = value.get("metadata")?;
     let name = text(metadata.get("name")).or_else(|| text(metadata.get("generateName")))?;
-    let kind = crate::kinds::Kind::from_type_meta(&version, &kind)
-        .map_or_else(|| kind.to_lowercase(), crate::kinds::Kind::qualified);
+    let kind = Kind::from_type_meta(&version, &kind).map_or_else(|| kind.to_lowercase(), Kind::qualified);
     Some(schema::sanitize(&format!("{kind}/{name}")))
 }
 

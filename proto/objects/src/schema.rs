@@ -11,17 +11,19 @@
 mod field_path;
 mod field_table;
 pub(crate) mod openapi;
+mod quantities;
 mod semantic_eq;
 mod unsupported_kinds;
 pub(crate) mod validate;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use self::field_table::{Rule, TABLE, TypeRow};
 pub use self::{
     field_path::{Path, Step},
     field_table::{FieldType, MergeStrategy, SupportLevel},
     openapi::definitions,
+    quantities::canonicalize_quantities,
     unsupported_kinds::unsupported_kind_hint,
     validate::{FieldError, FieldReport, MAX_FIELD_ERRORS, Warning, check, survey},
 };
@@ -138,21 +140,20 @@ fn merge_info(kind: &Kind, path: &[&str]) -> (MergeStrategy, bool) {
     info
 }
 
-/// Replaces `null` values in string maps with empty strings, as Kubernetes does for
-/// `labels: {old: }`.
-pub(crate) fn fill_null_strings(object: &mut Value) {
+/// Replaces `null` in lists and in string maps with the empty value of its type, as Kubernetes does
+/// for `labels: {old: }` and for a `-` without a value.
+pub fn fill_nulls(object: &mut Value) {
+    fn fill_item(value: &mut Value, type_: &FieldType) {
+        match (type_, &*value) {
+            (FieldType::String | FieldType::Bytes, Value::Null) => *value = "".into(),
+            (FieldType::Object(_), Value::Null) => *value = Value::Object(Map::new()),
+            _ => fill(value, type_),
+        }
+    }
     fn fill(value: &mut Value, type_: &FieldType) {
         match (type_, value) {
-            (FieldType::List(item), Value::Array(items)) => items.iter_mut().for_each(|value| fill(value, item)),
-            (FieldType::Map(item), Value::Object(map)) => {
-                for value in map.values_mut() {
-                    if value.is_null() && matches!(**item, FieldType::String | FieldType::Bytes) {
-                        *value = "".into();
-                    } else {
-                        fill(value, item);
-                    }
-                }
-            }
+            (FieldType::List(item), Value::Array(items)) => items.iter_mut().for_each(|value| fill_item(value, item)),
+            (FieldType::Map(item), Value::Object(map)) => map.values_mut().for_each(|value| fill_item(value, item)),
             (FieldType::Object(name), Value::Object(map)) => {
                 for (field, value) in map {
                     if let Some(row) = TABLE.types.get(name).and_then(|row| row.fields.get(field.as_str())) {

@@ -3,28 +3,19 @@
 //! Invariant: every error names its file, and its line if it has one.
 
 use quorate_proto::error::{ApiError, Reason};
+use serde_saphyr::granit_parser::ScanError;
 use thiserror::Error;
-
-use super::{MAX_BYTES, MAX_DOCUMENTS};
 
 /// The reason a manifest was rejected.
 #[derive(Debug, Error)]
 pub enum ManifestError {
-    /// Larger than [`MAX_BYTES`].
-    #[error("{file}: manifest is {bytes} bytes, exceeding the limit of {MAX_BYTES}")]
+    /// The input exceeds its size limit.
+    #[error("{file}: the manifest exceeds the size limit of {limit} bytes ({} MiB)", *limit as f64 / 1_048_576.0)]
     TooLarge {
         /// The file.
         file: String,
-        /// The file size in bytes.
-        bytes: usize,
-    },
-    /// More objects than [`MAX_DOCUMENTS`], counting those in lists.
-    #[error("{file}: manifest has {objects} objects, exceeding the limit of {MAX_DOCUMENTS}")]
-    TooManyObjects {
-        /// The file.
-        file: String,
-        /// The number of objects.
-        objects: usize,
+        /// The limit in bytes.
+        limit: usize,
     },
     /// The text is not valid YAML or JSON, or exceeds a parser limit.
     #[error("{file}:{line}: {message}")]
@@ -37,9 +28,9 @@ pub enum ManifestError {
         message: String,
         /// A suggested fix, if one is known.
         hint: Option<String>,
-        /// The parser's error.
+        /// The parser's error, for invalid syntax.
         #[source]
-        source: Box<serde_saphyr::Error>,
+        source: Option<Box<ScanError>>,
     },
     /// The text was parsed, but at least one object is invalid.
     #[error("{}", lines(file, diagnostics).join("\n"))]
@@ -71,7 +62,7 @@ impl ManifestError {
     pub fn to_api_error(&self, verb: &str) -> ApiError {
         let objects_in = |file| format!("the objects in {file}");
         let (reason, subject, because, hint) = match self {
-            Self::TooLarge { file, .. } | Self::TooManyObjects { file, .. } => {
+            Self::TooLarge { file, .. } => {
                 (Reason::TooLarge, objects_in(file), self.to_string(), Some("split the file".to_owned()))
             }
             Self::Malformed { file, line, hint, .. } => {

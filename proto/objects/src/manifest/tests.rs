@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
+mod kubectl;
+
 const DEPLOYMENT: &str = "\
 apiVersion: apps/v1
 kind: Deployment
@@ -44,11 +46,16 @@ fn invalid_manifests() -> Vec<(&'static str, String)> {
         ("fields of the wrong type", config("  debug: yes\n  port: 80\n  mode: 0644\n")),
         ("several objects", format!("{DEPLOYMENT}---\n{}", config("  a: 1\n"))),
         ("an alias without an anchor", "a: *b\n".to_owned()),
-        ("a duplicate key", config("  a: x\n  b: x\n  a: y\n")),
-        ("a duplicate key, once as a number", config("  1: x\n  \"1\": y\n")),
+        ("a recursive alias", "a: &a [*a]\n".to_owned()),
+        ("a merge of a string", "a: {<<: b}\n".to_owned()),
+        ("an unrendered template", config("  a: {{ .Values.a }}\n")),
+        ("a null key", config("  null: x\n")),
+        ("a quote that is not closed", config("  a: \"x\n  b: c\n  d: \"e\"\n")),
+        ("an unknown escape", config("  a: \"\\' \\q\"\n")),
         ("a tab for indentation", "metadata:\n\tname: web\n".to_owned()),
         ("a bracket that is not closed", "a: [b\n".to_owned()),
-        ("a tag", config("  a: !secret x\n")),
+        ("a value that contradicts its tag", config("  a: !!int x\n")),
+        ("invalid binary data", config("  a: !!binary x\n")),
         ("an infinite number", config("  a: .inf\n")),
         ("no object at all", "hello\n".to_owned()),
         ("a list without a kind", "- a\n- b\n".to_owned()),
@@ -68,19 +75,11 @@ fn invalid_manifests() -> Vec<(&'static str, String)> {
             "{\"apiVersion\": \"v1\",\n\t\"kind\": \"ConfigMap\",\n\t\"metadata\": {\"name\": \"c\"},\n\t\"dat\": {}}"
                 .to_owned(),
         ),
-        ("JSON with a key twice", "{\"apiVersion\": \"v1\", \"apiVersion\": \"v1\"}".to_owned()),
+        ("an error in the second JSON object", "{\"a\":\n1}\n{\"b\":\n[}".to_owned()),
         ("JSON cut off", "{\"apiVersion\": \"v1\", \"kind\":".to_owned()),
         ("too deep", format!("{}{}", "[".repeat(MAX_DEPTH + 1), "]".repeat(MAX_DEPTH + 1))),
-        ("too many documents", "---\na: b\n".repeat(MAX_DOCUMENTS + 1)),
-        ("too many values", format!("a: [{}]\n", "1,".repeat(MAX_VALUES + 1))),
-        (
-            "too many objects",
-            format!(
-                "apiVersion: v1\nkind: List\nitems:\n{}",
-                "- { apiVersion: v1, kind: Namespace, metadata: { name: a } }\n".repeat(MAX_DOCUMENTS + 1)
-            ),
-        ),
-        ("too many bytes", " ".repeat(MAX_BYTES + 1)),
+        ("too deep through an alias", format!("a: &a {0}{1}\nb: {0}*a{1}\n", "[".repeat(40), "]".repeat(40))),
+        ("too many bytes", " ".repeat(MAX_FILE_BYTES + 1)),
     ]
 }
 
@@ -94,6 +93,16 @@ fn invalid_manifest_reports_line_and_hint() {
     insta::assert_snapshot!(
         output.replace(&crate::kinds::Registry::builtin().list_served(|kind| &kind.kind), "[served kinds]")
     );
+}
+
+#[test]
+fn single_value_has_stricter_limits_than_a_file() {
+    let error = |text: &str| parse_value(text, "patch").unwrap_err().to_string();
+    assert_eq!(error("a: x\nb: x\na: x\n"), "patch:3: duplicate key `a`");
+    assert_eq!(error("1: x\n\"1\": z\n"), "patch:2: duplicate key `1`");
+    assert_eq!(error(&format!("a: [{}]\n", "1,".repeat(250_000))), "patch:1: more than 250000 values");
+    let too_large = "patch: the manifest exceeds the size limit of 1572864 bytes (1.5 MiB)";
+    assert_eq!(error(&" ".repeat(MAX_BYTES + 1)), too_large);
 }
 
 #[test]

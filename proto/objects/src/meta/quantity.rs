@@ -100,6 +100,13 @@ impl Quantity {
         round_up(self.nano, 1_000_000)
     }
 
+    /// Rounds away from zero to thousandths, in the same notation.
+    #[must_use]
+    pub const fn round_up_to_millis(self) -> Self {
+        const MILLI: i128 = NANO / 1000;
+        Self { nano: (self.nano.abs() + MILLI - 1) / MILLI * MILLI * self.nano.signum(), style: self.style }
+    }
+
     /// In whole units (bytes, pods), rounded up.
     #[must_use]
     pub fn units(self) -> i64 {

@@ -1,4 +1,4 @@
-//! Semantic equality, which ignores fields that have their zero value.
+//! Semantic equality, which ignores the notation of quantities and fields that have their zero value.
 //!
 //! Go clients do not round-trip objects exactly. They add `resources: {}` and
 //! `creationTimestamp: null`, and omit `readOnly: false` and empty strings. Kubernetes treats all
@@ -9,7 +9,10 @@
 
 use serde_json::{Map, Value};
 
-use super::field_table::{FieldType, TABLE};
+use super::{
+    field_table::{FieldType, TABLE},
+    quantities,
+};
 
 /// Fields whose empty value differs from an absent one. For example, `labelSelector: {}` selects
 /// everything, and `runAsNonRoot: false` overrides the pod's setting.
@@ -50,6 +53,7 @@ pub(crate) fn semantic_eq(one: &Value, other: &Value, type_: &FieldType, ignored
                 (one, other) => one.into_iter().chain(other).all(|value| is_zero_value(field, value, type_of(field))),
             })
         }
+        (FieldType::Quantity, ..) => quantities::parse(one).is_some_and(|one| quantities::parse(other) == Some(one)),
         _ => false,
     }
 }
@@ -100,6 +104,13 @@ mod tests {
         ] {
             assert!(is_same_container(original.clone(), sent.clone()), "{original} {sent}");
         }
+    }
+
+    #[test]
+    fn quantities_are_compared_by_amount() {
+        let limited = |cpu: Value, memory: &str| json!({"resources": {"limits": {"cpu": cpu, "memory": memory}}});
+        assert!(is_same_container(limited(json!(0.25), "2048Mi"), limited(json!("250m"), "2Gi")));
+        assert!(!is_same_container(limited(json!(0.25), "2048Mi"), limited(json!("250m"), "2G")));
     }
 
     #[test]

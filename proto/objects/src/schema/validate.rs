@@ -222,7 +222,10 @@ impl Validator {
                 }
             }
             (FieldType::Map(value_type), Value::Object(map)) => {
-                for (key, value) in map {
+                // A null quantity, as in `limits: {cpu: null}`, is treated as absent.
+                for (key, value) in
+                    map.iter().filter(|(_, value)| !value.is_null() || **value_type != FieldType::Quantity)
+                {
                     self.step(Step::Key(key.clone()), |check| check.value(value, value_type, descend));
                 }
             }
@@ -245,7 +248,7 @@ impl Validator {
                     self.report_error(|path| format!("`{path}` must be base64"), Some(hint));
                 }
             }
-            (FieldType::Quantity, Value::String(text)) => self.quantity(text),
+            (FieldType::Quantity, Value::String(text)) => self.quantity(text.trim()),
             (FieldType::Quantity, Value::Number(number)) => self.quantity(&number.to_string()),
             (FieldType::Any, _)
             | (FieldType::String | FieldType::IntOrString | FieldType::Time, Value::String(_))

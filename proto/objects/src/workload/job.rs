@@ -1,9 +1,9 @@
-//! Job labels, selectors and finalizers, and the creation of Jobs from a CronJob.
+//! Job defaults, labels, selectors and finalizers, and the creation of Jobs from a CronJob.
 //!
 //! Invariant: a Job's selector matches its UID, so it never adopts the pods of another Job, even an
 //! earlier one with the same name.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::{kinds::JOBS, object::Object};
 
@@ -37,6 +37,32 @@ pub fn from_cron_job(cron: &Object, name: &str) -> Value {
         },
         "spec": template(&["spec"]),
     })
+}
+
+/// Sets the defaults of a Job's own fields. As in Kubernetes, a CronJob's template does not get
+/// them, because a stored `completions: 1` would outlive a later change of `parallelism`.
+pub fn set_defaults(job: &mut Object) {
+    let Some(mut spec) = job.at(&["spec"]).and_then(Value::as_object).cloned() else { return };
+    set_spec_defaults(&mut spec);
+    job.set(&["spec"], spec);
+}
+
+/// Applies [`set_defaults`] to the `spec` of a Job.
+pub fn set_spec_defaults(spec: &mut Map<String, Value>) {
+    if !spec.contains_key("parallelism") {
+        spec.entry("completions").or_insert(json!(1));
+    }
+    let replacement = if spec.contains_key("podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
+    for (field, value) in [
+        ("parallelism", json!(1)),
+        ("backoffLimit", json!(6)),
+        ("completionMode", json!("NonIndexed")),
+        ("suspend", json!(false)),
+        ("podReplacementPolicy", json!(replacement)),
+        ("manualSelector", json!(false)),
+    ] {
+        spec.entry(field).or_insert(value);
+    }
 }
 
 /// Generates the selector and template labels of a Job that already has its name and UID. Existing

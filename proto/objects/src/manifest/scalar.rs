@@ -1,0 +1,67 @@
+//! Type resolution of YAML scalars, with the results of Go's parser.
+//!
+//! These are the rules of YAML 1.1 without timestamps and base 60: `yes` and `on` are true, `0644`
+//! is octal, and `1_000` is a number. A float without a fraction is an integer, because `kubectl`
+//! writes `2.0` as `2` when it converts a manifest to JSON.
+
+use data_encoding::BASE64;
+use serde_json::{Number, Value};
+
+use crate::schema::sanitize;
+
+/// Resolves an unquoted scalar without a tag.
+pub(super) fn plain(text: &str) -> Result<Value, String> {
+    Ok(match text {
+        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+        "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" | "true" | "True" | "TRUE" => true.into(),
+        "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" | "false" | "False" | "FALSE" => false.into(),
+        ".nan" | ".NaN" | ".NAN" | ".inf" | ".Inf" | ".INF" | "+.inf" | "+.Inf" | "+.INF" | "-.inf" | "-.Inf"
+        | "-.INF" => return Err(format!("value `{text}` is not a finite number")),
+        _ => number(text).map_or_else(|| text.into(), Value::Number),
+    })
+}
+
+/// Resolves a scalar with the standard tag `!!name`.
+pub(super) fn tagged(text: &str, name: &str) -> Result<Value, String> {
+    let has_type: fn(&Value) -> bool = match name {
+        "null" => Value::is_null,
+        "bool" => Value::is_boolean,
+        "int" => |value| value.is_i64() || value.is_u64(),
+        "float" => Value::is_number,
+        "binary" => {
+            let digits: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
+            let bytes = BASE64.decode(&digits).map_err(|_| "a `!!binary` value must be base64")?;
+            return Ok(String::from_utf8_lossy(&bytes).into_owned().into());
+        }
+        _ => return Ok(text.into()),
+    };
+    Some(plain(text)?).filter(has_type).ok_or_else(|| format!("value `{}` is not a `!!{name}`", sanitize(text)))
+}
+
+fn number(text: &str) -> Option<Number> {
+    if !matches!(text.as_bytes(), [b'0'..=b'9' | b'+' | b'-', ..] | [b'.', b'0'..=b'9', ..]) {
+        return None;
+    }
+    let text = text.replace('_', "");
+    integer(&text).or_else(|| {
+        let float: f64 = text.parse().ok()?;
+        let is_integer = float.fract() == 0.0 && float.abs() < i64::MAX as f64;
+        if is_integer { Some((float as i64).into()) } else { Number::from_f64(float) }
+    })
+}
+
+fn integer(text: &str) -> Option<Number> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let (radix, digits) = match unsigned.as_bytes() {
+        [b'0', b'x' | b'X', ..] => (16, &unsigned[2..]),
+        [b'0', b'o' | b'O', ..] => (8, &unsigned[2..]),
+        [b'0', b'b' | b'B', ..] => (2, &unsigned[2..]),
+        [b'0', ..] => (8, unsigned),
+        _ => (10, unsigned),
+    };
+    if digits.starts_with('+') {
+        return None;
+    }
+    let magnitude = u64::from_str_radix(digits, radix).ok()?;
+    if text.starts_with('-') { 0_i64.checked_sub_unsigned(magnitude).map(Number::from) } else { Some(magnitude.into()) }
+}
