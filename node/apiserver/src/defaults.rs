@@ -3,7 +3,8 @@
 //! An empty string counts as unset wherever Kubernetes does not distinguish the two. Source:
 //! kubernetes `pkg/apis/core/v1/defaults.go` and its equivalents for the other groups.
 //!
-//! Invariant: a value that is set is never changed, and a defaulted object is a valid manifest.
+//! Invariant: the meaning of a value that is set never changes, and a defaulted object is a valid
+//! manifest.
 
 pub(crate) mod apps;
 pub(crate) mod autoscaling;
@@ -11,7 +12,7 @@ pub(crate) mod batch;
 pub(crate) mod core;
 pub(crate) mod pod;
 
-use quorate_objects::object::Object;
+use quorate_objects::{kinds::Kind, object::Object, schema};
 use serde_json::{Map, Value};
 
 /// Modifies a top-level map of the object, if it exists.
@@ -20,6 +21,15 @@ pub(crate) fn edit(object: &mut Object, field: &str, change: impl FnOnce(&mut Ma
         let mut map = map.clone();
         change(&mut map);
         object.set(&[field], map);
+    }
+}
+
+/// Rewrites the object's quantities in canonical notation, except those whose amount is the same
+/// in `stored`.
+pub(crate) fn canonicalize_quantities(kind: &Kind, object: &mut Object, stored: Option<&Object>) {
+    if let Some(mut spec) = object.at(&["spec"]).cloned() {
+        schema::canonicalize_quantities(kind, &mut spec, stored.and_then(|stored| stored.at(&["spec"])));
+        object.set(&["spec"], spec);
     }
 }
 

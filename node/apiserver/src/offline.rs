@@ -1,5 +1,5 @@
-//! Offline validation of manifests: names, value syntax and conflicting fields, beyond the schema
-//! check.
+//! Offline validation of manifests beyond the schema check: writable kinds, names, value syntax,
+//! conflicting fields and size limits.
 //!
 //! Invariant: this runs the same validation as the API server, and skips only the checks that
 //! depend on cluster state.
@@ -9,13 +9,18 @@ use quorate_objects::{
         AdmissionError,
         pod_security::{self, SecurityLevel, Violations},
     },
-    kinds::PODS,
+    kinds::{Access, Kind, NODES, PODS},
     object::Object,
     patch::without_nulls,
 };
-use serde_json::Value;
+use quorate_proto::{error::ApiError, kv::txn::Txn};
 
-use crate::registry::ResourceRegistry;
+use crate::{
+    authorization, defaults,
+    errors::{ErrorSubject, StatusError, Verb},
+    pipeline::{self, decode, metadata},
+    registry::ResourceRegistry,
+};
 
 /// A validation error in a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +31,12 @@ pub struct ManifestError {
     pub hint: Option<String>,
 }
 
+impl From<ApiError> for ManifestError {
+    fn from(error: ApiError) -> Self {
+        Self { message: error.because, hint: error.hint }
+    }
+}
+
 /// Validates an object that has passed the schema check. `namespace`, if given, supplies the pod
 /// security level. An unknown kind produces no errors.
 #[must_use]
@@ -33,20 +44,53 @@ pub fn errors(object: &Object, namespace: Option<&Object>) -> Vec<ManifestError>
     let registry = ResourceRegistry::builtin();
     let Some(kind) = registry.kinds().by_type_meta(object.api_version(), object.kind()) else { return Vec::new() };
     let strategy = registry.strategy(kind);
-    let mut value = Value::Object(object.as_map().clone());
-    strategy.normalize(&mut value);
-    let Ok(mut object) = Object::from_value(without_nulls(&value)) else { return Vec::new() };
-    if let Some(prefix) = object.text(&["metadata", "generateName"]).filter(|_| object.name().is_empty()) {
-        let name = format!("{prefix}x"); // Stands in for the generated suffix.
-        object.set(&["metadata", "name"], name);
-    }
-    strategy.set_defaults(&mut object);
+    let object = match prepare(kind, object, registry) {
+        Ok(object) => object,
+        Err(failure) => return vec![failure.error.into()],
+    };
     let problems = strategy.create_errors(&object, registry.kinds());
     let spec = object.at(&["spec"]).filter(|_| kind == &PODS);
     let enforced = namespace.map_or(SecurityLevel::Privileged, SecurityLevel::enforced);
     let insecure = spec.and_then(|spec| Violations::check(enforced, spec)).map(AdmissionError::PodSecurity);
     let problems = problems.into_iter().map(|problem| ManifestError { message: problem.text, hint: problem.hint });
-    problems.chain(insecure.map(|denied| ManifestError { message: denied.to_string(), hint: None })).collect()
+    let insecure = insecure.map(|denied| ManifestError { message: denied.to_string(), hint: None });
+    let subject = ErrorSubject::new(Verb::Apply, kind, object.name());
+    let too_large = pipeline::check_limits(&subject, Txn::new(), None, &object).err().map(ManifestError::from);
+    problems.chain(insecure).chain(too_large).collect()
+}
+
+/// Returns the object that an apply of the manifest would create.
+fn prepare(kind: &Kind, manifest: &Object, registry: &ResourceRegistry) -> Result<Object, StatusError> {
+    let (strategy, subject) = (registry.strategy(kind), ErrorSubject::new(Verb::Apply, kind, manifest.name()));
+    let verb = if updates_existing(kind, manifest) { Verb::Apply } else { Verb::Create };
+    authorization::authorize_verb(verb, kind, &subject)?;
+    let mut object = manifest.clone();
+    if let Some(prefix) = generated_name_prefix(manifest) {
+        object.set(&["metadata", "name"], format!("{prefix}x")); // Stands in for the generated suffix.
+    }
+    decode::resolve_namespace(kind, &subject, &mut object)?;
+    decode::resource_version(&subject, &object)?;
+    metadata::strip(&mut object);
+    let mut value = object.into_value();
+    strategy.normalize(&mut value);
+    let mut object = pipeline::parse_object(&subject, value)?;
+    if generated_name_prefix(manifest).is_none() {
+        pipeline::record_last_applied(&mut object);
+    }
+    let mut object = pipeline::parse_object(&subject, without_nulls(&object.into_value()))?;
+    strategy.set_defaults(&mut object);
+    defaults::canonicalize_quantities(kind, &mut object, None);
+    Ok(object)
+}
+
+/// Returns whether the manifest is an update of an object that only the cluster can create: a node,
+/// or an exported object, which has a UID.
+fn updates_existing(kind: &Kind, manifest: &Object) -> bool {
+    kind.access == Access::NoCreate && (kind == &NODES || !manifest.uid().is_empty())
+}
+
+fn generated_name_prefix(manifest: &Object) -> Option<&str> {
+    manifest.text(&["metadata", "generateName"]).filter(|_| manifest.name().is_empty())
 }
 
 /// Returns the warnings for a valid object. `namespace`, if given, supplies the pod security level.
@@ -55,5 +99,11 @@ pub fn warnings(object: &Object, namespace: Option<&Object>) -> Vec<String> {
     let insecure = namespace.and_then(|namespace| pod_security::warning(namespace, object));
     let registry = ResourceRegistry::builtin();
     let kind = registry.kinds().by_type_meta(object.api_version(), object.kind());
-    insecure.into_iter().chain(kind.and_then(|kind| registry.strategy(kind).warning(object))).collect()
+    let update_only = kind
+        .filter(|kind| updates_existing(kind, object))
+        .map(|kind| format!("a {} cannot be created from a manifest, so it must already exist", kind.singular));
+    let create_only = generated_name_prefix(object)
+        .map(|_| "`metadata.generateName` works with `quorate create`, but not with `quorate apply`".to_owned());
+    let limitation = kind.and_then(|kind| registry.strategy(kind).warning(object));
+    [insecure, limitation, update_only, create_only].into_iter().flatten().collect()
 }

@@ -10,7 +10,7 @@ mod admission;
 pub(crate) mod decode;
 pub(crate) mod delete;
 pub(crate) mod eviction;
-mod metadata;
+pub(crate) mod metadata;
 pub mod node_leave;
 pub(crate) mod patch;
 mod server_side_apply;
@@ -40,6 +40,7 @@ use self::{admission::node_capacity, decode::DecodedObject, metadata::LAST_APPLI
 use crate::{
     authorization,
     backend::ApiSettings,
+    defaults,
     errors::{ErrorSubject, StatusError, Verb, not_found, truncate},
     registry::ResourceRegistry,
 };
@@ -148,12 +149,12 @@ pub(crate) fn apply(
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
     let mut incoming = decode::object(Verb::Apply, document, snapshot, context)?;
-    incoming.object.unset(&["metadata", "annotations", LAST_APPLIED]);
-    let manifest = Value::Object(incoming.object.as_map().clone());
     let Some(stored) = snapshot.find(incoming.kind, incoming.object.namespace(), incoming.object.name()) else {
-        incoming.object.set(&["metadata", "annotations", LAST_APPLIED], format!("{manifest}\n"));
+        record_last_applied(&mut incoming.object);
         return plan_create(incoming, snapshot, context);
     };
+    incoming.object.unset(&["metadata", "annotations", LAST_APPLIED]);
+    let manifest = Value::Object(incoming.object.as_map().clone());
     let last = stored.object.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
     if last.is_none() {
         incoming.warnings.push(
@@ -169,6 +170,14 @@ pub(crate) fn apply(
     let DecodedObject { kind, subject, warnings, expected_version, .. } = incoming;
     let plan = update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?;
     Ok(plan.with_warnings(warnings).or_created_earlier(stored, context))
+}
+
+/// Stores a new object's manifest in the annotation that the next apply merges against.
+pub(crate) fn record_last_applied(object: &mut Object) {
+    let path = ["metadata", "annotations", LAST_APPLIED];
+    object.unset(&path);
+    let manifest = Value::Object(object.as_map().clone());
+    object.set(&path, format!("{manifest}\n"));
 }
 
 /// Plans a create.
@@ -276,6 +285,7 @@ fn plan_create(
     let mut object = parse_object(&subject, without_nulls(&object.into_value()))?;
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
     strategy.set_defaults(&mut object);
+    defaults::canonicalize_quantities(kind, &mut object, None);
     strategy.prepare_for_create(&mut object);
     let mut txn = admission::create(kind, &subject, &mut object, snapshot, kinds)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;

@@ -146,12 +146,19 @@ impl dyn Strategy + '_ {
         errors
     }
 
-    /// Returns all validation errors of an update.
+    /// Returns all validation errors of an update. Validation ratchets: an error that the stored
+    /// object has too is tolerated, so that an object that predates a rule can still be scaled and
+    /// finalized.
     pub(crate) fn update_errors(&self, stored: &Object, next: &Object, registry: &Registry) -> Vec<FieldError> {
         let mut errors = Vec::new();
         validation::metadata_update(stored, next, &mut errors);
         self.validate_update(stored, next, &mut errors);
-        self.validate_object(next, registry, &mut errors);
+        let (mut new, mut existing) = (Vec::new(), Vec::new());
+        self.validate_object(next, registry, &mut new);
+        if !new.is_empty() {
+            self.validate_object(stored, registry, &mut existing);
+        }
+        errors.extend(new.into_iter().filter(|error| !existing.contains(error)));
         errors
     }
 

@@ -24,7 +24,8 @@ pub(crate) fn service(spec: &mut Map<String, Value>) {
         set_if_missing(spec, "allocateLoadBalancerNodePorts", true);
     }
     for port in items(spec, "ports") {
-        remove_empty(port, &["protocol"]);
+        remove_empty(port, &["protocol", "targetPort"]);
+        port.retain(|field, value| field != "targetPort" || *value != 0);
         set_if_missing(port, "protocol", "TCP");
         if let Some(number) = port.get("port").cloned() {
             set_if_missing(port, "targetPort", number);

@@ -10,6 +10,7 @@ use quorate_objects::{
     meta::version_conversion,
     object::{Object, ObjectError},
     patch::MANAGED_FIELDS,
+    schema,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -59,6 +60,7 @@ pub(crate) fn object<'a>(
     let kind = kind_of(verb, &value, context.registry.kinds())?;
     let strategy = context.registry.strategy(kind);
     generate_name(verb, kind, &mut value, context)?;
+    schema::fill_nulls(&mut value);
     let named = value.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
     let subject = ErrorSubject::new(verb, kind, named);
     let mut object = Object::from_value(value).map_err(|error| malformed(&subject, &error))?;
@@ -296,7 +298,7 @@ fn generate_name(verb: Verb, kind: &Kind, value: &mut Value, context: &RequestCo
 }
 
 /// Resolves the object's namespace, which defaults to `default`, and checks that its key is valid.
-fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -> Result<(), StatusError> {
+pub(crate) fn resolve_namespace(kind: &Kind, subject: &ErrorSubject, object: &mut Object) -> Result<(), StatusError> {
     let namespace = object.at(&["metadata", "namespace"]);
     match namespace {
         None | Some(Value::Null) if kind.namespaced => object.set(&["metadata", "namespace"], "default"),

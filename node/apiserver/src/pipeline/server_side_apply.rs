@@ -5,7 +5,7 @@
 //!
 //! Invariant: a field owned by another manager is taken over only if the request sets `force`.
 
-use quorate_objects::{meta::version_conversion, patch::server_side_apply, snapshot::Snapshot};
+use quorate_objects::{meta::version_conversion, patch::server_side_apply, schema, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
@@ -37,16 +37,21 @@ pub(super) fn plan(
     let namespace = kind.namespaced.then(|| reference.namespace.as_deref().unwrap_or("default"));
     let manifest = decode::json(&subject, "the manifest", &patch.body)?;
     let manifest = decode::with_identity(&subject, served, namespace, Some(&reference.name), manifest)?;
-    let manifest = version_conversion::to_storage_version(served, manifest, None);
+    let mut manifest = version_conversion::to_storage_version(served, manifest, None);
     if manifest.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
         let because = "`metadata.managedFields` must not be set in an apply request";
         return Err(subject.error(Reason::BadRequest, because).into());
+    }
+    let stored = snapshot.find(kind, namespace, &reference.name);
+    if let Some(spec) = manifest.get_mut("spec") {
+        // The same amount in another notation must not conflict with its manager.
+        schema::canonicalize_quantities(kind, spec, stored.and_then(|stored| stored.object.at(&["spec"])));
     }
     let merge_into = |live| {
         server_side_apply(kind, &manifest, live, manager, force)
             .map_err(|conflicts| StatusError::apply_conflict(&conflicts))
     };
-    let Some(stored) = snapshot.find(kind, namespace, &reference.name) else {
+    let Some(stored) = stored else {
         return pipeline::create(&Document(merge_into(None)?.to_string().into()), snapshot, context);
     };
     let live = stored.to_served_object().into_value();

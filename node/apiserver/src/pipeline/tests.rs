@@ -13,8 +13,10 @@ use crate::testing::{
 };
 
 mod defaults;
+mod file_modes;
 mod ineffective_fields;
 mod managed_fields;
+mod quantities;
 mod quota;
 mod resize;
 mod security;

@@ -15,6 +15,7 @@ use quorate_proto::{
 };
 
 use crate::{
+    defaults,
     errors::{ErrorSubject, StatusError},
     pipeline::{
         RequestContext, WritePlan,
@@ -44,6 +45,7 @@ pub(crate) fn plan(
     // pipeline.
     let mut known = stored.object.clone();
     strategy.set_defaults(&mut known);
+    defaults::canonicalize_quantities(kind, &mut next, Some(&known));
     if next == known {
         return Ok(WritePlan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));
     }

@@ -59,6 +59,10 @@ pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, registry: &Registry)
         NonResourcePath::OpenApiV3 => openapi::v3(registry.served_versions().map(GroupVersion::from_kind).collect()),
         NonResourcePath::OpenApiV3Group(version) => openapi::v3_document(version, registry),
         NonResourcePath::Version => version(),
+        NonResourcePath::CustomResourceDefinitions(version) => json!({
+            "kind": "CustomResourceDefinitionList", "apiVersion": format!("apiextensions.k8s.io/{version}"),
+            "metadata": {}, "items": [],
+        }),
         NonResourcePath::Core => {
             let anywhere = json!([{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]);
             json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": anywhere})
@@ -338,6 +342,14 @@ mod tests {
             let path = format!("/{root}/{}/{}", path(virtual_resource.version), virtual_resource.name);
             assert!(route::find(&path, Registry::builtin()).is_some(), "{path}");
         }
+    }
+
+    #[test]
+    fn custom_resource_definitions_are_an_empty_list() {
+        let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+        let Some(route::Route::NonResource(page)) = route::find(path, Registry::builtin()) else { panic!("no route") };
+        let (list, _) = read(page, "application/json");
+        assert_eq!((&list["kind"], &list["items"]), (&json!("CustomResourceDefinitionList"), &json!([])));
     }
 
     #[test]

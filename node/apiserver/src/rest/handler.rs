@@ -38,7 +38,7 @@ use crate::rest::{
     query::Query,
     resources::{access_review, endpoints::LastEndpointsList, scale},
     response::{self, JSON, Reply},
-    route::{self, Route, Subresource, Target},
+    route::{self, NonResourcePath, Route, Subresource, Target},
     server::{Backend, limits},
     status::{HttpError, HttpErrorKind, truncate},
     streaming::{self, PodConnections, StreamProtocol},
@@ -121,6 +121,11 @@ impl RestHandler {
         let registry = self.backend.registry();
         let target = match route::find(uri.path(), registry.kinds()) {
             Some(Route::Objects(target)) => target,
+            Some(Route::NonResource(NonResourcePath::CustomResourceDefinitions(_)))
+                if method != Method::GET || query.flag("watch") =>
+            {
+                return Err(HttpError::no_route(uri.path()));
+            }
             Some(Route::NonResource(page)) if method == Method::GET => {
                 return Ok(discovery::page(page, header(ACCEPT), registry.kinds()));
             }

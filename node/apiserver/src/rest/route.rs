@@ -44,6 +44,10 @@ pub(crate) enum NonResourcePath<'a> {
     Group(&'a str),
     /// `/api/v1`, `/apis/apps/v1`
     Resources(GroupVersion<'a>),
+    /// `/apis/apiextensions.k8s.io/v1/customresourcedefinitions`: always an empty list, and absent
+    /// from discovery. `kubectl` requests it to validate a kind without an OpenAPI path, such as
+    /// `ConfigMapList`, and abandons the rest of the file if the request fails.
+    CustomResourceDefinitions(&'static str),
     /// `/openapi/v2`
     OpenApiV2,
     /// `/openapi/v3`: the index of the available documents.
@@ -110,6 +114,9 @@ pub(crate) fn find<'a>(path: &str, registry: &'a Registry) -> Option<Route<'a>> 
         ["api"] => NonResourcePath::Core,
         ["apis"] => NonResourcePath::Groups,
         ["apis", group] => NonResourcePath::Group(groups(registry).remove_entry(*group)?.0),
+        ["apis", "apiextensions.k8s.io", version, "customresourcedefinitions"] => {
+            NonResourcePath::CustomResourceDefinitions(["v1", "v1beta1"].into_iter().find(|known| known == version)?)
+        }
         ["openapi", "v2"] => NonResourcePath::OpenApiV2,
         ["openapi", "v3"] => NonResourcePath::OpenApiV3,
         ["openapi", "v3", "api", version] => {

@@ -1,6 +1,7 @@
 //! Strategies of the `batch` group.
 
 use quorate_objects::{kinds::Registry, object::Object, workload::job};
+use serde_json::Value;
 
 use super::Strategy;
 use crate::{
@@ -64,12 +65,13 @@ impl Strategy for CronJobStrategy {
     }
 
     fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
-        // The default `podReplacementPolicy` depends on whether there is a `podFailurePolicy`.
+        // Earlier releases stored the default `podReplacementPolicy` in the template. It conflicts
+        // with a new `podFailurePolicy`.
         let [failure_policy, replacement_policy] =
             ["podFailurePolicy", "podReplacementPolicy"].map(|field| ["spec", "jobTemplate", "spec", field]);
         if next.at(&failure_policy).is_some()
             && stored.at(&failure_policy).is_none()
-            && next.at(&replacement_policy) == stored.at(&replacement_policy)
+            && [stored, &*next].iter().all(|cron| cron.text(&replacement_policy) == Some("TerminatingOrFailed"))
         {
             next.unset(&replacement_policy);
         }
@@ -77,7 +79,13 @@ impl Strategy for CronJobStrategy {
 
     fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
         validation::batch::job_template(object, errors);
-        typed(object, errors, validation::batch::cronjob);
+        // Validate the template with the defaults that its jobs will get.
+        let (mut defaulted, path) = (object.clone(), ["spec", "jobTemplate", "spec"]);
+        if let Some(mut spec) = object.at(&path).and_then(Value::as_object).cloned() {
+            job::set_spec_defaults(&mut spec);
+            defaulted.set(&path, spec);
+        }
+        typed(&defaulted, errors, validation::batch::cronjob);
     }
 
     fn columns(&self) -> Vec<Column> {

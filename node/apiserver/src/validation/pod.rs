@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use quorate_objects::k8s::api::core::v1::{
-    DownwardAPIVolumeFile, Pod, PodSpec, ProjectedVolumeSource, Toleration, Volume,
+    DownwardAPIVolumeFile, KeyToPath, Pod, PodSpec, ProjectedVolumeSource, Toleration, Volume,
 };
 
 use super::{
@@ -180,8 +180,39 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
         if let Some(projected) = &volume.projected {
             self::projected(&format!("{path}.projected"), projected, errors);
         }
+        file_modes(&path, volume, errors);
     }
     seen
+}
+
+/// Validates the default mode of a volume and the modes of its files.
+fn file_modes(path: &str, volume: &Volume, errors: &mut Vec<FieldError>) {
+    let of_keys = |items: &Option<Vec<KeyToPath>>| items.iter().flatten().map(|item| item.mode).collect();
+    let of_fields = |items: &Option<Vec<DownwardAPIVolumeFile>>| items.iter().flatten().map(|item| item.mode).collect();
+    let mut check = |source: &str, default: Option<i32>, items: Vec<Option<i32>>| {
+        file_mode(&format!("{path}.{source}.defaultMode"), default, errors);
+        for (index, mode) in items.into_iter().enumerate() {
+            file_mode(&format!("{path}.{source}.items[{index}].mode"), mode, errors);
+        }
+    };
+    volume.config_map.iter().for_each(|map| check("configMap", map.default_mode, of_keys(&map.items)));
+    volume.secret.iter().for_each(|secret| check("secret", secret.default_mode, of_keys(&secret.items)));
+    volume.downward_api.iter().for_each(|pod| check("downwardAPI", pod.default_mode, of_fields(&pod.items)));
+    let Some(projected) = &volume.projected else { return };
+    check("projected", projected.default_mode, Vec::new());
+    for (index, source) in projected.sources.iter().flatten().enumerate() {
+        let name = |field: &str| format!("projected.sources[{index}].{field}");
+        source.config_map.iter().for_each(|map| check(&name("configMap"), None, of_keys(&map.items)));
+        source.secret.iter().for_each(|secret| check(&name("secret"), None, of_keys(&secret.items)));
+        source.downward_api.iter().for_each(|pod| check(&name("downwardAPI"), None, of_fields(&pod.items)));
+    }
+}
+
+fn file_mode(path: &str, mode: Option<i32>, errors: &mut Vec<FieldError>) {
+    if let Some(mode) = mode.filter(|mode| !(0..=0o777).contains(mode)) {
+        let problem = FieldError::new(path, format!("must be between 0 and 0777 (octal), not {mode} (decimal)"));
+        errors.push(problem.hint("write an octal mode with a leading zero, such as 0644; in JSON, that is 420"));
+    }
 }
 
 /// Validates downward API files.

@@ -221,6 +221,7 @@ fn new_job(cron: &Object, name: &str, when: &str, context: &ReconcileContext<'_>
         "ownerReferences": [controlled_by(cron)],
     }}));
     created.set(&["metadata", "annotations", job::SCHEDULED_AT], when);
+    job::set_defaults(&mut created);
     job::generate_selector(&mut created);
     Some(created)
 }

@@ -1,5 +1,6 @@
 //! Tests that stored defaults never block a later change to the manifest.
 
+use quorate_objects::workload::job;
 use quorate_proto::rpc::ChangeKind;
 use serde_json::{Value, json};
 
@@ -49,12 +50,47 @@ fn daemon_set_can_switch_between_update_strategies() {
 fn existing_cron_job_can_gain_pod_failure_policy() {
     let mut world = TestCluster::new();
     let mut manifest = cronjob("nightly");
-    world.apply(&manifest).unwrap();
+    // Release 0.1.0 stored the Job defaults in the template.
+    let mut released = world.apply(&manifest).unwrap().object.into_value();
+    job::set_spec_defaults(released["spec"]["jobTemplate"]["spec"].as_object_mut().unwrap());
+    world.put(released);
+    assert_eq!(world.apply(&manifest).unwrap().change, ChangeKind::Unchanged);
     let rules = json!([{"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}]);
     manifest["spec"]["jobTemplate"]["spec"]["podFailurePolicy"] = json!({ "rules": rules });
     let stored = world.apply(&manifest).unwrap().object;
-    assert_eq!(stored.text(&["spec", "jobTemplate", "spec", "podReplacementPolicy"]), Some("Failed"));
+    assert_eq!(stored.text(&["spec", "jobTemplate", "spec", "podReplacementPolicy"]), None);
     assert_eq!(world.apply(&manifest).unwrap().change, ChangeKind::Unchanged);
+}
+
+#[test]
+fn cron_job_template_gets_no_job_defaults() {
+    let mut world = TestCluster::new();
+    world.apply(&cronjob("nightly")).unwrap();
+    let patch = json!({"spec": {"jobTemplate": {"spec": {"parallelism": 3}}}});
+    let stored = world.patch("cronjob", "nightly", &patch).unwrap().object.into_value();
+    let template = stored["spec"]["jobTemplate"]["spec"].as_object().unwrap();
+    assert_eq!(template.keys().collect::<Vec<_>>(), ["parallelism", "template"]);
+    assert_eq!(template["template"]["spec"]["dnsPolicy"], "ClusterFirst", "the pod template is defaulted");
+}
+
+#[test]
+fn zero_or_empty_target_port_defaults_to_the_port() {
+    for unset in [json!(0), json!("")] {
+        let (mut world, mut manifest) = (TestCluster::new(), service("web"));
+        manifest["spec"]["ports"][0]["targetPort"] = unset;
+        assert_eq!(world.apply(&manifest).unwrap().object.items(&["spec", "ports"])[0]["targetPort"], 80);
+        assert_eq!(world.apply(&manifest).unwrap().change, ChangeKind::Unchanged);
+    }
+}
+
+#[test]
+fn null_list_items_and_map_values_become_empty_strings() {
+    let mut manifest = pod("p");
+    manifest["metadata"]["labels"]["track"] = Value::Null;
+    manifest["spec"]["containers"][0]["args"] = json!(["--prefix", null]);
+    let stored = TestCluster::new().create(&manifest).unwrap().object;
+    assert_eq!(stored.label("track"), Some(""));
+    assert_eq!(stored.items(&["spec", "containers"])[0]["args"], json!(["--prefix", ""]));
 }
 
 #[test]

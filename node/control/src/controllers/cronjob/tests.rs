@@ -40,6 +40,20 @@ fn sleep(cluster: &mut Cluster, seconds: u64) {
 }
 
 #[test]
+fn job_gets_the_defaults_that_its_template_omits() {
+    for (template, completions) in [(json!({}), Some(json!(1))), (json!({"parallelism": 3}), None)] {
+        let mut cluster = Cluster::with_nodes(1);
+        let key = cluster.apply(cronjob("work", "*/5 * * * *", &json!({})));
+        cluster.patch(&key, &json!({"spec": {"jobTemplate": {"spec": template}}}));
+        cluster.run();
+        cluster.advance(200);
+        let job = &cluster.objects.list(&JOBS).next().unwrap().object;
+        assert_eq!(job.at(&["spec", "completions"]), completions.as_ref());
+        assert_eq!(job.text(&["spec", "podReplacementPolicy"]), Some("TerminatingOrFailed"));
+    }
+}
+
+#[test]
 fn creates_job_on_schedule_named_after_its_time() {
     let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(cronjob("work", "*/5 * * * *", &json!({})));
