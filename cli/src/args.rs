@@ -33,7 +33,7 @@ use quorate_node::cluster_config::MAX_VOTERS;
 use quorate_proto::clock::Timestamp;
 
 pub(crate) use self::backup::{Backup, Cut, Recover, Restore};
-pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret, pair};
+pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret};
 pub(crate) use self::dev::{Dev, DevInit, DevTarget, DevUp};
 pub(crate) use self::drain::{Drain, Label, Taint};
 pub(crate) use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};

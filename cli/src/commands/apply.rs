@@ -5,7 +5,11 @@
 
 use std::io::Read;
 
-use quorate_objects::{kinds::Kind, manifest::ManifestObject, object::Object};
+use quorate_objects::{
+    kinds::Kind,
+    manifest::{MAX_BYTES, ManifestObject},
+    object::Object,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{ChangeKind, Request},
@@ -91,6 +95,13 @@ pub(super) async fn write(
     dry_run: bool,
 ) -> Result<WriteResult, ApiError> {
     let object = in_namespace(session, manifest, mode.verb())?.to_document();
+    // The transport would reject the request without naming the object.
+    if object.0.len() > MAX_BYTES {
+        let (origin, size) = (&manifest.origin, object.0.len());
+        let because = format!("{origin}: the object is {size} bytes, which exceeds the limit of {MAX_BYTES} (1.5 MiB)");
+        let what = format!("failed to {} {}", mode.verb(), object_name(&manifest.object));
+        return Err(ApiError::new(Reason::TooLarge, what, because).hint("split it into several objects"));
+    }
     let request = session.client.request_id();
     let request = match mode {
         WriteMode::Apply => Request::Apply { request, object, dry_run },

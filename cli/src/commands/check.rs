@@ -151,6 +151,33 @@ spec:
     fn generate_name_is_accepted() {
         let (report, code) = run_check("apiVersion: v1\nkind: ConfigMap\nmetadata: {generateName: run-}\n", false);
         assert!(report.starts_with("stdin:1: configmap/run-\n") && code == 0, "{report}");
+        assert!(report.contains("warned: `metadata.generateName` works with `quorate create`, but not"), "{report}");
+    }
+
+    #[test]
+    fn kind_that_only_the_cluster_creates_is_refused() {
+        let volume = "apiVersion: v1\nkind: PersistentVolume\nmetadata: {name: archive}\n";
+        let (report, code) = run_check(volume, false);
+        assert!(report.contains("cannot be created from a manifest") && code == 1, "{report}");
+        for update in [volume.replace("archive", "archive, uid: u1"), volume.replace("PersistentVolume", "Node")] {
+            let (report, code) = run_check(&update, false);
+            assert!(report.contains("so it must already exist") && code == 0, "{report}");
+        }
+    }
+
+    #[test]
+    fn size_limit_applies_to_each_object_of_a_bundle() {
+        let config_map = |index: usize, size: usize| {
+            format!(
+                "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c{index}}}\ndata:\n  a: {}\n",
+                "x".repeat(size)
+            )
+        };
+        let bundle: String = (0..105).map(|index| config_map(index, 200 << 10)).collect();
+        assert!(bundle.len() > 20 << 20);
+        let (report, code) = run_check(&(bundle + &config_map(105, 300 << 10)), false);
+        assert!(report.contains("  stdin:632: refused: `metadata.annotations` is "), "{report}");
+        assert!(report.contains("1 of 106 objects failed validation") && code == 1, "{report}");
     }
 
     #[test]

@@ -5,13 +5,16 @@
 
 use std::{
     collections::BTreeMap,
+    env,
     fs::File,
     io::Read,
+    os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
 };
 
 use data_encoding::BASE64;
 use quorate_objects::{
+    env_file::{self, Variable},
     kinds::{CRONJOBS, Kind},
     manifest::MAX_BYTES,
     object::Object,
@@ -28,7 +31,7 @@ use super::{
     get,
 };
 use crate::{
-    args::{Create, CreateOptions, DataSources, NewObject, NewSecret, pair},
+    args::{Create, CreateOptions, DataSources, NewObject, NewSecret},
     error::CliError,
     output::object_name,
     resource::targets,
@@ -141,10 +144,12 @@ fn contents(entries: &DataSources) -> Result<BTreeMap<String, Vec<u8>>, ApiError
         found.push((key, read(&path)?));
     }
     for path in &entries.from_env_file {
-        let text = String::from_utf8_lossy(&read(path)?).into_owned();
-        for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let (key, value) = pair(line).map_err(|because| read_error(path, &because))?;
-            found.push((key, value.into_bytes()));
+        let bytes = read(path)?;
+        let variables =
+            env_file::parse(&bytes).map_err(|error| read_error(path, &error.to_string()).hint(error.hint()))?;
+        for Variable { name, value } in variables {
+            let value = value.map_or_else(|| env::var_os(name).unwrap_or_default().into_vec(), Vec::from);
+            found.push((name.to_owned(), value));
         }
     }
     let mut contents = BTreeMap::new();
@@ -162,6 +167,10 @@ fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes));
     read.map_err(|error| read_error(path, &error.to_string()))?;
+    if bytes.len() > MAX_BYTES {
+        let because = format!("the file exceeds the size limit of {MAX_BYTES} bytes (1.5 MiB)");
+        return Err(ApiError { reason: Reason::TooLarge, ..read_error(path, &because) });
+    }
     Ok(bytes)
 }
 
@@ -207,6 +216,31 @@ mod tests {
         assert_eq!((&metadata["name"], &metadata["namespace"]), (&json!("now"), &json!("default")));
         assert_eq!((&metadata["labels"]["app"], &job["spec"]), (&json!("backup"), &template["spec"]));
         assert_eq!(metadata["ownerReferences"][0]["uid"], "u1");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn env_file_values_are_stored_exactly_or_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("db.env");
+        let line = format!("quorate create secret generic db --from-env-file={}", path.display());
+        fs::write(&path, "\u{feff}TOKEN=open sesame \r\nPATH\r\nQUORATE_TEST_UNSET\r\n").unwrap();
+        let (secret, _) = run_create(&line, None).await;
+        let inherited = BASE64.encode(env::var("PATH").unwrap().as_bytes());
+        let expected = json!({"TOKEN": BASE64.encode(b"open sesame "), "PATH": inherited, "QUORATE_TEST_UNSET": ""});
+        assert_eq!(secret["data"], expected);
+
+        for (contents, message) in [
+            (
+                b"USER=ada\nTOKEN=s\xe9same\n".to_vec(),
+                "db.env: invalid UTF-8 at line 2\n  hint: save the file as UTF-8",
+            ),
+            (b"export TOKEN=sesame\n".to_vec(), "db.env: invalid variable name at line 1\n  hint: write NAME=value"),
+            ([&b"TOKEN="[..], &vec![b'x'; MAX_BYTES]].concat(), "db.env: the file exceeds the size limit of 1572864"),
+        ] {
+            fs::write(&path, contents).unwrap();
+            let printed = run_with_transport(&MockTransport::new([]), &line, "").await;
+            assert!(printed.contains(message) && !printed.contains("same"), "{printed}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -84,6 +84,7 @@ async fn apply_reports_the_result_for_each_object() {
     let invalid = ApiError::new(Reason::Invalid, "failed to apply configmap/shop", "`metadata.name` is too long")
         .hint("at most 253 characters");
     let no_quorum = ApiError::new(Reason::Unavailable, "failed to apply configmap/shop", "there is no leader");
+    let oversized = CONFIG_MAP.replace("hello", &"x".repeat(2 << 20));
     insta::assert_snapshot!(
         [
             run_command("quorate apply -f -", CONFIG_MAP, vec![changed(ChangeKind::Created, &shop)]).await,
@@ -100,7 +101,7 @@ async fn apply_reports_the_result_for_each_object() {
             run_command("quorate apply -f -", &CONFIG_MAP.replace("\ndata:", "\ndate:"), vec![]).await,
             run_command("quorate apply -f -", "", vec![]).await,
             run_command("quorate apply -f /nowhere/web.yaml", "", vec![]).await,
-            run_command("quorate apply -f -", &"#".repeat(2 << 20), vec![]).await,
+            run_command("quorate apply -f -", &oversized, vec![]).await,
         ]
         .join("\n")
     );

@@ -13,7 +13,7 @@ use std::{
 
 use quorate_objects::{
     kinds::{KINDS, Kind},
-    manifest::{self, MAX_BYTES, ManifestObject, ManifestReport},
+    manifest::{self, MAX_FILE_BYTES, ManifestObject, ManifestReport},
 };
 use quorate_proto::error::{ApiError, Reason};
 
@@ -37,9 +37,9 @@ pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, verb: &str) -> Result
     let mut objects = Vec::new();
     let mut errors = Vec::new();
     for path in files(given, what)? {
-        let (name, text) = contents(&path, stdin);
-        match text {
-            Ok(text) => match manifest::read(&text, &name) {
+        let (name, bytes) = contents(&path, stdin);
+        match bytes {
+            Ok(bytes) => match manifest::read(&bytes, &name) {
                 Ok(found) => objects.extend(found),
                 Err(error) => errors.push(error.to_api_error(verb)),
             },
@@ -68,9 +68,9 @@ pub(crate) fn survey(given: &Files, stdin: &mut dyn Read) -> Result<Vec<Manifest
     const CHECK_FAILED: &str = "failed to check the manifests";
     let (mut objects, mut errors) = (Vec::new(), Vec::new());
     for path in files(given, CHECK_FAILED)? {
-        let (name, text) = contents(&path, stdin);
-        match text {
-            Ok(text) => match manifest::survey(&text, &name) {
+        let (name, bytes) = contents(&path, stdin);
+        match bytes {
+            Ok(bytes) => match manifest::survey(&bytes, &name) {
                 Ok(found) => objects.extend(found),
                 Err(error) => errors.push(error.to_api_error("check")),
             },
@@ -85,7 +85,7 @@ pub(crate) fn survey(given: &Files, stdin: &mut dyn Read) -> Result<Vec<Manifest
 }
 
 /// Returns a file's display name and contents.
-fn contents(path: &Path, stdin: &mut dyn Read) -> (String, io::Result<String>) {
+fn contents(path: &Path, stdin: &mut dyn Read) -> (String, io::Result<Vec<u8>>) {
     if path.as_os_str() == STDIN {
         return (STDIN_NAME.to_owned(), read_limited(stdin));
     }
@@ -130,18 +130,10 @@ fn is_manifest(path: &Path) -> bool {
 }
 
 /// Reads at most one byte past the size limit, which is enough to detect an oversized manifest.
-fn read_limited(source: &mut dyn Read) -> io::Result<String> {
+fn read_limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    source.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > MAX_BYTES {
-        return Err(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            format!("the manifest exceeds the size limit of {MAX_BYTES} bytes (1.5 MiB)"),
-        ));
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("the file is not valid UTF-8: {}", error.utf8_error()))
-    })
+    source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 fn read_error(what: &str, name: &str, error: &io::Error) -> ApiError {
@@ -151,10 +143,6 @@ fn read_error(what: &str, name: &str, error: &io::Error) -> ApiError {
             (Reason::NotFound, Some(format!("URLs are not supported: pipe `curl -fsSL {name}` to -f -")))
         }
         io::ErrorKind::NotFound => (Reason::NotFound, None),
-        io::ErrorKind::FileTooLarge => (Reason::TooLarge, Some("split it into several files".to_owned())),
-        io::ErrorKind::InvalidData => {
-            (Reason::BadRequest, Some("if it is UTF-16, convert it with iconv -f UTF-16 -t UTF-8".to_owned()))
-        }
         _ => (Reason::BadRequest, None),
     };
     ApiError { hint, ..ApiError::new(reason, what, format!("{name}: {error}")) }
@@ -165,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn url_and_non_utf8_input_are_rejected_with_hints() {
+    fn url_and_undetectable_encoding_are_rejected_with_hints() {
         let error_for = |name: &str, stdin: &[u8]| {
             let files = Files { filename: vec![name.into()], recursive: false };
             collect(&files, &mut &*stdin, "applied").unwrap_err().to_string()
@@ -176,12 +164,8 @@ mod tests {
                 .contains("\n  hint: URLs are not supported: pipe `curl -fsSL https://example.org/web.yaml` to -f -"),
             "{message}"
         );
-        let message = error_for("-", b"\xff\xfea\0:\0 \0b\0");
-        assert!(
-            message.contains("the file is not valid UTF-8")
-                && message.ends_with("convert it with iconv -f UTF-16 -t UTF-8"),
-            "{message}"
-        );
+        let message = error_for("-", b"a\0:\0 \0b\0");
+        assert!(message.ends_with("save it as UTF-8, or as UTF-16 with a byte order mark"), "{message}");
     }
 
     #[test]
