@@ -237,7 +237,7 @@ fn to_object(mut value: Value) -> Result<Object, ObjectError> {
     {
         metadata.insert("name".to_owned(), "".into());
     }
-    schema::fill_nulls(&mut value);
+    schema::coerce_values(&mut value);
     let mut object = Object::from_value(value)?;
     if Kind::from_type_meta(object.api_version(), object.kind()).is_some_and(|kind| !kind.namespaced) {
         object.unset(&["metadata", "namespace"]);

@@ -141,8 +141,9 @@ fn merge_info(kind: &Kind, path: &[&str]) -> (MergeStrategy, bool) {
 }
 
 /// Replaces `null` in lists and in string maps with the empty value of its type, as Kubernetes does
-/// for `labels: {old: }` and for a `-` without a value.
-pub fn fill_nulls(object: &mut Value) {
+/// for `labels: {old: }` and for a `-` without a value. Converts `2.0` to `2` in integer fields, as
+/// `kubectl` does.
+pub fn coerce_values(object: &mut Value) {
     fn fill_item(value: &mut Value, type_: &FieldType) {
         match (type_, &*value) {
             (FieldType::String | FieldType::Bytes, Value::Null) => *value = "".into(),
@@ -153,6 +154,15 @@ pub fn fill_nulls(object: &mut Value) {
     fn fill(value: &mut Value, type_: &FieldType) {
         match (type_, value) {
             (FieldType::List(item), Value::Array(items)) => items.iter_mut().for_each(|value| fill_item(value, item)),
+            (FieldType::Int32 | FieldType::Int64 | FieldType::IntOrString, Value::Number(number))
+                if number.is_f64() =>
+            {
+                if let Some(whole) =
+                    number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < i64::MAX as f64)
+                {
+                    *number = (whole as i64).into();
+                }
+            }
             (FieldType::Map(item), Value::Object(map)) => map.values_mut().for_each(|value| fill_item(value, item)),
             (FieldType::Object(name), Value::Object(map)) => {
                 for (field, value) in map {

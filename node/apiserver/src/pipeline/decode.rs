@@ -60,7 +60,7 @@ pub(crate) fn object<'a>(
     let kind = kind_of(verb, &value, context.registry.kinds())?;
     let strategy = context.registry.strategy(kind);
     generate_name(verb, kind, &mut value, context)?;
-    schema::fill_nulls(&mut value);
+    schema::coerce_values(&mut value);
     let named = value.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
     let subject = ErrorSubject::new(verb, kind, named);
     let mut object = Object::from_value(value).map_err(|error| malformed(&subject, &error))?;

@@ -1,8 +1,7 @@
 //! Type resolution of YAML scalars, with the results of Go's parser.
 //!
 //! These are the rules of YAML 1.1 without timestamps and base 60: `yes` and `on` are true, `0644`
-//! is octal, and `1_000` is a number. A float without a fraction is an integer, because `kubectl`
-//! writes `2.0` as `2` when it converts a manifest to JSON.
+//! is octal, and `1_000` is a number.
 
 use data_encoding::BASE64;
 use serde_json::{Number, Value};
@@ -43,11 +42,7 @@ fn number(text: &str) -> Option<Number> {
         return None;
     }
     let text = text.replace('_', "");
-    integer(&text).or_else(|| {
-        let float: f64 = text.parse().ok()?;
-        let is_integer = float.fract() == 0.0 && float.abs() < i64::MAX as f64;
-        if is_integer { Some((float as i64).into()) } else { Number::from_f64(float) }
-    })
+    integer(&text).or_else(|| Number::from_f64(text.parse().ok()?))
 }
 
 fn integer(text: &str) -> Option<Number> {

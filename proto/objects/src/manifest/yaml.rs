@@ -285,6 +285,7 @@ fn standard_name(tag: &Tag) -> Option<String> {
 fn key_name(key: Value, line: u64) -> Result<String, Failure> {
     match key {
         Value::String(name) => Ok(name),
+        Value::Number(number) if number.is_f64() => Ok(number.as_f64().unwrap_or_default().to_string()),
         Value::Bool(_) | Value::Number(_) => Ok(key.to_string()),
         Value::Null => Err(invalid(line, "a map key must not be empty or null", Some("quote the key"))),
         Value::Array(_) | Value::Object(_) => {

@@ -112,7 +112,7 @@ fn repair_effort_is_limited() {
 fn plain_scalars_resolve_as_in_go() {
     assert_eq!(
         value("[1_000, 0x1F, -0b11, 0o17, 017, 08, +1, .5, 1e3, 2.0, 1., -9223372036854775808]"),
-        json!([1000, 31, -3, 15, 15, 8, 1, 0.5, 1000, 2, 1, i64::MIN])
+        json!([1000, 31, -3, 15, 15, 8.0, 1, 0.5, 1000.0, 2.0, 1.0, i64::MIN])
     );
     assert_eq!(value("[Y, off, ~, NULL]"), json!([true, false, null, null]));
     for text in ["yES", "nULL", "1e400", "0x", "1e", "_1", "+inf", "++1", "1.2.3", "2001-01-01", "1:30", "="] {
@@ -120,6 +120,16 @@ fn plain_scalars_resolve_as_in_go() {
     }
     let tagged = "[!!str 1, !!int '1', !!float 1, !!bool 'yes', !!null '', !!binary aGk=, ! 1]";
     assert_eq!(value(tagged), json!(["1", 1, 1, true, null, "hi", "1"]));
+}
+
+#[test]
+fn whole_float_is_an_integer_only_in_integer_fields() {
+    let container = "{name: c, ports: [{containerPort: 80.0}], resources: {limits: {memory: 1e8}}}";
+    let pod = only(&format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec: {{containers: [{container}]}}"));
+    let container = &pod.items(&["spec", "containers"])[0];
+    assert_eq!(container["ports"][0]["containerPort"], json!(80));
+    assert_eq!(container["resources"]["limits"]["memory"], json!(1e8));
+    assert_eq!(value("1e3: x"), json!({"1000": "x"}));
 }
 
 #[test]
