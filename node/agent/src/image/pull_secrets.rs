@@ -19,6 +19,8 @@ const SECRET_TYPES: [(&str, &str); 2] =
     [("kubernetes.io/dockerconfigjson", ".dockerconfigjson"), ("kubernetes.io/dockercfg", ".dockercfg")];
 /// Host names of Docker Hub, the default registry.
 const DOCKER_HUB_HOSTS: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
+/// The server address of Docker Hub that every engine version recognises.
+const DOCKER_HUB_ADDRESS: &str = "https://index.docker.io/v1/";
 
 /// The result of looking up credentials for an image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -37,12 +39,14 @@ pub(crate) fn find(bound: &BoundPod, snapshot: &Snapshot, image: &ImageName) -> 
         match secret.map(|stored| stored.object.view::<Secret>()) {
             None => warnings.push(format!("secret `{name}` not found")),
             Some(Err(error)) => warnings.push(format!("failed to decode secret `{name}`: {error}")),
-            Some(Ok(secret)) => match entries(&secret) {
-                Ok(entries) => found.extend(entries.iter().filter_map(|(registry, entry)| {
-                    Some((match_len(registry, image)?, credentials(registry, entry)?))
-                })),
-                Err(why) => warnings.push(format!("secret `{name}` {why}")),
-            },
+            Some(Ok(secret)) => {
+                match entries(&secret) {
+                    Ok(entries) => found.extend(entries.iter().filter_map(|(registry, entry)| {
+                        Some((match_len(registry, image)?, credentials(image, entry)?))
+                    })),
+                    Err(why) => warnings.push(format!("secret `{name}` {why}")),
+                }
+            }
         }
     }
     found.sort_by_key(|(depth, _)| std::cmp::Reverse(*depth));
@@ -89,13 +93,16 @@ fn host_matches(pattern: &str, host: &str) -> bool {
         })
 }
 
-fn credentials(registry: &str, entry: &Value) -> Option<Credentials> {
+/// Returns an entry's credentials, addressed to the image's registry. The entry's own key may be a
+/// pattern, which the containerd image store would reject.
+fn credentials(image: &ImageName, entry: &Value) -> Option<Credentials> {
     let text = |field: &str| entry.get(field).and_then(Value::as_str).filter(|text| !text.is_empty());
     let given = text("username").zip(text("password")).map(|(name, password)| (name.to_owned(), password.to_owned()));
     let (username, password) = given.or_else(|| {
         let both = String::from_utf8(BASE64.decode(text("auth")?.as_bytes()).ok()?).ok()?;
         both.split_once(':').map(|(name, password)| (name.to_owned(), password.to_owned()))
     })?;
+    let registry = if DOCKER_HUB_HOSTS.contains(&image.registry()) { DOCKER_HUB_ADDRESS } else { image.registry() };
     Some(Credentials { registry: registry.to_owned(), username, password })
 }
 
@@ -150,6 +157,19 @@ mod tests {
         assert_eq!(users(&secrets, "r.example.com/team/web"), ["team:5", "any:4"]);
         assert_eq!(users(&secrets, "r.example.com/other"), ["any:4"]);
         assert!(users(&secrets, "r.example/web").is_empty() && users(&secrets, "a.b.example.com/web").is_empty());
+    }
+
+    #[test]
+    fn credentials_are_addressed_to_image_registry() {
+        for (key, image, address) in [
+            ("*.example.com", "r.example.com/web", "r.example.com"),
+            ("https://r.example:5000/team", "r.example:5000/team/web", "r.example:5000"),
+            ("docker.io", "web", DOCKER_HUB_ADDRESS),
+        ] {
+            let content = json!({"auths": {key: {"username": "a", "password": "1"}}});
+            let found = lookup(&[("pull", SECRET_TYPES[0].0, SECRET_TYPES[0].1, content)], image);
+            assert_eq!(found.credentials[0].registry, address);
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use quorate_objects::k8s::ByteString;
 
 use super::*;
-use crate::runtime::docker::tests::registry::TestRegistry;
+use crate::runtime::docker::tests::registry::{PASSWORD, TestRegistry};
 
 /// Waits until a pod has log output and returns it.
 async fn wait_for_log(agent: &Agent, pod: &str) -> String {
@@ -38,7 +38,7 @@ async fn docker_private_image_is_pulled_and_stays_pinned() {
     store.until("the pull is rejected", |store| why(store).contains("secret `registry` not found")).await;
     assert!(why(&store).contains("add a secret for the registry to `imagePullSecrets`"), "{}", why(&store));
 
-    let users = json!({"auths": {(&registry.address): {"username": "user", "password": "secret"}}}).to_string();
+    let users = json!({"auths": {(&registry.address): {"username": "user", "password": PASSWORD}}}).to_string();
     store.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "registry", "namespace": "shop"},
         "type": "kubernetes.io/dockerconfigjson", "data": {".dockerconfigjson": ByteString(users.into_bytes())}}));
     store.until_ready("stranger").await;

@@ -13,7 +13,7 @@ use hyper::{
     Request, Response,
     body::Incoming,
     client::conn::http1,
-    header::{HOST, HeaderValue},
+    header::{HOST, HeaderValue, InvalidHeaderValue},
 };
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -27,6 +27,9 @@ use crate::runtime::docker::OPERATION_TIMEOUT;
 /// Maximum size of a buffered response, many times the listing of a full node. The event stream
 /// also ends at this size, and the watcher then reconnects.
 const MAX_RESPONSE_BYTES: u64 = 16 << 20;
+
+/// The request header that carries registry credentials.
+const REGISTRY_AUTH: &str = "x-registry-auth";
 
 /// Returns a client for this API version. Without a version, it can call only unversioned
 /// endpoints.
@@ -54,7 +57,21 @@ async fn send_request(
     let versioned = if path.starts_with(&version_path) { path } else { version_path + &path };
     head.uri = versioned.parse()?;
     head.headers.insert(HOST, HeaderValue::from_static("docker"));
+    if let Some(credentials) = head.headers.get_mut(REGISTRY_AUTH) {
+        *credentials = to_url_safe_base64(credentials).map_err(hyper::http::Error::from)?;
+    }
     Ok(sender.send_request(Request::from_parts(head, body)).await?)
+}
+
+/// Converts standard base64 to the URL-safe alphabet. bollard 0.21 encodes credentials in the
+/// former, and the engine silently ignores credentials that are not valid in the latter.
+fn to_url_safe_base64(value: &HeaderValue) -> Result<HeaderValue, InvalidHeaderValue> {
+    let convert = |byte: &u8| match byte {
+        b'+' => b'-',
+        b'/' => b'_',
+        other => *other,
+    };
+    HeaderValue::from_bytes(&value.as_bytes().iter().map(convert).collect::<Vec<_>>())
 }
 
 /// Returns whether an endpoint streams its response: logs, files, images, pull progress or exec

@@ -17,8 +17,10 @@ use tokio::net::{TcpListener, TcpStream};
 use super::TestEngine;
 use crate::runtime::{Credentials, docker::scratch};
 
-/// The user `user` with the password `secret`.
-const USERS: &str = "user:$2b$04$yb6GHF1eFimD7nSUvPgwwOtntR1WyTS1EiYdDcCtWY8BQTIuUr38O\n";
+/// A password whose standard base64 encoding contains `+` or `/` at any offset.
+pub(crate) const PASSWORD: &str = "s~?>~?>~?>t";
+/// The user `user` with [`PASSWORD`].
+const USERS: &str = "user:$2b$04$d599h2F5ZEzwxIfBLjV5qeAoX4GRimpb0MsCuJHoJ610qXuQv2U0u\n";
 
 /// A registry process, which is killed when dropped.
 pub(crate) struct TestRegistry {
@@ -58,7 +60,7 @@ impl TestRegistry {
 
     /// Returns valid credentials for the registry.
     pub(crate) fn credentials(&self) -> Credentials {
-        Credentials { registry: self.address.clone(), username: "user".into(), password: "secret".into() }
+        Credentials { registry: self.address.clone(), username: "user".into(), password: PASSWORD.into() }
     }
 
     /// Builds an image that contains `text`, pushes it to this registry and removes it from the
@@ -69,7 +71,7 @@ impl TestRegistry {
         engine.runtime.import_files(repository, "1", files).await.unwrap();
         let credentials = DockerCredentials {
             username: Some("user".into()),
-            password: Some("secret".into()),
+            password: Some(PASSWORD.into()),
             ..DockerCredentials::default()
         };
         let options = PushImageOptionsBuilder::new().tag("1").build();
