@@ -74,6 +74,8 @@ pub(crate) struct Probe {
     passed_once: bool,
     /// The last outcome and the number of consecutive results with it.
     streak: (bool, u32),
+    /// For a startup probe: the number of counted failures, and the period of the last one.
+    startup_failures: (u32, Option<u128>),
     /// Start time of the first counted check.
     since: Instant,
     /// Start time of the latest check.
@@ -113,6 +115,7 @@ impl Probe {
             passes: kind == ProbeKind::Liveness,
             passed_once: false,
             streak: (false, 0),
+            startup_failures: (0, None),
             since: started,
             last_started: started,
             next: started + seconds(declared.initial_delay_seconds, 0),
@@ -168,9 +171,8 @@ impl Probe {
         }
         let enough = match (success, self.kind) {
             (true, _) => self.streak.1 >= self.success_threshold,
-            // Fail by elapsed time, so that frequent checks do not shorten the allowance and slow
-            // responses do not extend it.
-            (false, ProbeKind::Startup) => now >= end,
+            // The container also gets at least `failureThreshold` full periods.
+            (false, ProbeKind::Startup) => self.count_startup_failure() >= self.failure_threshold && now >= end,
             (false, _) => self.streak.1 >= self.failure_threshold,
         };
         if !enough {
@@ -184,6 +186,17 @@ impl Probe {
             (true, true) => ProbeTransition::Passes,
             (true, false) => ProbeTransition::Fails,
         }
+    }
+
+    /// Counts the latest check as a failure and returns the total. Only one check per period
+    /// counts, because the kubelet would not have run the additional early checks.
+    fn count_startup_failure(&mut self) -> u32 {
+        let period = Some(self.last_started.since(self.since).as_millis() / self.period.as_millis());
+        let (count, counted_period) = self.startup_failures;
+        if period != counted_period {
+            self.startup_failures = (count.saturating_add(1), period);
+        }
+        self.startup_failures.0
     }
 
     /// Returns the interval from the start of one check to the next.

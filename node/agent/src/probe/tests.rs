@@ -125,6 +125,24 @@ fn slow_responses_do_not_delay_failure() {
 }
 
 #[test]
+fn slow_startup_probe_needs_failure_threshold_failures() {
+    let slow = json!({"tcpSocket": {"port": 80}, "periodSeconds": 1, "timeoutSeconds": 10, "failureThreshold": 5});
+    assert_eq!(failure_time(&json!({ "startupProbe": slow }), ProbeKind::Startup, 6), at(30));
+}
+
+#[test]
+fn early_startup_checks_count_once_per_period() {
+    let startup = json!({"startupProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 10, "failureThreshold": 3}});
+    let mut probe = Probe::new(&container(&startup), ProbeKind::Startup, at(0)).unwrap();
+    assert_eq!(transitions(&mut probe, "-----"), [Unchanged; 5]);
+    let slow_failures = [10, 70].map(|start| {
+        probe.begin(at(start));
+        probe.record_result(false, at(start + 60))
+    });
+    assert_eq!(slow_failures, [Unchanged, Fails]);
+}
+
+#[test]
 fn checks_honour_initial_delay_period_and_timeout() {
     let probe = json!({"tcpSocket": {"port": 80}, "initialDelaySeconds": 5, "periodSeconds": 20, "timeoutSeconds": 7});
     let container = container(&json!({ "readinessProbe": probe }));
