@@ -36,4 +36,4 @@ pub use pki::identity::{Credentials, Identity, IdentityError, PrivateKey, UserId
 pub use pki::seal::{ClusterKey, SealError};
 pub use quic::stream::{ReceiveStream, SendStream, Stream};
 pub use quic::transport_config::LinkClass;
-pub use tls::insecure::connect_insecure;
+pub use tls::insecure::{connect_insecure, connect_probe};

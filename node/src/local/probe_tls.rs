@@ -15,6 +15,6 @@ pub(crate) struct ProbeTls(pub(crate) Arc<dyn Clock>);
 #[async_trait]
 impl Tls for ProbeTls {
     async fn encrypt(&self, stream: TcpStream, host: &str) -> io::Result<Port> {
-        Ok(Box::new(quorate_mesh::connect_insecure(stream, host.to_owned(), Arc::clone(&self.0)).await?))
+        Ok(Box::new(quorate_mesh::connect_probe(stream, host.to_owned(), Arc::clone(&self.0)).await?))
     }
 }

@@ -7,18 +7,30 @@ use std::{io, sync::Arc};
 
 use quorate_proto::clock::Clock;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, SignatureScheme,
+    AlertDescription, ClientConfig, DigitallySignedStruct, NamedGroup, SignatureScheme,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, ring},
+    crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup, ring},
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::tls::WallClock;
+
+/// Signature schemes that ring cannot verify. They are offered too, because no signature is checked.
+const UNVERIFIABLE_SCHEMES: [SignatureScheme; 4] = [
+    SignatureScheme::ECDSA_NISTP521_SHA512,
+    // `rsa_pss_pss_sha256`, `rsa_pss_pss_sha384` and `rsa_pss_pss_sha512` (RFC 8446, section 4.2.3).
+    SignatureScheme::Unknown(0x0809),
+    SignatureScheme::Unknown(0x080a),
+    SignatureScheme::Unknown(0x080b),
+];
 
 /// Performs a TLS 1.2 or 1.3 handshake over `stream` without verifying the server. `host` is the
 /// server name or IP address to request.
@@ -30,7 +42,55 @@ pub async fn connect_insecure<S: AsyncRead + AsyncWrite + Send + Unpin>(
     host: String,
     clock: Arc<dyn Clock>,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin> {
-    let provider = Arc::new(ring::default_provider());
+    handshake(stream, host, clock, ring::default_provider()).await
+}
+
+/// Like [`connect_insecure`], but also reaches a TLS 1.2 server with a P-521 certificate.
+///
+/// Such a server requires the client to list the certificate's curve among its key exchange groups.
+/// ring has no P-521 key exchange, and a server that prefers it would select it. The curve is
+/// therefore listed only on a second connection, after the server has refused the first.
+///
+/// # Errors
+/// Fails if the server supports neither TLS 1.2 nor 1.3 with a cipher suite and group of ring.
+pub async fn connect_probe(
+    stream: TcpStream,
+    host: String,
+    clock: Arc<dyn Clock>,
+) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin> {
+    let (server, mut provider) = (stream.peer_addr()?, ring::default_provider());
+    let is_refused = |error: &io::Error| {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        cause == Some(&rustls::Error::AlertReceived(AlertDescription::HandshakeFailure))
+    };
+    match handshake(stream, host.clone(), Arc::clone(&clock), provider.clone()).await {
+        Err(error) if is_refused(&error) => provider.kx_groups.push(&P521CertificateCurve),
+        result => return result,
+    }
+    handshake(TcpStream::connect(server).await?, host, clock, provider).await
+}
+
+/// Lists P-521 as a supported group without implementing its key exchange.
+#[derive(Debug)]
+struct P521CertificateCurve;
+
+impl SupportedKxGroup for P521CertificateCurve {
+    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, rustls::Error> {
+        Err(rustls::Error::General("the server selected P-521 key exchange, which is not supported".to_owned()))
+    }
+
+    fn name(&self) -> NamedGroup {
+        NamedGroup::secp521r1
+    }
+}
+
+async fn handshake<S: AsyncRead + AsyncWrite + Send + Unpin>(
+    stream: S,
+    host: String,
+    clock: Arc<dyn Clock>,
+    provider: CryptoProvider,
+) -> io::Result<TlsStream<S>> {
+    let provider = Arc::new(provider);
     let mut config = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(WallClock(clock)))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
@@ -77,12 +137,18 @@ impl ServerCertVerifier for NoVerification {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        let verifiable = self.0.signature_verification_algorithms.supported_schemes();
+        verifiable.into_iter().chain(UNVERIFIABLE_SCHEMES).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        io::{BufRead as _, BufReader},
+        process::{Command, Stdio},
+    };
+
     use quorate_proto::testing::FakeClock;
     use rustls::{ServerConfig, version};
     use rustls_pki_types::PrivateKeyDer;
@@ -117,6 +183,48 @@ mod tests {
                 stream.read_u8().await.unwrap()
             };
             assert_eq!(Box::pin(with_timeout(async { tokio::join!(serve, request) })).await.1, 8);
+        }
+    }
+
+    /// Requests a page from OpenSSL's test server, which uses a new certificate with this key type.
+    async fn probe_openssl(key: &str, server_options: &str) -> io::Result<[u8; 12]> {
+        let dir = tempfile::tempdir().unwrap();
+        let openssl = |arguments: String| {
+            let mut command = Command::new("openssl");
+            command.args(arguments.split(' ')).current_dir(dir.path());
+            command
+        };
+        let generate = format!("req -x509 -nodes -subj /CN=web -keyout key.pem -out cert.pem -newkey {key}");
+        let generated = openssl(generate).output().expect("the Debian package openssl is needed");
+        assert!(generated.status.success(), "{generated:?}");
+        let serve = format!("s_server -accept 127.0.0.1:0 -www -key key.pem -cert cert.pem {server_options}");
+        let mut server = openssl(serve).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let mut lines = BufReader::new(server.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let address = lines.find_map(|line| line.strip_prefix("ACCEPT ").map(str::to_owned)).unwrap();
+        let request = async {
+            let stream = TcpStream::connect(address).await?;
+            let mut stream = connect_probe(stream, "127.0.0.1".to_owned(), Arc::new(FakeClock::default())).await?;
+            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+            let mut status = [0; 12];
+            stream.read_exact(&mut status).await.map(|_| status)
+        };
+        let status = Box::pin(with_timeout(request)).await;
+        server.kill().unwrap();
+        server.wait().unwrap();
+        status
+    }
+
+    #[tokio::test]
+    async fn probe_accepts_keys_that_ring_cannot_verify() {
+        let p521 = "ec -pkeyopt ec_paramgen_curve:P-521";
+        for (key, server_options) in [
+            (p521, "-tls1_3"),
+            (p521, "-tls1_2"),
+            ("rsa-pss", "-tls1_3"),
+            ("rsa:2048", "-tls1_2 -serverpref -groups P-521:P-384"),
+        ] {
+            let status = probe_openssl(key, server_options).await.map_err(|error| error.to_string());
+            assert_eq!(status, Ok(*b"HTTP/1.0 200"), "{key} {server_options}");
         }
     }
 }
