@@ -29,11 +29,8 @@ use crate::{
     state::ClusterState,
 };
 
-/// The pressure conditions and their `NoSchedule` taints. Existing pods are not evicted.
+/// The pressure conditions and their `NoSchedule` taints. Only the node's agent evicts for pressure.
 const PRESSURES: [(&str, &str); 2] = [("DiskPressure", DISK_PRESSURE), ("MemoryPressure", MEMORY_PRESSURE)];
-
-/// The label that pods use to select a CPU architecture.
-const ARCHITECTURE: &str = "kubernetes.io/arch";
 
 /// Reconciles nodes: taints those that are unreachable or not ready, and removes the taints when
 /// they recover.
@@ -45,7 +42,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         let (name, mut node) = (stored.object.name(), stored.object.clone());
         taint::set_time_added(&mut node, context.wall);
         mark_pressures(&mut node, context.wall);
-        label_architecture(&mut node);
+        label_platform(&mut node);
         if outage.has_timed_out(name) {
             let description = outage.timeout_message(name);
             let suspended = outage.mass_outage.as_ref().filter(|_| !taint::has_failure_eviction_taint(&node));
@@ -109,12 +106,20 @@ fn mark_pressures(node: &mut Object, wall: Timestamp) {
     }
 }
 
-/// Sets the architecture label from the node's status, overwriting any other value as the kubelet
-/// does.
-fn label_architecture(node: &mut Object) {
-    let reported = node.as_node().status().architecture().filter(|reported| !reported.is_empty()).map(str::to_owned);
-    if let Some(reported) = reported.filter(|reported| node.label(ARCHITECTURE) != Some(reported)) {
-        node.merge(&json!({"metadata": {"labels": {ARCHITECTURE: reported}}}));
+/// Sets the kubelet's operating system and architecture labels once the node has reported its
+/// status. As in the kubelet, other values are overwritten.
+fn label_platform(node: &mut Object) {
+    let reported = node.as_node().status().architecture().filter(|reported| !reported.is_empty());
+    let Some(architecture) = reported.map(str::to_owned) else { return };
+    for (label, value) in [
+        ("kubernetes.io/arch", architecture.as_str()),
+        ("beta.kubernetes.io/arch", architecture.as_str()),
+        ("kubernetes.io/os", "linux"),
+        ("beta.kubernetes.io/os", "linux"),
+    ] {
+        if node.label(label) != Some(value) {
+            node.merge(&json!({"metadata": {"labels": {label: value}}}));
+        }
     }
 }
 

@@ -250,11 +250,14 @@ fn pressure_condition_adds_no_schedule_taint() {
 }
 
 #[test]
-fn sets_architecture_label() {
+fn existing_node_gets_kubelet_platform_labels() {
     let mut cluster = Cluster::with_nodes(2);
     cluster.patch(&key("n2"), &json!({"status": {"nodeInfo": {"architecture": "arm64"}}}));
     let mut manifest = pod("web");
-    manifest["spec"]["nodeSelector"] = json!({"kubernetes.io/arch": "arm64"});
+    manifest["spec"]["nodeSelector"] = json!({
+        "kubernetes.io/arch": "arm64", "beta.kubernetes.io/arch": "arm64",
+        "kubernetes.io/os": "linux", "beta.kubernetes.io/os": "linux",
+    });
     cluster.apply(manifest);
     cluster.run();
     assert_eq!(cluster.show(), ["web n2 Ready"]);
