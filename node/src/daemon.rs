@@ -52,6 +52,7 @@ mod degraded;
 mod initial_state;
 mod join;
 pub mod maintenance;
+mod oom_score;
 pub mod rlimit;
 mod run;
 pub mod setup;
@@ -301,6 +302,7 @@ impl Daemon {
                     pod_range,
                     devices: docker::Config::CDI_DIRS.map(PathBuf::from).into(),
                     seccomp: self.data_dir.seccomp(),
+                    logs: docker::Config::LOG_DIR.into(),
                 };
                 Arc::new(Docker::new(config, Arc::new(ProbeTls(Arc::clone(&self.clock)))))
             }

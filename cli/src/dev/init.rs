@@ -1,6 +1,6 @@
 //! The init process (PID 1) of a dev host.
 //!
-//! It sets the hostname, mounts a private `/run`, and then reaps children until it is killed. It
+//! It sets the hostname, mounts a private `/run` and `/var/log`, and then reaps children. It
 //! runs in new PID, mount and UTS namespaces, inside the host's network namespace. Every process of
 //! the host descends from it or enters these namespaces. Killing it therefore simulates a power
 //! failure: the kernel kills them all and removes their mounts.
@@ -44,6 +44,9 @@ fn prepare(host: &str) -> io::Result<()> {
     let resolver = resolver.and_then(|path| fs::read(&path).ok().map(|text| (path, text)));
     // Docker, containerd and the daemon use the same socket and lock paths in `/run` on every host.
     mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;
+    // The daemon links its containers' logs here, and recreates the links when it starts.
+    fs::create_dir_all("/var/log")?;
+    mount(Some("tmpfs"), "/var/log", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;
     populate_run(Path::new("/"), resolver)
 }
 

@@ -27,13 +27,16 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     config::Config,
     device::DeviceAllocations,
-    eviction::node_pressure::{self, NodePressure},
+    eviction::{
+        evictor::{Evictor, Resource},
+        node_pressure::{self, NodePressure},
+    },
     image::{
         ClusterHandles, ImageManager, ImagePeers, gc,
         inventory::{Inventory, StoredImage},
     },
     pod::{BoundPod, observed},
-    runtime::{Container, LogOptions, Role, Runtime, RuntimeError, RuntimeInfo},
+    runtime::{AvailableResources, Container, LogOptions, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self,
         local_endpoints::LocalEndpoint,
@@ -149,10 +152,16 @@ impl Agent {
             pressure: pressure_receiver,
         };
         tasks.spawn(Arc::clone(&outbox).run(reporter, shutdown.clone()));
+        let samples = watch::Sender::new(AvailableResources::default());
+        for resource in [Resource::Memory, Resource::Disk] {
+            let (node, runtime, reclaim_images) = (config.node.clone(), Arc::clone(&runtime), Arc::clone(&full));
+            let evictor = Evictor { resource, node, runtime, snapshots: snapshots.clone(), reclaim_images };
+            tasks.spawn(shutdown.clone().run_until_cancelled_owned(evictor.run(samples.subscribe(), messages.clone())));
+        }
         let (disk, needs, time) = (Arc::clone(&runtime), snapshots.clone(), Arc::clone(&clock));
         tasks.spawn(gc::run(disk, peers, needs, time, full, shutdown.clone()));
         tasks.spawn(inventory.run(Arc::clone(&runtime), shutdown.clone()));
-        tasks.spawn(node_pressure::run(Arc::clone(&runtime), Arc::clone(&clock), pressure, shutdown.clone()));
+        tasks.spawn(node_pressure::run(Arc::clone(&runtime), Arc::clone(&clock), pressure, samples, shutdown.clone()));
         tasks.spawn(sync::watch_runtime_events(Arc::clone(&runtime), Arc::clone(&changed), shutdown.clone()));
         let executor = ActionExecutor::new(runtime, images, withdrawal, messages, config.parallel_starts);
         let now = clock.now();

@@ -28,7 +28,7 @@ mod volume;
 
 pub use agent::{Agent, AgentDependencies};
 pub use config::Config;
-pub use eviction::node_pressure::NodePressure;
+pub use eviction::{allocatable::Allocatable, node_pressure::NodePressure};
 pub use image::inventory::StoredImage;
 pub use image::{ImageManager, ImagePeers};
 pub use runtime::cdi::kind as kind_of_device;

@@ -10,14 +10,20 @@ pub(crate) mod observed;
 pub(crate) mod resize;
 pub(crate) mod run_as;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_objects::{
     accessors::{self, PodStatus},
     k8s::api::core::v1::{Container, Pod, PodSpec},
     meta::resource_list::ResourceList,
     object::Object,
-    pod::node_capacity::is_increase,
+    pod::{
+        host_port::{HostPort, host_ports},
+        node_capacity::is_increase,
+    },
     snapshot::Stored,
 };
 use quorate_proto::kv::txn::Revision;
@@ -36,11 +42,13 @@ pub(crate) const MIN_GRACE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone)]
 pub(crate) struct BoundPod {
     pub(crate) reference: PodRef,
+    pub(crate) created: Revision,
     pub(crate) modified: Revision,
     pub(crate) pod: Pod,
     pub(crate) spec: PodSpec,
     /// The pod's total resource limits.
     pub(crate) limits: ResourceList,
+    pub(crate) host_ports: BTreeSet<HostPort>,
     /// The stored `status`.
     pub(crate) status: Value,
     /// The pod's total resource requests.
@@ -106,7 +114,9 @@ impl BoundPod {
                 name: object.name().to_owned(),
                 uid: object.uid().to_owned(),
             },
+            created: stored.created,
             modified: stored.modified,
+            host_ports: host_ports(object),
             spec: pod.spec.clone()?,
             pod,
             limits: ResourceList::from_pod(object, "limits"),
@@ -132,6 +142,8 @@ impl BoundPod {
             reference,
             modified,
             deferred,
+            created: _,
+            host_ports: _,
             pod: _,
             spec: _,
             limits: _,

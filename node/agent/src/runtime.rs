@@ -32,7 +32,7 @@ pub use archive::ArchivedImage;
 pub use error::{FailureCause, RuntimeError};
 pub use limits::Limits;
 pub(crate) use limits::{CPU_PERIOD, SANDBOX_OOM_SCORE};
-pub use mount::{Mount, Propagation, RecursiveReadOnly};
+pub use mount::{Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use probe::{ProbeHandler, ProbeResult, Tls};
 pub use process::{Command, Output, Port, Process, ProcessId};
 
@@ -220,6 +220,8 @@ pub struct RuntimeInfo {
     pub architecture: String,
     /// Number of cores.
     pub cpus: u32,
+    /// Millicores that are reserved for the operating system, the runtime and the daemon.
+    pub reserved_cpu: u32,
     /// Memory in bytes.
     pub memory: u64,
     /// Ephemeral storage in bytes, or 0 if unknown.
@@ -308,6 +310,8 @@ pub struct AvailableResources {
     pub memory: Option<u64>,
     /// The disks that hold pods, logs and images, each keyed by a directory on it.
     pub disks: BTreeMap<String, DiskSpace>,
+    /// The key of the disk that holds the pods' volumes, if it holds no containers or images.
+    pub volume_disk: Option<String>,
 }
 
 /// A reference to a pod by name and UID.
@@ -437,6 +441,21 @@ pub struct SandboxSpec {
     pub sysctls: BTreeMap<String, String>,
     /// Whether the containers share a PID namespace.
     pub share_processes: bool,
+    /// The pod's SELinux label, which its containers inherit.
+    pub selinux: SeLinuxLabel,
+}
+
+/// The parts of an SELinux label. The runtime chooses those that are `None`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SeLinuxLabel {
+    /// The SELinux user.
+    pub user: Option<String>,
+    /// The SELinux role.
+    pub role: Option<String>,
+    /// The SELinux type, such as `container_t`.
+    pub type_: Option<String>,
+    /// The level, such as `s0:c123,c456`.
+    pub level: Option<String>,
 }
 
 /// A pod's DNS configuration.
@@ -514,6 +533,8 @@ pub struct ContainerSpec {
     /// The AppArmor profile. `None` means the runtime's default, or unconfined on a node without
     /// AppArmor.
     pub apparmor: Option<SecurityProfile>,
+    /// The SELinux label. If it is empty, the container inherits the sandbox's.
+    pub selinux: SeLinuxLabel,
     /// Whether to allocate a terminal.
     pub tty: bool,
     /// Whether to keep stdin open.

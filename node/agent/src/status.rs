@@ -21,6 +21,7 @@ use quorate_objects::{
     accessors::{ContainerStatus, PodStatus},
     k8s::api::core::v1 as core,
     pod::resources::QosClass,
+    workload::disruption_budget::DISRUPTION_TARGET,
 };
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Map, Value, json};
@@ -193,7 +194,7 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
     // Clear the reason and message that the leader set while this node was unreachable.
     status.insert("reason".to_owned(), json!(termination.map(|termination| termination.reason)));
     status.insert("message".to_owned(), json!(termination.map(|termination| &termination.message)));
-    status.insert("conditions".to_owned(), conditions(bound, &summary, phase, before, wall));
+    status.insert("conditions".to_owned(), conditions(inputs, &summary, phase, before, wall));
     status.insert("hostIP".to_owned(), json!(host));
     status.insert("hostIPs".to_owned(), json!([{ "ip": host }]));
     // A finished pod has released its address and keeps showing the last one.
@@ -366,7 +367,7 @@ const RESIZE_PENDING: &str = "PodResizePending";
 type ConditionValue = (bool, &'static str, String);
 
 fn conditions(
-    bound: &BoundPod,
+    StatusInputs { bound, termination, .. }: StatusInputs<'_>,
     summary: &ContainerTally,
     phase: &str,
     before: Option<&Value>,
@@ -400,7 +401,11 @@ fn conditions(
     });
     let others: Vec<Value> = others.map(|condition| condition.as_json().clone()).collect();
     let deferred = bound.deferred.as_ref().map(|why| (RESIZE_PENDING, (true, "Deferred", why.clone())));
-    own.iter().chain(&deferred).map(|(kind, value)| condition(bound, kind, value, before, wall)).chain(others).collect()
+    let is_marked = PodStatus::new(&bound.status).condition(DISRUPTION_TARGET).is_some();
+    let disruption = termination.filter(|termination| termination.is_disruption && !is_marked);
+    let disruption = disruption.map(|cause| (DISRUPTION_TARGET, (true, "TerminationByKubelet", cause.message.clone())));
+    let own = own.iter().chain(&deferred).chain(&disruption);
+    own.map(|(kind, value)| condition(bound, kind, value, before, wall)).chain(others).collect()
 }
 
 fn condition(

@@ -7,6 +7,7 @@
 //! Invariant: the loop takes no action without a loaded snapshot and a successful container
 //! listing, so missing information never stops a container.
 
+mod admission;
 pub(crate) mod backoff;
 pub(crate) mod endpoint_drain;
 pub(crate) mod execute;
@@ -250,6 +251,7 @@ impl SyncLoop {
             by_pod.entry(&container.pod.uid).or_default().push(container);
             self.pods.entry(container.pod.uid.clone()).or_insert_with(|| PodWorker::new(container.pod.clone(), now));
         }
+        admission::admit_pods(&mut self.pods, |uid| by_pod.contains_key(uid), now);
         let predecessors = self.terminating_pods(&bound_here, &by_pod);
         let machine = self.machine();
         self.allocate_devices(&observed);
@@ -270,7 +272,8 @@ impl SyncLoop {
             let Some(mut worker) = self.pods.remove(&uid) else { continue };
             let observed = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
             let revision = worker.bound.as_ref().map(|bound| bound.modified);
-            let inputs = Fingerprint::new((shared_inputs, revision, observed, deferred.get(&uid)));
+            let inputs =
+                Fingerprint::new((shared_inputs, revision, observed, deferred.get(&uid), &worker.state.admission));
             let is_current = self.plans.is_current(&uid, inputs, now);
             if is_current && !self.verify_incremental {
                 self.pods.insert(uid, worker);
@@ -553,6 +556,11 @@ impl SyncLoop {
             SyncMessage::EndpointDrained { uid } => {
                 if let Some(worker) = self.pods.get_mut(&uid) {
                     worker.state.drained = true;
+                }
+            }
+            SyncMessage::Evict(eviction) => {
+                if let Some(worker) = self.pods.get_mut(&eviction.uid) {
+                    worker.evict_for_node_pressure(eviction.message);
                 }
             }
             SyncMessage::HousekeepingFailed => self.schedule_housekeeping(),

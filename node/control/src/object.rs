@@ -2,7 +2,8 @@
 
 pub(crate) mod edit;
 pub(crate) mod event;
-pub(crate) mod host_port;
 pub(crate) mod node_affinity;
 pub(crate) mod pod;
 pub(crate) mod taint;
+
+pub(crate) use quorate_objects::pod::host_port;

@@ -90,6 +90,7 @@ fn engine(socket: &Path, settings: &Settings) -> Docker {
         pod_range: settings.pod_range,
         devices: Vec::new(),
         seccomp: PathBuf::new(),
+        logs: docker::Config::LOG_DIR.into(),
     };
     Docker::new(config, Arc::new(ProbeTls(Arc::new(SystemClock::start()))))
 }

@@ -172,6 +172,9 @@ pub(super) async fn start(
 ) -> Result<StartedNode, LaunchError> {
     let ShutdownHandles { tasks, stop, .. } = handles;
     let simulated = daemon.settings.engine == Engine::Simulated;
+    if !simulated {
+        super::oom_score::protect_daemon();
+    }
     let (node, deferred) = (identity.node, DeferredComponents::default());
     let listener = bind(daemon)?;
     let (responder, dns_settings) = start_dns(daemon, record, simulated, tasks, stop).await?;

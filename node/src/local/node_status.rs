@@ -5,8 +5,8 @@
 
 use std::net::SocketAddr;
 
-use quorate_agent::{NodePressure, RuntimeInfo, StoredImage, kind_of_device};
-use quorate_objects::{object::Object, pod::CONTAINERS_ENDED};
+use quorate_agent::{Allocatable, NodePressure, RuntimeInfo, StoredImage, kind_of_device};
+use quorate_objects::{meta::quantity::Quantity, object::Object, pod::CONTAINERS_ENDED};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
@@ -77,8 +77,12 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
             let count = info.devices.iter().filter(|device| kind_of_device(device) == kind).count();
             resources[kind] = if count > 0 { count.to_string().into() } else { Value::Null };
         }
-        desired["allocatable"] = resources.clone();
-        desired["capacity"] = resources;
+        desired["capacity"] = resources.clone();
+        let Allocatable { cpu, memory, storage } = Allocatable::from_info(info);
+        resources["cpu"] = Quantity::from_millis(cpu.into()).to_string().into();
+        resources["memory"] = format!("{}Ki", memory / 1024).into();
+        resources["ephemeral-storage"] = format!("{}Ki", storage / 1024).into();
+        desired["allocatable"] = resources;
         // The empty fields are unknown. Clients that validate types reject a Node without them.
         desired["nodeInfo"] = json!({
             "architecture": info.architecture,
@@ -161,6 +165,7 @@ mod tests {
             os_image: "Debian".to_owned(),
             architecture: "amd64".to_owned(),
             cpus: 4,
+            reserved_cpu: 100,
             memory: 8 << 30,
             storage: 1 << 40,
             devices: vec![],
@@ -187,8 +192,8 @@ mod tests {
         node.merge(&json!({ "status": status }));
         assert!(node.is_true("Ready"));
         assert_eq!(node.text(&["status", "nodeInfo", "kubeletVersion"]), Some("v0.1.0+8cc39183b0dd"));
-        assert_eq!(node.text(&["status", "allocatable", "memory"]), Some("8388608Ki"));
-        assert_eq!(node.text(&["status", "allocatable", "ephemeral-storage"]), Some("1073741824Ki"));
+        assert_eq!(node.text(&["status", "capacity", "memory"]), Some("8388608Ki"));
+        assert_eq!(node.text(&["status", "capacity", "ephemeral-storage"]), Some("1073741824Ki"));
         assert_eq!(patch(&node, &healthy, at(60)), None);
 
         let unhealthy = LocalStatus { runtime_error: Some("the Docker Engine is not responding"), ..healthy };
@@ -203,6 +208,21 @@ mod tests {
         node.merge(&json!({ "status": status }));
         let condition = node.condition("Ready").unwrap();
         assert_eq!((&condition["reason"], &condition["status"]), (&json!("ContainersEnded"), &json!("False")));
+    }
+
+    #[test]
+    fn allocatable_excludes_system_reservation() {
+        let allocatable = |memory: u64| {
+            let info = RuntimeInfo { memory: memory << 20, ..info() };
+            let own = LocalStatus { info: Some(&info), ..LocalStatus::default() };
+            patch(&node(), &own, at(0)).unwrap()["allocatable"].clone()
+        };
+        let expected =
+            json!({"cpu": "3900m", "memory": "7866777Ki", "ephemeral-storage": "1063256064Ki", "pods": "110"});
+        assert_eq!(allocatable(8192), expected);
+        for (capacity, reserved) in [(512, 228), (2048, 356), (262_144, 2148)] {
+            assert_eq!(allocatable(capacity)["memory"], format!("{}Ki", (capacity - reserved) << 10));
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! Rules that apply to pods: priority, resources, node capacity and the default container.
+//! Rules that apply to pods: priority, resources, host ports, node capacity and the default container.
 
 pub mod default_container;
+pub mod host_port;
 pub mod node_capacity;
 pub mod priority;
 pub mod resources;
@@ -10,6 +11,9 @@ pub use crate::object::field_cache::LOST;
 /// The not-ready reason of a node whose runtime is unresponsive and on which no pod container is
 /// running.
 pub const CONTAINERS_ENDED: &str = "ContainersEnded";
+
+/// The `status.reason` of a pod that its node rejected because a host port was in use.
+pub const HOST_PORT_CONFLICT: &str = "NodePorts";
 
 /// The annotation of a force-deleted pod. If its node fails, deletion does not wait for the node.
 pub const FORCED: &str = "quorate.dev/forced";

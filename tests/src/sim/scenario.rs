@@ -148,7 +148,7 @@ pub(super) async fn execute(sim: &mut Sim, command: &str, last_target: &mut Stri
         ["disk", name, "has", free, "GiB"] => {
             let disk = DiskSpace { size: 100 << 30, free: (parse_number(free) as u64) << 30 };
             let disks = [("/data".to_owned(), disk)].into();
-            sim.host(name).runtime().set_available_resources(AvailableResources { memory: None, disks });
+            sim.host(name).runtime().set_available_resources(AvailableResources { disks, ..Default::default() });
         }
         ["engine", name, how @ ("away" | "back")] => sim.host(name).runtime().set_unavailable(*how == "away"),
         ["join", name] => sim.join(name).await,

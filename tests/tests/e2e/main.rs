@@ -22,6 +22,7 @@ mod images;
 mod jobs;
 mod kubectl;
 mod metrics;
+mod node_agent;
 mod pod_network;
 mod restart;
 mod rollout;

@@ -16,6 +16,7 @@ use crate::{
     testing::{FakeStore, RunningAgent, TestClock, condition, uid},
 };
 
+mod admission;
 mod agent_restart;
 mod devices;
 mod engine;
@@ -24,11 +25,15 @@ mod hooks;
 mod images;
 mod invalid_engine_response;
 mod limits;
+mod log_links;
+mod loopback;
 mod missing_references;
+mod node_pressure;
 mod persistent;
 mod probes;
 mod registry;
 mod security;
+mod selinux;
 mod shared_namespaces;
 mod sidecars;
 mod termination;
@@ -59,6 +64,13 @@ async fn log_text(agent: &Agent, logs: &Logs) -> String {
 fn waiting_reason(store: &FakeStore, pod: &str) -> String {
     let status = store.status(pod).unwrap_or_default();
     status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str().unwrap_or_default().to_owned()
+}
+
+/// Returns the reason and the message of a failed pod. Both are empty for any other pod.
+fn failure_reason(store: &FakeStore, pod: &str) -> (String, String) {
+    let status = store.status(pod).unwrap_or_default();
+    let text = |field: &str| status[field].as_str().unwrap_or_default().to_owned();
+    if text("phase") == "Failed" { (text("reason"), text("message")) } else { Default::default() }
 }
 
 fn restarts(store: &FakeStore, pod: &str) -> u64 {

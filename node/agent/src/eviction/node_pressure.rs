@@ -1,10 +1,11 @@
 //! Node memory and disk pressure: the policy (pure) and the monitor task.
 //!
-//! A node under pressure receives no new pods, but its existing pods are not evicted.
+//! A node under pressure receives no new pods. The monitor passes each sample on to
+//! [`super::evictor`], which evicts existing pods.
 //!
 //! The thresholds are the kubelet's: 100 MiB of memory and 10% of a disk. The disk threshold is
 //! capped at 10 GiB, because the amount written before an operator reacts does not grow with the
-//! disk, and 10% of 4 TB is excessive. Image garbage collection ([`crate::room`]) starts earlier.
+//! disk, and 10% of 4 TB is excessive. Image garbage collection ([`crate::image::gc`]) starts earlier.
 //!
 //! Invariant: messages contain thresholds rather than current values, and a condition holds for
 //! five minutes after it was last observed. Every change is written to the store, so a node near a
@@ -19,11 +20,15 @@ use tokio_util::sync::CancellationToken;
 use crate::runtime::{AvailableResources, Runtime};
 
 /// Available memory in bytes below which the node is under memory pressure.
-const MEMORY_THRESHOLD: u64 = 100 << 20;
+pub(super) const MEMORY_THRESHOLD: u64 = 100 << 20;
 /// Upper bound of the free space threshold in bytes, regardless of disk size.
 const MAX_DISK_THRESHOLD: u64 = 10 << 30;
 /// Polling interval, as in the kubelet.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Available memory in bytes below which [`LOW_MEMORY_POLL_INTERVAL`] applies, so that an eviction
+/// usually precedes the kernel's OOM killer.
+const LOW_MEMORY: u64 = 1 << 30;
+const LOW_MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry delay after a failed poll. It is short because pods may arrive as soon as the runtime
 /// responds.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -84,24 +89,29 @@ impl PressureTracker {
 }
 
 /// Returns the free space threshold for a disk of this size.
-fn disk_threshold(size: u64) -> u64 {
+pub(super) fn disk_threshold(size: u64) -> u64 {
     (size / 10).min(MAX_DISK_THRESHOLD)
 }
 
 /// Formats a byte count in MiB or GiB.
-fn format_bytes(bytes: u64) -> String {
+pub(super) fn format_bytes(bytes: u64) -> String {
     if bytes < 10 << 30 { format!("{} MiB", bytes >> 20) } else { format!("{} GiB", bytes >> 30) }
 }
 
-/// Polls the machine and publishes its pressure conditions until shutdown.
+/// Polls the machine and publishes its pressure conditions and its samples until shutdown.
 pub(crate) async fn run(
     runtime: Arc<dyn Runtime>,
     clock: Arc<dyn Clock>,
     published: watch::Sender<Option<NodePressure>>,
+    samples: watch::Sender<AvailableResources>,
     shutdown: CancellationToken,
 ) {
     let mut tracker = PressureTracker::default();
-    while shutdown.run_until_cancelled(poll_and_wait(&*runtime, &*clock, &mut tracker, &published)).await.is_some() {}
+    while shutdown
+        .run_until_cancelled(poll_and_wait(&*runtime, &*clock, &mut tracker, &published, &samples))
+        .await
+        .is_some()
+    {}
 }
 
 /// Polls once, then waits until the next poll is due.
@@ -110,6 +120,7 @@ async fn poll_and_wait(
     clock: &dyn Clock,
     tracker: &mut PressureTracker,
     published: &watch::Sender<Option<NodePressure>>,
+    samples: &watch::Sender<AvailableResources>,
 ) {
     let pause = match runtime.available_resources().await {
         Ok(available) => {
@@ -119,7 +130,9 @@ async fn poll_and_wait(
                 *published = now;
                 differs
             });
-            POLL_INTERVAL
+            let is_low = available.memory.is_some_and(|memory| memory < LOW_MEMORY);
+            samples.send_replace(available);
+            if is_low { LOW_MEMORY_POLL_INTERVAL } else { POLL_INTERVAL }
         }
         Err(error) => {
             tracing::debug!(%error, "failed to read available memory and disk space");
@@ -141,7 +154,7 @@ mod tests {
     }
 
     fn disk(size: u64, free: u64) -> AvailableResources {
-        AvailableResources { memory: None, disks: [("/data".to_owned(), DiskSpace { size, free })].into() }
+        AvailableResources { disks: [("/data".to_owned(), DiskSpace { size, free })].into(), ..Default::default() }
     }
 
     #[test]

@@ -52,6 +52,7 @@ pub(super) fn sandbox_spec(name: &str) -> SandboxSpec {
         hosts: vec![],
         sysctls: BTreeMap::new(),
         share_processes: false,
+        selinux: crate::runtime::SeLinuxLabel::default(),
     }
 }
 

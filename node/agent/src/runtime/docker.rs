@@ -10,7 +10,10 @@ use std::{
     fs, io,
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -84,11 +87,15 @@ pub struct Config {
     pub devices: Vec<PathBuf>,
     /// Directory of the node's `Localhost` seccomp profiles.
     pub seccomp: PathBuf,
+    /// Directory whose subdirectories `pods` and `containers` get links to the logs.
+    pub logs: PathBuf,
 }
 
 impl Config {
     /// The standard spec directories of the Container Device Interface.
     pub const CDI_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+    /// The directory in which log shippers look for the kubelet's links.
+    pub const LOG_DIR: &str = "/var/log";
 }
 
 /// A Docker Engine.
@@ -109,6 +116,9 @@ pub struct Docker {
     /// The host identity of the containers' root user.
     root: Mutex<volume::fs_group::RemappedRoot>,
     sandboxes: sandbox::SandboxState,
+    /// Whether the engine labels its containers for SELinux.
+    selinux: AtomicBool,
+    log_links: Arc<tokio::sync::Mutex<container::log_links::LogLinks>>,
 }
 
 impl std::fmt::Debug for Docker {
@@ -125,7 +135,21 @@ impl Docker {
         let (client, cache, starting) = (tokio::sync::Mutex::default(), Arc::default(), Arc::default());
         let (devices, data_dirs, root) = (Mutex::default(), Mutex::default(), Mutex::default());
         let (oom_floor, sandboxes) = (container::oom_score::floor(), sandbox::SandboxState::default());
-        Self { config, tls, oom_floor, client, cache, starting, devices, data_dirs, root, sandboxes }
+        let (selinux, log_links) = (AtomicBool::default(), Arc::default());
+        Self {
+            config,
+            tls,
+            oom_floor,
+            client,
+            cache,
+            starting,
+            devices,
+            data_dirs,
+            root,
+            sandboxes,
+            selinux,
+            log_links,
+        }
     }
 
     /// Returns a client with a negotiated API version.
@@ -287,6 +311,7 @@ impl Runtime for Docker {
         let info = self.call("querying Docker Engine info", QUERY_TIMEOUT, async |client| client.info().await).await?;
         let Config { dir, devices: cdi_dirs, socket, .. } = self.config.clone();
         *lock(&self.root) = volume::fs_group::RemappedRoot::from_engine_info(&info);
+        self.selinux.store(container::selinux::is_enabled(&info), Ordering::Relaxed);
         let (runtime_info, devices, data_dirs) = blocking(move || {
             volume::fs_group::reject_rootless(
                 &info,
@@ -430,10 +455,12 @@ impl Runtime for Docker {
             Ok((container, message.map(|path| path.to_string_lossy().into_owned()), profiles))
         })
         .await?;
-        let mut body = container::convert::container_body(&container, &self.config, self.oom_floor, message, profiles);
+        let mut body =
+            container::convert::container_body(&container, &self.config, self.oom_floor, message.clone(), profiles);
         device::inject(&mut body, &container.devices, &lock(&self.devices).offered)?;
         let version = self.client().await?.client_version();
         volume::recursive_read_only::adapt_to_version(&mut body, version)?;
+        self.label_container(&mut body, &container, message).await?;
         self.create_or_replace(&name, body).await.map_err(diagnose::container_error)
     }
 

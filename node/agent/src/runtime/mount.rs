@@ -1,4 +1,4 @@
-//! Volume mounts of a container, with their propagation and recursive read-only options.
+//! Volume mounts of a container, with their propagation, read-only and relabelling options.
 
 /// A volume mount in a container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -17,6 +17,20 @@ pub struct Mount {
     pub recursive: RecursiveReadOnly,
     /// Propagation of later submounts.
     pub propagation: Propagation,
+    /// How the source is relabelled on a node with SELinux.
+    pub relabel: Relabel,
+}
+
+/// The SELinux label that a mount's source receives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Relabel {
+    /// The source keeps its label.
+    #[default]
+    Never,
+    /// A label that any container that mounts the source may access.
+    Shared,
+    /// A label that only containers with this container's level may access.
+    Private,
 }
 
 /// The Kubernetes `recursiveReadOnly` mode, which controls the submounts of a read-only mount.

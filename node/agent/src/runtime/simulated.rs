@@ -282,6 +282,8 @@ impl Runtime for Arc<Simulated> {
             os_image: "simulated".to_owned(),
             architecture: "amd64".to_owned(),
             cpus: self.config.cpus,
+            // A simulated machine runs no system processes.
+            reserved_cpu: 0,
             memory: self.config.memory,
             storage: STORAGE,
             devices,
@@ -371,7 +373,11 @@ impl Runtime for Arc<Simulated> {
         let left = || {
             let running = rows.containers.values().filter(|row| row.runs(now));
             let memory = self.config.memory.saturating_sub(running.map(|row| row.behaviour.memory).sum());
-            AvailableResources { memory: Some(memory), disks: [("/simulated".to_owned(), rows.images.disk())].into() }
+            let disk = rows.images.disk();
+            let written: u64 = rows.containers.values().map(|row| row.behaviour.disk_usage).sum();
+            let disks =
+                [("/simulated".to_owned(), DiskSpace { free: disk.free.saturating_sub(written), ..disk })].into();
+            AvailableResources { memory: Some(memory), disks, volume_disk: None }
         };
         Ok(rows.available.clone().unwrap_or_else(left))
     }

@@ -94,11 +94,14 @@ fn pull_backoff(image: &str) -> String {
 /// restarted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Termination {
-    /// The Kubernetes reason: `Evicted` or `DeadlineExceeded`.
+    /// The Kubernetes reason: `Evicted`, `DeadlineExceeded` or `NodePorts`.
     pub(crate) reason: &'static str,
     pub(crate) message: String,
     /// Grace period for the containers. `None` means the pod's own.
     pub(crate) grace: Option<Duration>,
+    /// Whether the node rather than the pod is the cause, which sets the condition
+    /// `DisruptionTarget`.
+    pub(crate) is_disruption: bool,
 }
 
 /// The parts of a container's status that the runtime does not provide.

@@ -24,6 +24,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    eviction::evictor::Eviction,
     image::ImageManager,
     pod::{MIN_GRACE, run_as},
     runtime::{ContainerSpec, Limits, PodRef, ProbeResult, Runtime, RuntimeError, RuntimeInfo, StorageUsage},
@@ -97,6 +98,14 @@ pub(crate) enum SyncMessage {
     HousekeepingFailed,
     /// Current information about the runtime and the machine.
     RuntimeInfo(RuntimeInfo),
+    /// A pod must be evicted because the node is short of a resource.
+    Evict(Eviction),
+}
+
+impl From<Eviction> for SyncMessage {
+    fn from(eviction: Eviction) -> Self {
+        Self::Evict(eviction)
+    }
 }
 
 impl SyncMessage {
@@ -106,6 +115,7 @@ impl SyncMessage {
             Self::ActionFinished { uid, .. }
             | Self::ProbeFinished { uid, .. }
             | Self::StorageMeasured { uid, .. }
+            | Self::Evict(Eviction { uid, .. })
             | Self::EndpointDrained { uid } => Some(uid),
             Self::PodEvent { pod, .. } => Some(&pod.uid),
             _ => None,

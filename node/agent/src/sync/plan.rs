@@ -34,7 +34,7 @@ use crate::{
     sync::{
         backoff::go_duration,
         lifecycle_hook::{self, Hook, HookCall},
-        pod_state::PodState,
+        pod_state::{Admission, PodState},
         runtime_spec::{self, ImageSource, StartContext},
     },
     volume::persistent::TerminatingPod,
@@ -169,6 +169,12 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
         return terminate::plan_termination(bound, observed, memory, context);
     }
     let mut plan = PodPlan { wake_at: memory.deadline, ..PodPlan::default() };
+    if let Admission::Blocked { reject_at, message } = &memory.admission {
+        let waiting = Waiting::new(WaitingReason::ContainerCreating, message.clone());
+        plan.waiting.extend(bound.containers().map(|(container, _)| (container.name.clone(), waiting.clone())));
+        plan.wake(*reject_at);
+        return plan;
+    }
     remove_obsolete(bound, observed, context, &mut plan);
     let sandbox = current_sandbox(observed);
     let decisions: Vec<(&core::Container, Stage, ContainerAction)> = bound

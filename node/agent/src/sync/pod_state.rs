@@ -68,10 +68,23 @@ pub(crate) struct MountedVolumes {
     pub(crate) paths: BTreeMap<String, String>,
 }
 
+/// The node's decision whether a pod may start.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub(crate) enum Admission {
+    /// The pod has not been considered yet.
+    #[default]
+    Undecided,
+    /// The pod may start.
+    Admitted,
+    /// A host port is in use. The pod is rejected at `reject_at` unless the port becomes free.
+    Blocked { reject_at: Instant, message: String },
+}
+
 /// The agent's in-memory state for one pod.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PodState {
     pub(crate) containers: BTreeMap<String, ContainerTracker>,
+    pub(crate) admission: Admission,
     pub(crate) mounted: Option<MountedVolumes>,
     pub(crate) unmounted: bool,
     /// The cause of the last failure to set up volumes or the sandbox, which will be retried.
@@ -151,6 +164,11 @@ impl PodState {
         self.status.as_ref().map(|reported| &*reported.patch)
     }
 
+    /// Returns whether the most recently computed status has the phase `Failed`.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.last_status().is_some_and(|status| PodStatus::new(status).phase() == Some("Failed"))
+    }
+
     /// Terminates the pod once it exceeds `activeDeadlineSeconds`.
     fn enforce_active_deadline(&mut self, bound: &BoundPod, now: Instant, wall: Timestamp) {
         let limit = bound.spec.active_deadline_seconds.and_then(|seconds| u64::try_from(seconds).ok());
@@ -170,6 +188,7 @@ impl PodState {
                 reason: "DeadlineExceeded",
                 message: "Pod was active on the node longer than the specified deadline".to_owned(),
                 grace: None,
+                is_disruption: false,
             });
         }
     }

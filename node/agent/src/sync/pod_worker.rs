@@ -145,7 +145,7 @@ impl PodWorker {
     /// Returns the reason for which the pod was terminated, once nothing of it can still be
     /// running.
     pub(crate) fn completed_termination(&self, observed: &[&Container]) -> Option<&Termination> {
-        self.state.termination.as_ref().filter(|_| !self.may_run(observed))
+        self.state.termination.as_ref().filter(|_| !self.may_run(observed) || self.state.has_failed())
     }
 
     /// Returns what planning has caused so far: the slots with an action, and the reported status.
@@ -276,9 +276,22 @@ impl PodWorker {
         };
         let excess = self.bound.as_ref().and_then(|bound| ephemeral_storage::excess(bound, &usage));
         if let Some(message) = excess {
-            let ending = Termination { reason: "Evicted", message, grace: Some(EVICTION_GRACE) };
+            let ending = Termination { reason: "Evicted", message, grace: Some(EVICTION_GRACE), is_disruption: false };
             self.state.termination.get_or_insert(ending);
         }
+    }
+
+    /// Evicts the pod. Stops that are in flight are reissued with the shorter grace period.
+    pub(crate) fn evict_for_node_pressure(&mut self, message: String) {
+        if self.state.termination.as_ref().is_some_and(|termination| termination.grace == Some(EVICTION_GRACE)) {
+            return;
+        }
+        let PodRef { namespace, name, .. } = &self.reference;
+        tracing::warn!(pod = %name, %namespace, cause = %message, "evicting pod because of node pressure");
+        let eviction = Termination { reason: "Evicted", message, grace: None, is_disruption: true };
+        self.state.termination.get_or_insert(eviction).grace = Some(EVICTION_GRACE);
+        self.state.stopping = None;
+        std::mem::take(&mut self.stop_token).cancel();
     }
 
     /// Records a probe result and returns the event to emit, if any.

@@ -26,8 +26,8 @@ use crate::{
         run_as::{self, RunAs},
     },
     runtime::{
-        ContainerSpec, DnsConfig, FsGroup, Mount, PodRef, Propagation, RecursiveReadOnly, SandboxSpec, SecurityProfile,
-        Volume, VolumeSource,
+        ContainerSpec, DnsConfig, FsGroup, Mount, PodRef, Propagation, RecursiveReadOnly, Relabel, SandboxSpec,
+        SeLinuxLabel, SecurityProfile, Volume, VolumeSource,
     },
     status,
     volume::{persistent, projected},
@@ -58,6 +58,23 @@ pub(crate) fn sandbox_spec(bound: &BoundPod, config: &Config, attempt: u32) -> S
             .collect(),
         sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),
         share_processes: spec.share_process_namespace == Some(true),
+        selinux: selinux_label(spec.security_context.as_ref().and_then(|context| context.se_linux_options.as_ref())),
+    }
+}
+
+fn selinux_label(options: Option<&core::SELinuxOptions>) -> SeLinuxLabel {
+    let core::SELinuxOptions { user, role, type_, level } = options.cloned().unwrap_or_default();
+    let [user, role, type_, level] = [user, role, type_, level].map(|part| part.filter(|part| !part.is_empty()));
+    SeLinuxLabel { user, role, type_, level }
+}
+
+/// Decides how a volume is relabelled. A host path never is, because its other users would lose
+/// access. A claim stays accessible to the other pods that mount it, unless the pod sets a level.
+fn relabel(bound: &BoundPod, name: &str, has_level: bool) -> Relabel {
+    match bound.spec.volumes.iter().flatten().find(|volume| volume.name == name) {
+        None | Some(core::Volume { host_path: Some(_), .. }) => Relabel::Never,
+        Some(core::Volume { persistent_volume_claim: Some(_), .. }) if !has_level => Relabel::Shared,
+        Some(_) => Relabel::Private,
     }
 }
 
@@ -122,6 +139,10 @@ pub(crate) fn container_spec(
     let expand = |list: &Option<Vec<String>>| -> Vec<String> {
         list.iter().flatten().map(|text| env::expand(text, &known)).collect()
     };
+    let own = container.security_context.clone().unwrap_or_default();
+    let pod = bound.spec.security_context.clone().unwrap_or_default();
+    let selinux = selinux_label(own.se_linux_options.as_ref().or(pod.se_linux_options.as_ref()));
+    let has_level = selinux.level.is_some() || selinux_label(pod.se_linux_options.as_ref()).level.is_some();
     let mut mounts = Vec::new();
     for mount in container.volume_mounts.iter().flatten() {
         let source = context
@@ -146,10 +167,9 @@ pub(crate) fn container_spec(
                 Some("Bidirectional") => Propagation::Bidirectional,
                 _ => Propagation::None,
             },
+            relabel: relabel(bound, &mount.name, has_level),
         });
     }
-    let own = container.security_context.clone().unwrap_or_default();
-    let pod = bound.spec.security_context.clone().unwrap_or_default();
     let RunAs { user, run_as_non_root } = run_as::from_security_context(&pod, &own)?;
     let privileged = own.privileged == Some(true);
     let Capabilities { add, drop } = own.capabilities.unwrap_or_default();
@@ -183,6 +203,7 @@ pub(crate) fn container_spec(
         drop_capabilities: drop.unwrap_or_default(),
         seccomp: seccomp.map(|given| profile(&given.type_, given.localhost_profile)),
         apparmor: apparmor.map(|given| profile(&given.type_, given.localhost_profile)),
+        selinux,
         tty: container.tty == Some(true),
         stdin: container.stdin == Some(true),
         stdin_once: container.stdin_once == Some(true),

@@ -1,4 +1,4 @@
-//! Garbage collection of evicted pods.
+//! Garbage collection of pods that their node evicted or rejected.
 //!
 //! An evicted pod is retained to show the cause, so repeated evictions accumulate pods. The newest
 //! [`MAX_EVICTED_PODS`] are retained. Other finished pods are left to their owner or the user.
@@ -33,7 +33,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::PODS;
+    use quorate_objects::{kinds::PODS, pod::HOST_PORT_CONFLICT};
     use serde_json::json;
 
     use super::*;
@@ -44,7 +44,8 @@ mod tests {
         let mut cluster = Cluster::with_nodes(1);
         for number in 0..MAX_EVICTED_PODS + 40 {
             let metadata = json!({"name": format!("p{number}"), "namespace": "default"});
-            let status = json!({"phase": "Failed", "reason": "Evicted"});
+            let reason = if number % 2 == 0 { "Evicted" } else { HOST_PORT_CONFLICT };
+            let status = json!({"phase": "Failed", "reason": reason});
             cluster.apply(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": {"nodeName": "n1"}, "status": status}));
         }
         cluster.run();

@@ -2,8 +2,7 @@
 //!
 //! Levels, controls and messages match Kubernetes 1.37 (`k8s.io/pod-security-admission/policy`), so
 //! its documentation applies. Features that Quorate allows in no namespace (the host's memory
-//! segments, unsafe sysctls, custom SELinux labels) are rejected by schema validation and need no
-//! control here.
+//! segments, unsafe sysctls) are rejected by schema validation and need no control here.
 //!
 //! Invariant: each level forbids everything that the previous level forbids, and an invalid
 //! `enforce` label means the strictest level.
@@ -163,6 +162,7 @@ const CONTROLS: &[Control] = &[
     Control { name: "hostPort", levels: BOTH, violation: host_ports },
     Control { name: "probe or lifecycle host", levels: BOTH, violation: probe_hosts },
     Control { name: "privileged", levels: BOTH, violation: privileged },
+    Control { name: "seLinuxOptions", levels: BOTH, violation: selinux_options },
     Control { name: "seccompProfile", levels: BASELINE, violation: unconfined_by_seccomp },
     Control { name: "allowPrivilegeEscalation != false", levels: RESTRICTED, violation: escalation },
     Control { name: "unrestricted capabilities", levels: RESTRICTED, violation: unrestricted_capabilities },
@@ -188,6 +188,9 @@ const DEFAULT_CAPABILITIES: &[&str] = &[
     "SETUID",
     "SYS_CHROOT",
 ];
+
+/// SELinux types that confine a container.
+const CONFINED_SELINUX_TYPES: &[&str] = &["container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
 fn host_namespaces(spec: &Value) -> Option<String> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| spec[*field] == true);
@@ -269,6 +272,23 @@ fn run_as_user(spec: &Value) -> Option<String> {
 fn unconfined_by_apparmor(spec: &Value) -> Option<String> {
     let breaks = |owner: &Value| context(owner, "appArmorProfile")["type"] == "Unconfined";
     explicit_violation(spec, breaks, r#"must not set AppArmor profile type to "Unconfined""#)
+}
+
+fn selinux_options(spec: &Value) -> Option<String> {
+    fn option<'a>(owner: &'a Value, name: &str) -> Option<&'a str> {
+        context(owner, "seLinuxOptions")[name].as_str().filter(|value| !value.is_empty())
+    }
+    fn forbidden_type(owner: &Value) -> Option<&str> {
+        option(owner, "type").filter(|name| !CONFINED_SELINUX_TYPES.contains(name))
+    }
+    let owners = || containers(spec).chain([spec]);
+    let types: BTreeSet<_> = owners().filter_map(forbidden_type).map(quoted).collect();
+    let plural = if types.len() == 1 { "" } else { "s" };
+    let types = (!types.is_empty()).then(|| format!("type{plural} {}", Vec::from_iter(types).join(", ")));
+    let identities = ["user", "role"].into_iter().filter(|name| owners().any(|owner| option(owner, name).is_some()));
+    let details: Vec<_> = types.into_iter().chain(identities.map(|name| format!("{name} may not be set"))).collect();
+    let breaks = |owner: &Value| forbidden_type(owner).or(option(owner, "user")).or(option(owner, "role")).is_some();
+    explicit_violation(spec, breaks, &format!("set forbidden securityContext.seLinuxOptions: {}", details.join("; ")))
 }
 
 fn unconfined_by_seccomp(spec: &Value) -> Option<String> {

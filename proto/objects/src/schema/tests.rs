@@ -250,13 +250,13 @@ fn secret_data_must_be_base64() {
 
 #[test]
 fn unsupported_field_is_rejected_with_reason() {
-    let context = json!({"procMount": "Unmasked", "seLinuxOptions": {"level": "s0"}});
+    let context = json!({"procMount": "Unmasked", "windowsOptions": {"hostProcess": true}});
     assert_eq!(
         errors(&container(json!({ "securityContext": context }))),
         [
             "`spec.containers[0].securityContext.procMount: Unmasked` is not supported: /proc is always mounted \
              with the runtime's defaults",
-            "`spec.containers[0].securityContext.seLinuxOptions` is not supported: SELinux labels are not applied",
+            "`spec.containers[0].securityContext.windowsOptions` is not supported: all nodes run Linux",
         ]
     );
     let service =

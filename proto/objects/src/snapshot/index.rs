@@ -24,7 +24,7 @@ const SELECTABLE: [&Kind; 3] = [&PODS, &REPLICASETS, &CONTROLLERREVISIONS];
 /// A rare property by which objects can be listed without a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Flag {
-    /// A pod that its agent evicted.
+    /// A pod that its agent evicted or rejected.
     EvictedPod,
     /// A pod that uses the host's network or has a `hostPort`.
     HostPortPod,
@@ -37,7 +37,10 @@ impl Flag {
 
     fn is_set(self, Stored { key, object, .. }: &Stored) -> bool {
         match self {
-            Self::EvictedPod => PODS.matches_key(key) && object.as_pod().status().reason() == Some("Evicted"),
+            Self::EvictedPod => {
+                PODS.matches_key(key)
+                    && matches!(object.as_pod().status().reason(), Some("Evicted" | crate::pod::HOST_PORT_CONFLICT))
+            }
             Self::HostPortPod => PODS.matches_key(key) && uses_host_ports(object),
             Self::LoadBalancer => SERVICES.matches_key(key) && object.text(&["spec", "type"]) == Some("LoadBalancer"),
         }

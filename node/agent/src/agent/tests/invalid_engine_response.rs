@@ -78,6 +78,7 @@ async fn invalid_responses_count_as_engine_unavailable() {
             pod_range: "10.214.0.0/24".parse().unwrap(),
             devices: vec![],
             seccomp: dir.path().join("seccomp"),
+            logs: dir.path().join("log"),
         };
         let runtime = Docker::new(config, Arc::new(FakeTls));
         // Treating the response as "no containers" or "no such image" would cause them to be

@@ -2,12 +2,6 @@
 
 use super::*;
 
-fn failure_reason(store: &FakeStore, pod: &str) -> (String, String) {
-    let status = store.status(pod).unwrap_or_default();
-    let text = |field: &str| status[field].as_str().unwrap_or_default().to_owned();
-    if text("phase") == "Failed" { (text("reason"), text("message")) } else { Default::default() }
-}
-
 #[tokio::test(start_paused = true)]
 async fn pod_over_ephemeral_storage_limit_is_evicted() {
     let sim = sim();

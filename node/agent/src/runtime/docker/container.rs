@@ -3,8 +3,10 @@
 pub(crate) mod cache;
 pub(crate) mod convert;
 mod list;
+pub(crate) mod log_links;
 pub(crate) mod oom_score;
 pub(crate) mod post_start_marker;
 pub(crate) mod security_profile;
+pub(crate) mod selinux;
 pub(crate) mod stats;
 pub(crate) mod termination_message;

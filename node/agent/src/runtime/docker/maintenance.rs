@@ -46,8 +46,8 @@ impl Docker {
         })
     }
 
-    /// Removes Quorate's containers, pod network, sandbox images and ownership tags. Idempotent.
-    /// Returns the number of containers removed.
+    /// Removes Quorate's containers, log links, pod network, sandbox images and ownership tags.
+    /// Idempotent. Returns the number of containers removed.
     ///
     /// # Errors
     /// Fails if the engine does not respond, or another container is attached to the pod network.
@@ -65,6 +65,7 @@ impl Docker {
         for id in containers.iter().filter_map(|container| container.id.as_deref()) {
             self.remove_container(id).await?;
         }
+        self.sweep_log_links().await?;
         ignore_not_found(self.remove_pod_network().await)?;
         self.remove_own_tags().await?;
         Ok(containers.len())

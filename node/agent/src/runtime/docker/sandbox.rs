@@ -51,6 +51,9 @@ use crate::runtime::{LogOptions, Runtime as _, RuntimeError, SandboxSpec, ipam, 
 /// The line that a sandbox prints once its network is ready. Any other output is an error message.
 const READY: &str = "ready";
 
+/// A directory that exists only if the kernel supports IPv6.
+const IPV6_SYSCTLS: &str = "/proc/sys/net/ipv6";
+
 /// In-memory state for starting sandboxes.
 #[derive(Debug, Default)]
 pub(super) struct SandboxState {
@@ -102,6 +105,11 @@ impl Docker {
             let node = read_node_file(etc_hosts::FILE).await?;
             sandbox.hosts.splice(..0, etc_hosts::entries(&node));
         }
+        if !sandbox.host_network && Path::new(IPV6_SYSCTLS).exists() {
+            // Both kinds of network setup disable IPv6 on all interfaces before they apply the
+            // pod's sysctls. As in Kubernetes, the loopback interface keeps `::1`.
+            sandbox.sysctls.insert("net.ipv6.conf.lo.disable_ipv6".to_owned(), "0".to_owned());
+        }
         let sandbox = &sandbox;
         if sandbox.host_network {
             return self.launch_sandbox_in(sandbox, SandboxNetwork::Host).await;
@@ -129,7 +137,8 @@ impl Docker {
     }
 
     async fn launch_sandbox_in(&self, sandbox: &SandboxSpec, network: SandboxNetwork) -> Result<(), RuntimeError> {
-        let body = self.with_sandbox_image(convert::sandbox_body(sandbox, network, &self.config, self.oom_floor));
+        let mut body = self.with_sandbox_image(convert::sandbox_body(sandbox, network, &self.config, self.oom_floor));
+        self.label_sandbox(&mut body, &sandbox.selinux);
         let id = self.create_or_replace(&name("POD", &sandbox.pod, sandbox.attempt), body).await?;
         let started = async {
             self.run_container(&id).await?;

@@ -125,6 +125,7 @@ impl TestEngine {
                 .unwrap(),
             devices: vec![dir.path().join("cdi")],
             seccomp: dir.path().join("seccomp"),
+            logs: dir.path().join("log"),
         };
         let runtime = Arc::new(docker(config.clone()));
         let busybox = std::fs::read(BUSYBOX).expect("the Debian package busybox-static is needed");
@@ -139,6 +140,11 @@ impl TestEngine {
     /// Clamps an OOM score to what this machine allows.
     pub(crate) fn oom_score(&self, requested: i64) -> i64 {
         requested.max(self.runtime.oom_floor)
+    }
+
+    /// Makes the runtime treat the engine as one with SELinux support, until it next queries it.
+    pub(crate) fn assume_selinux(&self) {
+        self.runtime.selinux.store(true, Ordering::Relaxed);
     }
 
     /// Returns a raw client for queries that the runtime does not offer.
@@ -187,6 +193,7 @@ fn mock_config(dir: &Path) -> Config {
         pod_range: "10.214.0.0/24".parse().unwrap(),
         devices: vec![],
         seccomp: dir.join("seccomp"),
+        logs: dir.join("log"),
     }
 }
 

@@ -15,6 +15,10 @@ use crate::{
     sync::{lifecycle_hook, pod_state::PodState},
 };
 
+/// Maximum time that an evicted pod keeps its data while its status is not stored. A node with a
+/// full disk cannot apply that write until the data is gone.
+const EVICTED_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Plans the cleanup of containers whose pod is no longer bound to this node.
 pub(crate) fn plan_orphan(observed: &[&Container], memory: &PodState, context: Context<'_>) -> PodPlan {
     let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
@@ -47,6 +51,7 @@ pub(super) fn plan_deletion(
     // Time that passed before the grace period was shortened does not count against it.
     let waited = memory.stopping.unwrap_or(context.now).since(memory.grace_shortened_at.unwrap_or(since));
     let grace = bound.grace().saturating_sub(waited.min(drain));
+    let grace = memory.termination.as_ref().and_then(|ending| ending.grace).map_or(grace, |limit| grace.min(limit));
     stop_in_order(bound, observed, memory, grace, None, context, &mut plan);
     remove_all(observed, memory, context, &mut plan);
     plan
@@ -56,7 +61,7 @@ pub(super) fn plan_deletion(
 ///
 /// Running containers are stopped. Once the terminal phase is stored, the sandbox is removed and
 /// then the volumes. The containers are kept for their logs until garbage collection
-/// ([`crate::image::gc`]) needs the space, unless the pod was evicted for its disk usage.
+/// ([`crate::image::gc`]) needs the space, unless the pod was evicted.
 pub(super) fn plan_termination(
     bound: &BoundPod,
     observed: &[&Container],
@@ -68,10 +73,22 @@ pub(super) fn plan_termination(
     stop_in_order(bound, observed, memory, grace, None, context, &mut plan);
     // The status omits the termination reason while an action is in flight, so start none until
     // that reason is stored.
-    if running(observed).next().is_some() || !context.busy.is_empty() || !bound.is_finished() {
+    if running(observed).next().is_some() || !context.busy.is_empty() {
         return plan;
     }
-    let evicted = PodStatus::new(&bound.status).reason() == Some("Evicted");
+    let reason = memory.termination.as_ref().map(|ending| ending.reason);
+    let evicted = reason.or(PodStatus::new(&bound.status).reason()) == Some("Evicted");
+    if !bound.is_finished() {
+        if !evicted {
+            return plan;
+        }
+        let deadline = plan.stopping.unwrap_or(context.now) + EVICTED_STATUS_TIMEOUT;
+        if context.now < deadline || !memory.has_failed() {
+            // The status is computed after this plan, so a later pass finds it.
+            plan.wake(deadline.max(context.now + Duration::from_secs(1)));
+            return plan;
+        }
+    }
     for container in observed.iter().filter(|container| evicted || container.role == Role::Sandbox) {
         plan.push_action(context, Action::Remove { id: container.id.clone() });
     }

@@ -464,7 +464,12 @@ fn replaced_container_restarts_but_finished_one_does_not() {
 
 #[test]
 fn evicted_pod_is_stopped_and_fully_removed() {
-    let termination = Termination { reason: "Evicted", message: String::new(), grace: Some(Duration::from_secs(1)) };
+    let termination = Termination {
+        reason: "Evicted",
+        message: String::new(),
+        grace: Some(Duration::from_secs(1)),
+        is_disruption: false,
+    };
     let mut evicted = case(single_container("Always")).with_sandbox().container("a", 0, running());
     evicted.memory.termination = Some(termination.clone());
     let plan = evicted.plan();

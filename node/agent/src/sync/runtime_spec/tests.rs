@@ -106,6 +106,7 @@ fn sub_path_cannot_escape_volume() {
         create_sub_path: !is_file_volume,
         target: "/m".into(),
         read_only: is_file_volume,
+        relabel: Relabel::Private,
         ..Mount::default()
     };
     assert_eq!(build_spec(spec("site", "index.html")).unwrap().mounts, [mount("/v/site", "index.html", true)]);
@@ -281,4 +282,34 @@ fn label_change_updates_only_downward_api_volumes() {
         assert_eq!(version(&volume, "shop") == version(&volume, "till"), stays, "{volume}");
         assert_eq!(version(&volume, "shop"), version(&volume, "shop"));
     }
+}
+
+#[test]
+fn host_path_is_never_relabelled() {
+    let relabel = |mut volume: serde_json::Value, options: serde_json::Value| {
+        volume["name"] = json!("data");
+        let container = json!({"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/m"}]});
+        let spec =
+            json!({"securityContext": {"seLinuxOptions": options}, "volumes": [volume], "containers": [container]});
+        build_spec(spec).unwrap().mounts[0].relabel
+    };
+    for (volume, expected) in [
+        (json!({"hostPath": {"path": "/srv"}}), [Relabel::Never; 2]),
+        (json!({"emptyDir": {}}), [Relabel::Private; 2]),
+        (json!({"persistentVolumeClaim": {"claimName": "db"}}), [Relabel::Shared, Relabel::Private]),
+    ] {
+        let options = [json!({"level": ""}), json!({"level": "s0:c1,c2"})];
+        assert_eq!(options.map(|options| relabel(volume.clone(), options)), expected, "{volume}");
+    }
+}
+
+#[test]
+fn container_selinux_options_replace_those_of_pod() {
+    let label = |own: serde_json::Value| {
+        let containers = json!([{"name": "c", "securityContext": {"seLinuxOptions": own}}]);
+        let spec = json!({"securityContext": {"seLinuxOptions": {"type": "web_t"}}, "containers": containers});
+        build_spec(spec).unwrap().selinux
+    };
+    assert_eq!(label(json!(null)), SeLinuxLabel { type_: Some("web_t".into()), ..SeLinuxLabel::default() });
+    assert_eq!(label(json!({"level": "s0"})), SeLinuxLabel { level: Some("s0".into()), ..SeLinuxLabel::default() });
 }

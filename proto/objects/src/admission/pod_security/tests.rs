@@ -40,6 +40,21 @@ fn plain_pod_is_baseline_and_hardened_pod_is_restricted() {
 }
 
 #[test]
+fn baseline_allows_only_confined_selinux_labels() {
+    let check = |pod: Value, container: Value| {
+        let containers = json!([{"name": "a", "securityContext": {"seLinuxOptions": container}}]);
+        let spec = json!({"securityContext": {"seLinuxOptions": pod}, "containers": containers});
+        violations(SecurityLevel::Baseline, &spec)
+    };
+    assert_eq!(check(json!({"level": "s0:c1,c2", "user": ""}), json!({"type": "container_init_t"})), "nothing");
+    assert_eq!(
+        check(json!({"type": "spc_t"}), json!({"user": "system_u", "role": "system_r"})),
+        "PodSecurity \"baseline:latest\": seLinuxOptions (pod and container \"a\" set forbidden \
+         securityContext.seLinuxOptions: type \"spc_t\"; user may not be set; role may not be set)"
+    );
+}
+
+#[test]
 fn baseline_forbids_container_escapes() {
     let spec = json!({
         "hostNetwork": true, "hostPID": true,
@@ -193,12 +208,10 @@ fn fields_without_control_are_rejected_by_schema() {
         ("spec.ephemeralContainers", &[]),
         ("spec.hostUsers", &["true"]),
         ("spec.securityContext.appArmorProfile.type", profiles),
-        ("spec.securityContext.seLinuxOptions", &[]),
         ("spec.securityContext.seccompProfile.type", profiles),
         ("spec.securityContext.windowsOptions", &[]),
         ("spec.containers[].securityContext.appArmorProfile.type", profiles),
         ("spec.containers[].securityContext.procMount", &["Default"]),
-        ("spec.containers[].securityContext.seLinuxOptions", &[]),
         ("spec.containers[].securityContext.seccompProfile.type", profiles),
         ("spec.containers[].securityContext.windowsOptions", &[]),
     ] {

@@ -212,6 +212,12 @@ impl ContainerCache {
         self.rows.values().filter_map(|row| row.entry.as_ref()?.container.clone()).collect()
     }
 
+    /// Returns the cached pod containers, each with the path of its log if that is known.
+    pub(crate) fn logs(&self) -> impl Iterator<Item = (&Container, Option<&Path>)> {
+        let entries = self.rows.values().filter_map(|row| row.entry.as_ref());
+        entries.filter_map(|entry| Some((entry.container.as_ref()?, entry.log.as_deref())))
+    }
+
     /// Returns whether any pod is known to have an address in the pod network.
     pub(crate) fn has_address(&self) -> bool {
         let address = |row: &Row| row.valid_entry()?.container.as_ref()?.address;

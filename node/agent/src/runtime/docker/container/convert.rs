@@ -66,6 +66,8 @@ const POD_CONTAINER: &str = "POD";
 const SANDBOX_STOP_TIMEOUT: i64 = 10;
 /// The minimum CPU shares, since a sandbox is idle.
 const SANDBOX_CPU_SHARES: i64 = 2;
+/// Millicores that are reserved for the operating system, the engine and the daemon.
+const RESERVED_CPU: u32 = 100;
 /// Log rotation options. By default, the engine does not limit log size.
 const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
 
@@ -507,6 +509,7 @@ pub(crate) fn info(info: SystemInfo, storage: u64, devices: &Devices) -> Runtime
         kernel: info.kernel_version.unwrap_or_default(),
         os_image: info.operating_system.unwrap_or_default(),
         cpus: info.ncpu.and_then(|count| u32::try_from(count).ok()).unwrap_or_default(),
+        reserved_cpu: RESERVED_CPU,
         memory: info.mem_total.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or_default(),
         storage,
         devices: devices.offered.keys().cloned().collect(),
@@ -551,6 +554,7 @@ mod tests {
             pod_range: "10.214.1.0/24".parse().unwrap(),
             devices: vec![],
             seccomp: "/var/lib/quorate/seccomp".into(),
+            logs: "/var/log".into(),
         }
     }
 
@@ -569,6 +573,7 @@ mod tests {
             hosts: vec![("db".into(), "10.0.0.9".into())],
             sysctls: sysctls.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             share_processes: false,
+            selinux: crate::runtime::SeLinuxLabel::default(),
         };
         let created = |spec: &SandboxSpec, network| {
             let body = sandbox_body(spec, network, &config(), 0);

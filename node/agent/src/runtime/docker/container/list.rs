@@ -28,6 +28,7 @@ impl Docker {
         if refresh.only.as_ref().is_none_or(|only| !only.is_empty()) {
             self.refresh_cache(&refresh).await?;
             lock(&self.cache).finish_refresh(&refresh);
+            self.reconcile_log_links().await?;
         }
         Ok(lock(&self.cache).containers())
     }

@@ -40,6 +40,7 @@ async fn container(engine: &TestEngine, change: impl FnOnce(&mut ContainerSpec),
         hosts: Vec::new(),
         sysctls: std::collections::BTreeMap::new(),
         share_processes: false,
+        selinux: crate::runtime::SeLinuxLabel::default(),
     };
     engine.runtime.start_sandbox(&sandbox).await.unwrap();
     let sandbox = engine.runtime.list().await.unwrap().remove(0).id;

@@ -1,8 +1,8 @@
 //! The host ports of pods, and conflicts between them.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
 
-use quorate_objects::{
+use crate::{
     accessors::Container,
     endpoints::{self, Protocol},
     object::Object,
@@ -10,8 +10,9 @@ use quorate_objects::{
 
 /// A host port of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct HostPort {
-    pub(crate) number: u64,
+pub struct HostPort {
+    /// The port number.
+    pub number: u64,
     protocol: String,
     /// The `hostIP`, or `None` for all addresses.
     address: Option<Ipv4Addr>,
@@ -19,23 +20,32 @@ pub(crate) struct HostPort {
 
 impl HostPort {
     /// Returns whether the two ports cannot be used on the same node.
-    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
+    #[must_use]
+    pub fn conflicts_with(&self, other: &Self) -> bool {
         let apart = matches!((self.address, other.address), (Some(one), Some(two)) if one != two);
         (self.number, &self.protocol) == (other.number, &other.protocol) && !apart
     }
 
     /// Returns the protocol and number for comparison with Service ports, or `None` if the port is
     /// bound to loopback.
-    pub(crate) fn external_port(&self) -> Option<(Protocol, u16)> {
+    #[must_use]
+    pub fn external_port(&self) -> Option<(Protocol, u16)> {
         let is_loopback = self.address.is_some_and(|address| address.is_loopback());
         let port = (endpoints::protocol(Some(&self.protocol))?, u16::try_from(self.number).ok()?);
         (!is_loopback).then_some(port)
     }
 }
 
+impl fmt::Display for HostPort {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}/{}", self.number, self.protocol)
+    }
+}
+
 /// Returns the host ports of a pod's containers and sidecars. With `hostNetwork`, every container
 /// port is a host port.
-pub(crate) fn host_ports(pod: &Object) -> BTreeSet<HostPort> {
+#[must_use]
+pub fn host_ports(pod: &Object) -> BTreeSet<HostPort> {
     let spec = pod.as_pod().spec();
     let is_set = |number: &u64| *number > 0;
     spec.long_running_containers()

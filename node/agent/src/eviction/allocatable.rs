@@ -1,0 +1,35 @@
+//! Node allocatable: the capacity that remains for pods after the system's reservation (pure).
+//!
+//! Only the scheduler and resizes use these amounts. A node whose pods already request more keeps
+//! all of them.
+
+use super::node_pressure::{MEMORY_THRESHOLD, disk_threshold};
+use crate::runtime::RuntimeInfo;
+
+/// Lower and upper bound of the memory for the operating system, the runtime and the daemon.
+const SYSTEM_MEMORY: (u64, u64) = (256 << 20, 2 << 30);
+
+/// The resources that pods may request on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Allocatable {
+    /// CPU in millicores.
+    pub cpu: u32,
+    /// Memory in bytes.
+    pub memory: u64,
+    /// Ephemeral storage in bytes.
+    pub storage: u64,
+}
+
+impl Allocatable {
+    /// Subtracts the system's reservation and the pressure thresholds from a machine's capacity, so
+    /// that pods within their requests cause no pressure.
+    #[must_use]
+    pub fn from_info(info: &RuntimeInfo) -> Self {
+        let system_memory = (info.memory / 20).clamp(SYSTEM_MEMORY.0, SYSTEM_MEMORY.1).min(info.memory / 4);
+        Self {
+            cpu: info.cpus.saturating_mul(1000).saturating_sub(info.reserved_cpu),
+            memory: info.memory.saturating_sub(system_memory + MEMORY_THRESHOLD),
+            storage: info.storage - disk_threshold(info.storage),
+        }
+    }
+}

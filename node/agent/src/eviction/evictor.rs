@@ -1,0 +1,159 @@
+//! The task that evicts pods while the node is short of a resource.
+//!
+//! Pod usage is measured only during a shortage. As in the kubelet, unused images are reclaimed
+//! before a pod is evicted for disk space, and evictions ignore disruption budgets.
+//!
+//! Invariant: one pod is evicted at a time for each resource. The next decision uses a sample that
+//! was taken after the victim released the resource, or after the cleanup timeout.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use quorate_objects::{kinds::PODS, snapshot::Snapshot};
+use tokio::sync::{Notify, mpsc, watch};
+
+pub(crate) use super::policy::{Eviction, Resource};
+use super::policy::{Shortage, Thresholds, choose_victim};
+use crate::{
+    pod::BoundPod,
+    runtime::{AvailableResources, Container, PodRef, Runtime, RuntimeError},
+};
+
+/// Maximum wait for a victim to release its resources.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between checks of a victim's cleanup.
+const CLEANUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of pods that are measured concurrently.
+const MAX_CONCURRENT_MEASUREMENTS: usize = 8;
+
+/// Evicts pods for one resource.
+pub(crate) struct Evictor {
+    pub(crate) resource: Resource,
+    pub(crate) node: String,
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    /// Starts image garbage collection.
+    pub(crate) reclaim_images: Arc<Notify>,
+}
+
+impl Evictor {
+    /// Sends an eviction whenever a sample shows a shortage. Returns when either channel closes.
+    pub(crate) async fn run<M: From<Eviction>>(
+        self,
+        mut samples: watch::Receiver<AvailableResources>,
+        evictions: mpsc::Sender<M>,
+    ) {
+        let (mut thresholds, mut has_reclaimed) = (Thresholds::default(), false);
+        while samples.changed().await.is_ok() {
+            let sample = samples.borrow_and_update().clone();
+            let shortages = thresholds.observe(self.resource, &sample);
+            let holds_images = |shortage: &Shortage| sample.volume_disk.as_ref() != Some(&shortage.disk);
+            let may_reclaim = self.resource == Resource::Disk && shortages.iter().any(holds_images);
+            let is_onset = may_reclaim && !has_reclaimed;
+            has_reclaimed = may_reclaim;
+            if is_onset {
+                self.reclaim_images.notify_one();
+                continue;
+            }
+            let Some(eviction) = self.find_victim(&shortages, &sample).await else { continue };
+            // Measuring may take long, and the shortage may have ended meanwhile.
+            if thresholds.observe(self.resource, &samples.borrow()).is_empty() {
+                continue;
+            }
+            let uid = eviction.uid.clone();
+            if evictions.send(eviction.into()).await.is_err() {
+                return;
+            }
+            if tokio::time::timeout(CLEANUP_TIMEOUT, self.wait_for_cleanup(&uid)).await.is_err() {
+                tracing::warn!(%uid, "evicted pod has not released its resources yet");
+            }
+            samples.mark_unchanged();
+        }
+    }
+
+    async fn find_victim(&self, shortages: &[Shortage], sample: &AvailableResources) -> Option<Eviction> {
+        for shortage in shortages {
+            match self.measure_pods(shortage, sample).await {
+                Ok(pods) => {
+                    if let Some(eviction) = choose_victim(shortage, &pods) {
+                        return Some(eviction);
+                    }
+                }
+                Err(error) => tracing::debug!(%error, "failed to list the candidates for eviction"),
+            }
+        }
+        None
+    }
+
+    /// Returns the running pods with their usage. A pod that cannot be measured is omitted.
+    async fn measure_pods(
+        &self,
+        shortage: &Shortage,
+        sample: &AvailableResources,
+    ) -> Result<Vec<(BoundPod, u64)>, RuntimeError> {
+        let mut running: BTreeMap<PodRef, Vec<String>> = BTreeMap::new();
+        for container in self.runtime.list().await?.into_iter().filter(Container::is_running) {
+            let ids = container.is_running_workload().then_some(container.id);
+            running.entry(container.pod).or_default().extend(ids);
+        }
+        // A pod in `CrashLoopBackOff` has only a sandbox. It holds data but no memory.
+        running.retain(|_, ids| self.resource == Resource::Disk || !ids.is_empty());
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let mut measurements = Vec::new();
+        for (reference, ids) in running {
+            let stored = snapshot.find(&PODS, Some(&reference.namespace), &reference.name);
+            let stored = stored.filter(|stored| stored.object.uid() == reference.uid);
+            let pod = stored.and_then(|stored| BoundPod::from_stored(stored, &self.node));
+            let Some(pod) = pod.filter(|pod| !pod.is_finished()) else { continue };
+            measurements.push(async move {
+                let usage = match self.resource {
+                    Resource::Memory => self.memory_usage(&ids).await,
+                    Resource::Disk => self.disk_usage(&reference, &shortage.disk, sample).await,
+                };
+                let log =
+                    |error: &RuntimeError| tracing::debug!(pod = %reference.name, %error, "failed to measure pod");
+                usage.inspect_err(log).ok().map(|usage| (pod, usage))
+            });
+        }
+        let measured: Vec<_> = stream::iter(measurements).buffered(MAX_CONCURRENT_MEASUREMENTS).collect().await;
+        Ok(measured.into_iter().flatten().collect())
+    }
+
+    async fn memory_usage(&self, containers: &[String]) -> Result<u64, RuntimeError> {
+        let mut total = 0;
+        for id in containers {
+            match self.runtime.container_stats(id).await {
+                // The container has exited since the listing.
+                Err(RuntimeError::NotFound(_)) => {}
+                stats => total += stats?.memory,
+            }
+        }
+        Ok(total)
+    }
+
+    /// Returns the part of a pod's ephemeral storage that is on `disk`.
+    async fn disk_usage(&self, pod: &PodRef, disk: &str, sample: &AvailableResources) -> Result<u64, RuntimeError> {
+        let usage = self.runtime.usage(pod).await?;
+        let (volumes, containers): (u64, u64) = (usage.volumes.values().sum(), usage.containers.values().sum());
+        Ok(match sample.volume_disk.as_deref() {
+            None => volumes + containers,
+            Some(volume_disk) if volume_disk == disk => volumes,
+            Some(_) => containers,
+        })
+    }
+
+    async fn wait_for_cleanup(&self, uid: &str) {
+        // An error means that the runtime is unavailable, which the sync loop reports.
+        while self.holds_resource(uid).await.unwrap_or(true) {
+            tokio::time::sleep(CLEANUP_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn holds_resource(&self, uid: &str) -> Result<bool, RuntimeError> {
+        let holds = |container: &Container| self.resource == Resource::Disk || container.is_running();
+        let in_container =
+            self.runtime.list().await?.iter().any(|container| container.pod.uid == uid && holds(container));
+        // A volume holds memory too if it is a tmpfs.
+        Ok(in_container || self.runtime.pods_with_volumes().await?.iter().any(|pod| pod == uid))
+    }
+}

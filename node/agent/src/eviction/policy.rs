@@ -1,0 +1,176 @@
+//! Node-pressure eviction policy: the thresholds and the choice of a victim (pure).
+//!
+//! The ranking is the kubelet's. Pods that exceed their request come first, then those with lower
+//! priority, then those with more usage above their request. Critical pods are never evicted.
+//!
+//! Two rules keep the agent from emptying a node whose disk is filled by something other than pods.
+//! The disk threshold is lower than that of the `DiskPressure` condition, and a pod that holds
+//! almost no data is not evicted for disk space.
+//!
+//! Invariant: a shortage that precedes the agent's start causes no eviction until the remainder
+//! halves or falls below a tenth of the threshold. An upgrade therefore leaves running pods alone.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use quorate_objects::pod::priority::MAX_USER_PRIORITY;
+
+use super::node_pressure::{MEMORY_THRESHOLD, format_bytes};
+use crate::{pod::BoundPod, runtime::AvailableResources};
+
+/// Upper bound of the disk threshold in bytes, which is otherwise 5% of the disk.
+const MAX_DISK_THRESHOLD: u64 = 2 << 30;
+/// Disk usage in bytes below which evicting a pod frees nothing worthwhile.
+const MIN_DISK_USAGE: u64 = 1 << 20;
+
+/// A resource whose shortage evicts pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resource {
+    /// The node's memory.
+    Memory,
+    /// Space on the disks that hold pods.
+    Disk,
+}
+
+impl Resource {
+    /// Returns the name under which pods request the resource.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Memory => "memory",
+            Self::Disk => "ephemeral-storage",
+        }
+    }
+}
+
+/// A resource that is below its eviction threshold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Shortage {
+    pub(super) resource: Resource,
+    /// The key of the disk in [`AvailableResources`]. Empty for memory.
+    pub(super) disk: String,
+    threshold: u64,
+    available: u64,
+}
+
+/// The eviction thresholds of one resource.
+#[derive(Debug, Default)]
+pub(super) struct Thresholds {
+    /// By disk: the reduced threshold that applies until the initial shortage has ended.
+    reduced: BTreeMap<String, Option<u64>>,
+}
+
+impl Thresholds {
+    /// Records a sample and returns the shortages of `resource`.
+    pub(super) fn observe(&mut self, resource: Resource, sample: &AvailableResources) -> Vec<Shortage> {
+        let signals: Vec<(&str, u64, u64)> = match resource {
+            Resource::Memory => sample.memory.iter().map(|available| ("", MEMORY_THRESHOLD, *available)).collect(),
+            Resource::Disk => {
+                let disks = sample.disks.iter();
+                disks.map(|(key, disk)| (key.as_str(), (disk.size / 20).min(MAX_DISK_THRESHOLD), disk.free)).collect()
+            }
+        };
+        let shortages = signals.into_iter().filter_map(|(disk, normal, available)| {
+            let reduced = self.reduced.entry(disk.to_owned()).or_insert(Some((available / 2).max(normal / 10)));
+            *reduced = reduced.filter(|_| available < normal);
+            let threshold = reduced.unwrap_or(normal);
+            (available < threshold).then(|| Shortage { resource, disk: disk.to_owned(), threshold, available })
+        });
+        shortages.collect()
+    }
+}
+
+/// The agent's decision to evict a pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Eviction {
+    /// The pod's UID.
+    pub(crate) uid: String,
+    /// The pod's `status.message`.
+    pub(crate) message: String,
+}
+
+/// Chooses the pod to evict, given each pod's usage of the scarce resource in bytes.
+pub(super) fn choose_victim(shortage: &Shortage, pods: &[(BoundPod, u64)]) -> Option<Eviction> {
+    let resource = shortage.resource.name();
+    let request = |pod: &BoundPod| pod.requests.get(resource).and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
+    let priority = |pod: &BoundPod| pod.spec.priority.unwrap_or(0);
+    let candidates = pods.iter().filter(|(pod, usage)| {
+        priority(pod) <= MAX_USER_PRIORITY && (shortage.resource == Resource::Memory || *usage >= MIN_DISK_USAGE)
+    });
+    let (pod, usage) = candidates.min_by_key(|(pod, usage)| {
+        let excess = i128::from(*usage) - i128::from(request(pod));
+        (excess <= 0, priority(pod), Reverse(excess))
+    })?;
+    let [threshold, available, usage, request] =
+        [shortage.threshold, shortage.available, *usage, request(pod)].map(format_bytes);
+    let message = format!(
+        "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. The pod \
+         was using {usage}, and its request is {request}."
+    );
+    Some(Eviction { uid: pod.reference.uid.clone(), message })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::{pod::tests::bound, runtime::DiskSpace};
+
+    /// Returns the order in which pods are evicted. Each is a name, a priority, a request and its
+    /// usage in MiB.
+    fn eviction_order(resource: Resource, pods: &[(&str, i32, u64, u64)]) -> Vec<String> {
+        let pod = |&(name, priority, request, usage): &(&str, i32, u64, u64)| {
+            let container = json!({"name": "c", "resources": {"requests": {resource.name(): format!("{request}Mi")}}});
+            (bound(name, json!({"priority": priority, "containers": [container]})), usage << 20)
+        };
+        let mut pods: Vec<_> = pods.iter().map(pod).collect();
+        let shortage = Shortage { resource, disk: String::new(), threshold: 1, available: 0 };
+        let next = || {
+            let uid = choose_victim(&shortage, &pods)?.uid;
+            let index = pods.iter().position(|(pod, _)| pod.reference.uid == uid)?;
+            Some(pods.remove(index).0.reference.name)
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn victims_are_ranked_by_request_priority_and_excess() {
+        let pods = [
+            ("critical", 2_000_000_000, 0, 9000),
+            ("within-far", -5, 4000, 3000),
+            ("within-near", -5, 100, 100),
+            ("over-important", 10, 0, 5000),
+            ("over-little", 0, 900, 910),
+            ("over-much", 0, 0, 50),
+        ];
+        for resource in [Resource::Memory, Resource::Disk] {
+            let expected = ["over-much", "over-little", "over-important", "within-near", "within-far"];
+            assert_eq!(eviction_order(resource, &pods), expected);
+        }
+    }
+
+    #[test]
+    fn pod_without_data_is_not_evicted_for_disk_space() {
+        assert_eq!(eviction_order(Resource::Disk, &[("idle", 0, 0, 0), ("writer", 9, 0, 1)]), ["writer"]);
+    }
+
+    /// Returns whether each successive amount of free space, in MiB, is a shortage.
+    fn disk_shortages<const N: usize>(size: u64, free: [u64; N]) -> [bool; N] {
+        let mut thresholds = Thresholds::default();
+        free.map(|free| {
+            let disks = [("/data".to_owned(), DiskSpace { size: size << 20, free: free << 20 })].into();
+            !thresholds.observe(Resource::Disk, &AvailableResources { disks, ..Default::default() }).is_empty()
+        })
+    }
+
+    #[test]
+    fn disk_threshold_is_five_percent_capped_at_2_gib() {
+        assert_eq!(disk_shortages(10_000, [5000, 500, 499]), [false, false, true]);
+        assert_eq!(disk_shortages(1_000_000, [5000, 2048, 2047]), [false, false, true]);
+    }
+
+    #[test]
+    fn shortage_at_startup_evicts_only_if_it_worsens() {
+        assert_eq!(disk_shortages(10_000, [400, 200, 199, 500, 499]), [false, false, true, false, true]);
+        assert_eq!(disk_shortages(10_000, [49]), [true], "a full disk should not disable eviction");
+    }
+}
