@@ -33,7 +33,7 @@ pub use self::{
     },
     field::Items,
     node::{ContainerImage, Node, NodeAddress, NodeSpec, NodeStatus, Taint},
-    pod::{Pod, PodSpec, PodStatus, Toleration, Volume},
+    pod::{HOST_PORT_CONFLICT, Pod, PodSpec, PodStatus, Toleration, Volume},
 };
 
 #[cfg(test)]

@@ -6,14 +6,11 @@ pub mod node_capacity;
 pub mod priority;
 pub mod resources;
 
-pub use crate::object::field_cache::LOST;
+pub use crate::{accessors::HOST_PORT_CONFLICT, object::field_cache::LOST};
 
 /// The not-ready reason of a node whose runtime is unresponsive and on which no pod container is
 /// running.
 pub const CONTAINERS_ENDED: &str = "ContainersEnded";
-
-/// The `status.reason` of a pod that its node rejected because a host port was in use.
-pub const HOST_PORT_CONFLICT: &str = "NodePorts";
 
 /// The annotation of a force-deleted pod. If its node fails, deletion does not wait for the node.
 pub const FORCED: &str = "quorate.dev/forced";

@@ -9,6 +9,9 @@ use serde_json::Value;
 use super::{Condition, Container, ContainerStatus, Items, field::Field};
 use crate::object::Object;
 
+/// The `status.reason` of a pod that its node rejected because a host port was in use.
+pub const HOST_PORT_CONFLICT: &str = "NodePorts";
+
 /// A view of an [`Object`] as a pod. Its predicates, node name and IP address come from the object's
 /// field cache, so they are cheap enough for a scan of all pods.
 #[derive(Debug, Clone, Copy)]

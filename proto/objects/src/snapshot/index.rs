@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::{Snapshot, Stored, term::Term};
 use crate::{
+    accessors::HOST_PORT_CONFLICT,
     kinds::{CONTROLLERREVISIONS, Kind, PODS, REPLICASETS, SERVICES},
     meta::selector::Selector,
     object::Object,
@@ -39,7 +40,7 @@ impl Flag {
         match self {
             Self::EvictedPod => {
                 PODS.matches_key(key)
-                    && matches!(object.as_pod().status().reason(), Some("Evicted" | crate::pod::HOST_PORT_CONFLICT))
+                    && matches!(object.as_pod().status().reason(), Some("Evicted" | HOST_PORT_CONFLICT))
             }
             Self::HostPortPod => PODS.matches_key(key) && uses_host_ports(object),
             Self::LoadBalancer => SERVICES.matches_key(key) && object.text(&["spec", "type"]) == Some("LoadBalancer"),
