@@ -38,8 +38,9 @@ use crate::{
     },
 };
 
-/// Maximum registration attempts when concurrent joins conflict.
-const MAX_ATTEMPTS: usize = 8;
+/// Maximum registration attempts when concurrent joins conflict. They compete for the same token
+/// and pod range, so only one of them succeeds in each round.
+const MAX_ATTEMPTS: usize = 64;
 
 /// The settings that a joining node receives with its identity. They are sent as JSON, so fields
 /// may be added.

@@ -43,7 +43,7 @@ pub fn malformed(because: impl std::fmt::Display) -> ApiError {
         .hint("use the same version of quorate on both machines")
 }
 
-/// A limit was exceeded: five attempts per minute and address, or 64 concurrent attempts.
+/// A limit was exceeded: five failed attempts per minute and address, or 64 concurrent attempts.
 pub(super) fn too_many(because: &str) -> ApiError {
     ApiError::new(Reason::TooManyRequests, WHAT, because).hint("wait a minute and try again")
 }

@@ -6,11 +6,17 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use quorate_proto::{clock::Clock, codec::cap, error::ApiError, ids::NodeId, limits::fair_share::FairShareLimiter};
+use quorate_proto::{
+    clock::Clock,
+    codec::cap,
+    error::{ApiError, Reason},
+    ids::NodeId,
+    limits::fair_share::FairShareLimiter,
+};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
@@ -33,7 +39,7 @@ pub(crate) struct Acceptor {
     admission: Arc<dyn JoinAdmission>,
     clock: Arc<dyn Clock>,
     connections: FairShareLimiter,
-    attempts: Mutex<JoinRateLimiter>,
+    failures: Mutex<JoinRateLimiter>,
     pending: FairShareLimiter,
 }
 
@@ -44,7 +50,7 @@ impl Acceptor {
             clock,
             connections: FairShareLimiter::new(MAX_JOIN_CONNECTIONS)
                 .with_max_per_address(MAX_JOIN_CONNECTIONS_PER_ADDRESS),
-            attempts: Mutex::default(),
+            failures: Mutex::default(),
             pending: FairShareLimiter::new(MAX_PENDING_JOINS),
         }
     }
@@ -66,6 +72,10 @@ impl Acceptor {
         };
         if let JoinResponse::Rejected(api_error) = &response {
             tracing::info!(%source, because = api_error.because, "rejected join request");
+            // Count only failures that the client caused, not an outage or an overload of the cluster.
+            if !matches!(api_error.reason, Reason::Unavailable | Reason::Timeout | Reason::TooManyRequests) {
+                self.lock_failures().record_failure(source.ip(), self.clock.now());
+            }
         }
         let deliver = async {
             stream.write_frame(&response, cap::CONTROL).await?;
@@ -80,6 +90,10 @@ impl Acceptor {
         CloseReason::Done.close(connection);
     }
 
+    fn lock_failures(&self) -> MutexGuard<'_, JoinRateLimiter> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn decide(
         &self,
         connection: &quinn::Connection,
@@ -87,10 +101,9 @@ impl Acceptor {
         node: Option<NodeId>,
         source: SocketAddr,
     ) -> Result<super::JoinGrantParts, ApiError> {
-        let allowed = self.attempts.lock().unwrap_or_else(PoisonError::into_inner).allow(source.ip(), self.clock.now());
-        if !allowed {
+        if !self.lock_failures().allows(source.ip(), self.clock.now()) {
             return Err(errors::too_many(
-                "rate limit exceeded: more than 5 join attempts per minute from this address",
+                "rate limit exceeded: 5 failed join attempts from this address within a minute",
             ));
         }
         let Some(_pending) = self.pending.try_acquire(source.ip()) else {

@@ -172,10 +172,10 @@ async fn join_errors_have_reason_cause_and_hint() {
     fake.tokens.lock().unwrap().get_mut(&token.id).unwrap().uses = 0;
     let (reason, spent) = because(join_as(&token, "n2", 5).await);
     assert_eq!((reason, spent.as_str()), (Reason::Forbidden, "the token has no uses left"));
-    // The five attempts above used up this minute's limit.
+    // The five failures above used up this minute's limit.
     let (reason, many) = because(join_as(&token, "n2", 6).await);
     assert_eq!(reason, Reason::TooManyRequests);
-    assert_eq!(many, "rate limit exceeded: more than 5 join attempts per minute from this address");
+    assert_eq!(many, "rate limit exceeded: 5 failed join attempts from this address within a minute");
     let (reason, other) = because(join_as(&foreign, "n2", 7).await);
     assert_eq!(reason, Reason::Unauthorized);
     assert!(other.starts_with("the address belongs to a different cluster than the token"), "{other}");
@@ -183,6 +183,17 @@ async fn join_errors_have_reason_cause_and_hint() {
     assert_eq!((reason, gone.as_str()), (Reason::Unavailable, "no member answered (127.0.0.1:9: no response)"));
     assert_eq!(because(join_as(&login, "n2", 9).await).0, Reason::BadRequest);
     assert_eq!(because(join_as(&blind, "n2", 10).await).1, "the token contains no member address");
+}
+
+#[tokio::test]
+async fn successful_joins_from_one_address_are_not_limited() {
+    let (_n1, fake, token) = cluster(1);
+    fake.tokens.lock().unwrap().get_mut(&token.id).unwrap().uses = 20;
+    for wave in [10..20, 20..30] {
+        let joins = wave.map(async |number| join_as(&token, &format!("n{number}"), number).await);
+        futures_util::future::try_join_all(joins).await.unwrap();
+    }
+    assert_eq!(fake.tokens.lock().unwrap()[&token.id].uses, 0);
 }
 
 #[tokio::test]

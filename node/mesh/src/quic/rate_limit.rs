@@ -1,52 +1,54 @@
 //! Rate limits and connection limits for unauthenticated peers (pure).
 //!
-//! Invariant: an address without recent attempts has no entry, so the limiter's own memory use is
+//! Invariant: an address without recent failures has no entry, so the limiter's own memory use is
 //! bounded.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use quorate_proto::clock::Instant;
 
-/// Maximum join attempts per address and minute.
-pub(crate) const JOINS_PER_MINUTE: usize = 5;
+/// Maximum failed join attempts per address and minute.
+pub(crate) const FAILED_JOINS_PER_MINUTE: usize = 5;
 /// Maximum number of joins in flight.
 pub(crate) const MAX_PENDING_JOINS: usize = 64;
 /// Maximum number of join connections, including idle ones.
 pub(crate) const MAX_JOIN_CONNECTIONS: usize = 256;
-/// Maximum join connections per address. It is slightly above the attempt limit, so that a client
-/// receives the rate limit error.
-pub(crate) const MAX_JOIN_CONNECTIONS_PER_ADDRESS: usize = 8;
+/// Maximum join connections per address. Machines behind NAT share an address and may all
+/// join at once.
+pub(crate) const MAX_JOIN_CONNECTIONS_PER_ADDRESS: usize = 32;
 /// Maximum connections per address, counted separately for unauthenticated peers and authenticated
 /// clients.
 pub(crate) const CONNECTIONS_PER_ADDRESS: usize = 64;
-/// Maximum number of addresses whose join attempts are tracked.
+/// Maximum number of addresses whose failed joins are tracked.
 const MAX_TRACKED_ADDRESSES: usize = 4096;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// A sliding-window rate limiter for join attempts, keyed by address.
+/// A sliding-window rate limiter for failed join attempts, keyed by address.
 #[derive(Debug, Default)]
 pub(crate) struct JoinRateLimiter {
     recent: BTreeMap<IpAddr, Vec<Instant>>,
 }
 
 impl JoinRateLimiter {
-    /// Records an attempt, or returns `false` if it exceeds the limit.
-    pub(crate) fn allow(&mut self, address: IpAddr, now: Instant) -> bool {
+    /// Returns whether an address may attempt a join. While the table is full, only the addresses
+    /// in it may, because the failures of others could not be counted.
+    pub(crate) fn allows(&mut self, address: IpAddr, now: Instant) -> bool {
         self.recent.retain(|_, times| {
             times.retain(|at| now.since(*at) < MINUTE);
             !times.is_empty()
         });
-        let known = self.recent.contains_key(&address);
-        if !known && self.recent.len() >= MAX_TRACKED_ADDRESSES {
-            return false;
+        match self.recent.get(&address) {
+            Some(failures) => failures.len() < FAILED_JOINS_PER_MINUTE,
+            None => self.recent.len() < MAX_TRACKED_ADDRESSES,
         }
-        let times = self.recent.entry(address).or_default();
-        let allowed = times.len() < JOINS_PER_MINUTE;
-        if allowed {
-            times.push(now);
+    }
+
+    /// Records a failed attempt, unless the address has reached its limit in the meantime.
+    pub(crate) fn record_failure(&mut self, address: IpAddr, now: Instant) {
+        if self.allows(address, now) {
+            self.recent.entry(address).or_default().push(now);
         }
-        allowed
     }
 }
 
@@ -58,20 +60,22 @@ mod tests {
     const CLIENT_B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
     #[test]
-    fn sixth_join_within_a_minute_is_rejected() {
-        let (mut attempts, start) = (JoinRateLimiter::default(), Instant::default());
-        for _ in 0..JOINS_PER_MINUTE {
-            assert!(attempts.allow(CLIENT_A, start));
+    fn five_failures_block_an_address_for_a_minute() {
+        let (mut limiter, start) = (JoinRateLimiter::default(), Instant::default());
+        for _ in 0..FAILED_JOINS_PER_MINUTE {
+            assert!(limiter.allows(CLIENT_A, start));
+            limiter.record_failure(CLIENT_A, start);
         }
-        assert!(!attempts.allow(CLIENT_A, start + MINUTE - Duration::from_nanos(1)));
-        assert!(attempts.allow(CLIENT_B, start), "other addresses must be unaffected");
-        assert!(attempts.allow(CLIENT_A, start + MINUTE));
+        assert!(!limiter.allows(CLIENT_A, start + MINUTE - Duration::from_nanos(1)));
+        assert!(limiter.allows(CLIENT_B, start), "other addresses must be unaffected");
+        assert!(limiter.allows(CLIENT_A, start + MINUTE));
     }
 
     #[test]
     fn tracked_addresses_are_bounded() {
-        let (mut attempts, start) = (JoinRateLimiter::default(), Instant::default());
-        let allowed = (0..10_000_u32).filter(|n| attempts.allow(IpAddr::V4((*n).into()), start)).count();
-        assert_eq!((allowed, attempts.recent.len()), (MAX_TRACKED_ADDRESSES, MAX_TRACKED_ADDRESSES));
+        let (mut limiter, start) = (JoinRateLimiter::default(), Instant::default());
+        (0..5_000_u32).for_each(|n| limiter.record_failure(IpAddr::V4(n.into()), start));
+        assert_eq!(limiter.recent.len(), MAX_TRACKED_ADDRESSES);
+        assert!(!limiter.allows(CLIENT_A, start));
     }
 }
