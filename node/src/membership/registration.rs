@@ -252,20 +252,21 @@ fn internal(because: &str) -> ApiError {
     ApiError::new(Reason::Internal, JOIN_FAILED, because)
 }
 
-/// Validates a node name. It must be an RFC 1123 label because it appears in DNS names.
+/// Validates a node name. It must be an RFC 1123 subdomain because it appears in DNS names, and at
+/// most 63 characters long because it is the value of the label `kubernetes.io/hostname`.
 ///
 /// # Errors
 /// Fails if the name is invalid. `what` describes the failed operation.
 pub fn check_name(name: &str, what: &str) -> Result<(), ApiError> {
     let fits = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_label =
-        (1..=63).contains(&name.len()) && name.bytes().all(fits) && !name.starts_with('-') && !name.ends_with('-');
-    if is_label {
+        |label: &str| !label.is_empty() && label.bytes().all(fits) && !label.starts_with('-') && !label.ends_with('-');
+    if name.len() <= 63 && name.split('.').all(is_label) {
         return Ok(());
     }
     let because = format!(
-        "invalid node name `{name}`: must be at most 63 lower-case letters, digits and `-`, and start and end with \
-         a letter or digit"
+        "invalid node name `{name}`: must be at most 63 lower-case letters, digits, `-` and `.`, and each part \
+         between dots must start and end with a letter or digit"
     );
     Err(ApiError::new(Reason::Invalid, what, because).hint("specify a name: --name n2"))
 }
@@ -428,6 +429,16 @@ mod tests {
         let mut snapshot = bootstrapped(1);
         assert_eq!(join(&mut snapshot, 2, "n1", 0).unwrap_err(), "a node named `n1` is already a member");
         assert!(join(&mut snapshot, 2, "N_2", 0).unwrap_err().starts_with("invalid node name `N_2`"));
+    }
+
+    #[test]
+    fn node_name_may_contain_dots() {
+        let mut snapshot = bootstrapped(1);
+        let name = "ip-10-0-0-7.eu-west-1.compute.internal";
+        assert_eq!(join(&mut snapshot, 2, name, 0).unwrap().name, name);
+        for invalid in ["", ".", "a.", ".a", "a..b", "a-.b", "a.-b", &format!("a.{}", "b".repeat(62))] {
+            assert!(check_name(invalid, JOIN_FAILED).is_err(), "{invalid}");
+        }
     }
 
     #[test]

@@ -89,7 +89,7 @@ pub(crate) fn local() -> BTreeSet<Ipv4Addr> {
 #[must_use]
 pub(crate) fn host_name() -> String {
     let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    name.map(|name| name.to_ascii_lowercase()).unwrap_or_default()
+    name.map(|name| name.trim_end_matches('.').to_ascii_lowercase()).unwrap_or_default()
 }
 
 /// Returns the dialable addresses for a listen address: the address itself, or this machine's
