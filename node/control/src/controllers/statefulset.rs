@@ -95,7 +95,8 @@ impl SetReconciler<'_> {
         let mut txn = revisions.save_and_prune(is_used);
         let mut budget = TxnBudget::for_owner(&set.object, self.state);
         let blocked_on = self.create_pods(&mut ordinals, &mut txn, &mut budget, decision);
-        if spec.parallel || blocked_on.is_none() {
+        let scale_down_blocked_on = if spec.parallel { None } else { ordinal::scale_down_blocker(&surplus) };
+        if spec.parallel || blocked_on.is_none() && scale_down_blocked_on.is_none() {
             self.delete_surplus(&mut surplus, &mut txn, &mut budget);
         }
         // Surplus pods stay while another pod is awaited, and that pod may need the new template to
@@ -112,10 +113,10 @@ impl SetReconciler<'_> {
         txn = budget.charge_quotas(txn);
 
         let counts = status::Counts::new(&ordinals, &surplus, revisions.latest.name());
-        for wait in ordinals.iter().filter_map(Ordinal::available_in) {
+        for wait in ordinals.iter().chain(&surplus).filter_map(Ordinal::available_in) {
             decision.wake_at(context.now + wait);
         }
-        if let Some(reason) = blocked_on.or_else(|| counts.pending_reason()) {
+        if let Some(reason) = blocked_on.or(scale_down_blocked_on).or_else(|| counts.pending_reason()) {
             decision.explain(&set.key, reason);
         }
         let changed = status::updated(&set.object, &counts, revisions.latest.name());

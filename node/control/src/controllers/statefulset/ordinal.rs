@@ -61,6 +61,17 @@ pub(super) fn desired_and_surplus<'a>(
     (ordinals, present.into_iter().map(|(number, pod)| ordinal(number, Some(pod))).collect())
 }
 
+/// Describes what an ordered scale-down is waiting for. As in Kubernetes, an unavailable pod is
+/// deleted only if all lower ordinals are available.
+pub(super) fn scale_down_blocker(surplus: &[Ordinal<'_>]) -> Option<String> {
+    let (highest, lower) = surplus.split_last()?;
+    if highest.is_available() || highest.active().is_none() {
+        return None;
+    }
+    let reason = lower.iter().find_map(Ordinal::blocking_reason)?;
+    Some(format!("{reason} before deleting pod {}", highest.name))
+}
+
 impl Ordinal<'_> {
     /// Records that this decision creates the pod.
     pub(super) fn mark_created(&mut self, revision: String) {

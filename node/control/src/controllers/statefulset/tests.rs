@@ -94,6 +94,27 @@ fn creates_pods_in_order_with_names_and_claims() {
 }
 
 #[test]
+fn ordered_scale_down_waits_for_lower_unready_pods() {
+    let mut cluster = cluster();
+    let key = cluster.apply(set(3, &json!({})));
+    cluster.run();
+    for name in ["web-0", "web-1", "web-2"] {
+        break_pod(&mut cluster, name);
+        cluster.patch(&pod_key(name), &json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}));
+    }
+    cluster.patch(&key, &json!({"spec": {"replicas": 0}}));
+    let decision = cluster.advance(120);
+    assert_eq!(cluster.active("web").len(), 3);
+    assert_eq!(decision.reasons[&key], "waiting for pod web-0 to become available before deleting pod web-2");
+
+    for name in ["web-0", "web-1"] {
+        cluster.patch(&pod_key(name), &json!({"metadata": {"annotations": {"test/broken": null}}}));
+    }
+    cluster.run();
+    assert_eq!(pod_lines(&cluster), [""; 0], "the lowest unavailable pod can be deleted");
+}
+
+#[test]
 fn deferred_first_pod_is_not_reported_as_failure() {
     let mut cluster = cluster();
     let mut large = set(1, &json!({}));
