@@ -2,7 +2,7 @@
 //!
 //! Invariant: each pod is skipped, is evicted, or blocks the drain of its node.
 
-use quorate_objects::{kinds::DAEMONSETS, object::Object};
+use quorate_objects::{kinds::DAEMONSETS, object::Object, persistent_volume};
 
 use super::namespaced_name;
 use crate::args::Drain;
@@ -11,7 +11,7 @@ use crate::args::Drain;
 #[derive(Debug, Default)]
 pub(super) struct FilteredPods {
     pub(super) to_evict: Vec<Object>,
-    /// Warnings about skipped pods and lost data.
+    /// Warnings about skipped pods, lost data and pods that cannot run elsewhere.
     pub(super) warnings: Vec<String>,
 }
 
@@ -34,6 +34,15 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
         }
         if has_local_data(&pod) && !has_ended {
             local.push(namespaced_name(&pod));
+        }
+        let claims: Vec<&str> = persistent_volume::claims(&pod).collect();
+        if !claims.is_empty() && !has_ended {
+            filtered.warnings.push(format!(
+                "pod {} cannot run on another node, because this node holds the only copy of its data ({}): it stays \
+                 down until the node is uncordoned",
+                namespaced_name(&pod),
+                claims.join(", ")
+            ));
         }
         filtered.to_evict.push(pod);
     }
