@@ -47,6 +47,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Hint for a request whose response was lost.
 const UNKNOWN_OUTCOME_HINT: &str = "the outcome is unknown; it is safe to retry";
 
+/// The clause with which a node of any release reports that one attempt had no effect.
+const NO_EFFECT_CLAUSE: &str = "; nothing was changed";
+
 /// The stream of responses to one request.
 pub(crate) type ResponseStream = BoxStream<'static, Result<Response, ApiError>>;
 
@@ -130,13 +133,17 @@ impl Client {
                 Ok(Ok(responses)) => responses,
                 // The transport has already exhausted its own retries.
                 Ok(Err(error)) => return Err(final_error(lost, error)),
-                Err(_) => return Err(final_error(lost, last.unwrap_or_else(|| self.timeout_error()))),
+                Err(_) => return Err(final_error(lost, last.unwrap_or_else(|| self.timeout_error(&request)))),
             };
             let error = match timeout_at(deadline, collect_responses(&request, responses)).await {
                 Ok(Ok(responses)) => return Ok(responses),
                 Ok(Err(error)) if is_retryable(&error) => error,
                 Ok(Err(error)) => return Err(final_error(lost, error)),
-                Err(_) => return Err(last.map_or_else(|| self.timeout_error(), |last| retry_timed_out(&request, last))),
+                Err(_) => {
+                    return Err(
+                        last.map_or_else(|| self.timeout_error(&request), |last| retry_timed_out(&request, last))
+                    );
+                }
             };
             if Instant::now() + backoff.delay() >= deadline {
                 return Err(final_error(lost, error));
@@ -149,10 +156,14 @@ impl Client {
         }
     }
 
-    fn timeout_error(&self) -> ApiError {
+    fn timeout_error(&self, request: &Request) -> ApiError {
+        let stale = match request {
+            Request::Get { .. } | Request::List(_) | Request::Watch(_) => "; `quorate get --stale` works without one",
+            _ => "",
+        };
         let because = format!("no response within {:?}", self.request_timeout);
         ApiError::new(Reason::Timeout, "the request to the cluster timed out", because)
-            .hint("run `quorate status` to check for a leader, or increase --request-timeout")
+            .hint(format!("increase --request-timeout, or run `quorate status` to check for a leader{stale}"))
     }
 
     /// Adds fallback endpoints. Returns the endpoint that responded last.
@@ -177,7 +188,7 @@ impl Client {
     pub(crate) async fn stream(&self, request: &Request) -> Result<ResponseStream, ApiError> {
         let responses = match timeout(self.request_timeout, self.transport.send(request)).await {
             Ok(responses) => responses?,
-            Err(_) => return Err(self.timeout_error()),
+            Err(_) => return Err(self.timeout_error(request)),
         };
         let results = responses.map(|response| match response {
             Ok(Response::Error(error)) => Err(error),
@@ -197,11 +208,11 @@ impl Client {
             ApiError::new(Reason::Timeout, what.clone(), because).hint("the operation may still be running in the pod")
         };
         let ended = lost("the node closed the stream early".to_owned());
-        let (input_sender, responses) =
-            match timeout(self.request_timeout, self.transport.connect(&Request::Connect(connect))).await {
-                Ok(connected) => connected?,
-                Err(_) => return Err(self.timeout_error()),
-            };
+        let request = Request::Connect(connect);
+        let (input_sender, responses) = match timeout(self.request_timeout, self.transport.connect(&request)).await {
+            Ok(connected) => connected?,
+            Err(_) => return Err(self.timeout_error(&request)),
+        };
         let results = responses.map(move |response| match response {
             Ok(Response::Error(error)) => Err(error),
             Ok(response) => Ok(response),
@@ -251,10 +262,15 @@ pub(crate) const fn is_retryable(error: &ApiError) -> bool {
 fn final_error(lost: Option<ApiError>, error: ApiError) -> ApiError {
     match lost {
         Some(lost) if matches!(error.reason, Reason::Unavailable | Reason::StorageFull) => {
-            ApiError { because: format!("{}; on retry: {}", lost.because, error.because), ..lost }
+            ApiError { because: format!("{}; on retry: {}", lost.because, attempt_cause(&error)), ..lost }
         }
         _ => error,
     }
+}
+
+/// Returns the cause of one failed attempt, for an error whose overall outcome is unknown.
+fn attempt_cause(error: &ApiError) -> String {
+    error.because.replace(NO_EFFECT_CLAUSE, "")
 }
 
 /// Builds the error for a request that was sent but whose response is missing or incomplete.
@@ -268,7 +284,7 @@ fn retry_timed_out(request: &Request, last: ApiError) -> ApiError {
     if !request.is_mutating() {
         return last;
     }
-    let because = format!("{}; on retry: timed out waiting for a response", last.because);
+    let because = format!("{}; on retry: timed out waiting for a response", attempt_cause(&last));
     response_lost(because).hint(format!("{UNKNOWN_OUTCOME_HINT}. Run `quorate status` to check for a leader"))
 }
 
@@ -439,6 +455,18 @@ pub(crate) mod tests {
         let error = send_request(Request::RevokeToken { request: RequestId(7), id: "k".to_owned() }).await;
         assert_eq!(error, ApiError { because: "the connection closed; on retry: no quorum".to_owned(), ..lost() });
         assert_eq!(send_request(Request::ListTokens).await, no_quorum, "a read has no unknown outcome");
+    }
+
+    #[test]
+    fn unknown_outcome_never_claims_that_nothing_was_changed() {
+        let refused = ApiError::new(Reason::Unavailable, "failed to write", "no leader; nothing was changed")
+            .hint("nothing was changed; try again");
+        let write = Request::RevokeToken { request: RequestId(7), id: "k".to_owned() };
+        for error in [final_error(Some(response_lost("closed")), refused.clone()), retry_timed_out(&write, refused)] {
+            let message = error.to_string();
+            assert!(message.contains("no leader") && message.contains("the outcome is unknown"), "{message}");
+            assert!(!message.contains("nothing was changed"), "{message}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -172,6 +172,9 @@ impl ClusterBackend for NodeClusterBackend {
                 Some(leader) => cluster_status::merge_leader_view(&mut overview, leader, &*self.links).await,
                 None => Err("it cannot reach a quorum".to_owned()),
             };
+            if result.is_err() {
+                cluster_status::mark_readiness_unknown(&mut overview, |member| member != self.own);
+            }
             overview.problem = result.err().map(|because| match &overview.leader {
                 Some(leader) => format!("the last known leader, {leader}, does not respond: {because}"),
                 None => "no leader: writes are blocked until a majority of the voters can reach each other".to_owned(),

@@ -150,6 +150,10 @@ pub(crate) fn add_plan(overview: &mut ClusterHealth, view: &MembershipView, plan
         overview.alarms.extend(disk_alarm(&member.name, health.disk_space).filter(|_| member.id != view.leader));
     }
     let tolerance = Tolerance::from_view(view);
+    if tolerance.voters.is_none() {
+        let is_healthy = |member| view.health.get(&member).is_some_and(|health| health.healthy_for.is_some());
+        mark_readiness_unknown(overview, |member| member != view.leader && !is_healthy(member));
+    }
     overview.tolerates = tolerance.voters;
     overview.tolerance = Some(tolerance.describe(name));
     overview.next = plan.step.as_ref().map(|(step, reasons)| {
@@ -159,13 +163,23 @@ pub(crate) fn add_plan(overview: &mut ClusterHealth, view: &MembershipView, plan
     overview.waits = plan.waits.iter().map(|reason| reason.describe(name)).collect();
     for node in snapshot.list(&NODES).filter(|node| node_leave::is_leaving(&node.object)) {
         let (name, pods) = (node.object.name(), voters::blocking_pod_count(snapshot, node.object.name()));
+        let is_learner = overview.members.iter().all(|member| member.name != name || member.role == Role::Learner);
         overview.waits.push(match pods {
+            0 if is_learner => format!("{name} will leave once it has received the request"),
             0 => format!("{name} will leave once it is no longer a voter"),
             1 => format!("{name} will leave once its last pod has terminated{}", eviction_blocker(snapshot, name)),
             pods => {
                 format!("{name} will leave once its {pods} pods have terminated{}", eviction_blocker(snapshot, name))
             }
         });
+    }
+}
+
+/// Reports the readiness of the selected members as unknown. Without a quorum, no leader can update
+/// the stored `Ready` conditions, so a dead node would still appear ready.
+pub(crate) fn mark_readiness_unknown(overview: &mut ClusterHealth, is_selected: impl Fn(NodeId) -> bool) {
+    for member in overview.members.iter_mut().filter(|member| is_selected(member.id)) {
+        member.ready = Some("Unknown".to_owned());
     }
 }
 

@@ -110,7 +110,10 @@ fn catch_up_error(revision: Revision) -> ApiError {
 pub(crate) fn read_error(error: &ReadError) -> ApiError {
     let hint = match error {
         ReadError::Behind { .. } => RETRY_HINT,
-        _ => "without a quorum only stale reads are possible: see `quorate status`",
+        _ => {
+            "without a quorum, `quorate get` and `quorate kv get` can read this node's local state with --stale; \
+              `quorate status` shows which nodes are reachable"
+        }
     };
     ApiError::new(Reason::Unavailable, "failed to read the cluster state", chain(error)).hint(hint)
 }
@@ -181,7 +184,7 @@ mod tests {
         let behind = read_error(&ReadError::Behind { at: Revision(7), wanted: None });
         assert_eq!(behind.because, "this node is at revision 7 and did not reach the latest revision in time");
         assert_eq!(behind.hint.as_deref(), Some(RETRY_HINT));
-        assert!(read_error(&ReadError::NoQuorum).hint.unwrap().contains("without a quorum"));
+        assert!(read_error(&ReadError::NoQuorum).hint.unwrap().contains("with --stale"));
     }
 
     #[test]
