@@ -133,7 +133,7 @@ impl Node {
             member_state::run(local.node, snapshots.clone(), rejections, sender, shutdown.clone()),
         );
         let (clock, random) = (Arc::clone(&deps.clock), Arc::clone(&deps.random));
-        let planner = VoterPlanner::new(store.clone(), snapshots.clone(), clock, random);
+        let planner = VoterPlanner::new(store.clone(), snapshots.clone(), Arc::clone(links), clock, random);
 
         let trigger = Trigger::new();
         let timing_source = store.clone();

@@ -148,6 +148,14 @@ impl LoopbackCluster {
     /// If it is not running or exits with an error.
     pub fn stop(&mut self, name: &str) {
         self.signal(name, Signal::SIGTERM);
+        self.wait_for_exit(name);
+    }
+
+    /// Waits until a daemon has exited with code 0.
+    ///
+    /// # Panics
+    /// If it is not running, keeps running or exits with an error.
+    pub fn wait_for_exit(&mut self, name: &str) {
         let mut process = self.running.remove(name).unwrap();
         let status = wait_for(&format!("{name} to exit"), WAIT_TIMEOUT, || {
             process.try_wait().unwrap().ok_or_else(|| self.read_log(name))

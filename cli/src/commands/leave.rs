@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::kinds::NODES;
+use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -27,6 +27,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
     }
     let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
     let mut last_reported = None;
+    let mut is_reachable = is_node_reachable(&node);
     loop {
         // Use a stale read, so that the leaving node can serve it after its peers have
         // disconnected.
@@ -34,7 +35,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
             Err(error) if error.reason == Reason::NotFound => break,
             Err(error) => return Err(error.into()),
             Ok(current) if current.uid() != node.uid() => break,
-            Ok(_) => {}
+            Ok(current) => is_reachable = is_node_reachable(&current),
         }
         let reason = pending_reason(session, &arguments.name).await;
         if reason.is_some() && reason != last_reported {
@@ -48,8 +49,21 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
         }
         sleep(POLL_INTERVAL).await;
     }
-    writeln!(session.console.out, "{name} has left; its daemon will stop, and the machine can rejoin with --fresh")?;
+    if is_reachable {
+        writeln!(
+            session.console.out,
+            "{name} has left; its daemon will stop, and the machine can rejoin with --fresh"
+        )?;
+    } else {
+        writeln!(session.console.out, "{name} has left")?;
+        let remedy = "stop its daemon and erase its data directory, which holds the cluster key";
+        session.warn(&[format!("{name} was unreachable and may not know that it has left: {remedy}")])?;
+    }
     Ok(())
+}
+
+fn is_node_reachable(node: &Object) -> bool {
+    node.as_node().ready_status() != Some("Unknown")
 }
 
 /// Returns the leader's reason why the node cannot leave yet, if it is known.

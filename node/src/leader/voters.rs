@@ -1,7 +1,8 @@
 //! Voter reconciliation on the leader.
 //!
 //! Executes the voter planner's steps one at a time, and deletes leaving nodes once they are
-//! drained.
+//! drained and know that they are leaving. A node that missed the request could not distinguish
+//! its departure from a deletion, and would keep running with the cluster key.
 //!
 //! Invariant: a step is applied to the membership that it was planned for, or is rejected. A settle
 //! period separates two voter changes.
@@ -13,13 +14,22 @@ use std::{
 };
 
 use quorate_apiserver::pipeline::node_leave;
-use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::NODES,
+    object::Object,
+    snapshot::{Snapshot, Stored},
+};
 use quorate_proto::{
-    clock::{Clock, Instant},
+    clock::{Clock, Instant, Timestamp},
+    codec::cap,
     error::chain,
     ids::NodeId,
     kv::txn::Txn,
     random::Random,
+    rpc::{
+        Request, Response,
+        cluster_status::{ClusterHealth, MemberState},
+    },
 };
 use quorate_raft::{
     Store, Timing,
@@ -32,6 +42,7 @@ use crate::{
     cache::Snapshots,
     cluster_config::{ClusterSettings, MAX_VOTERS},
     membership::registration,
+    peer::{self, PeerTransport, StreamHeader},
     task::Periodic,
 };
 
@@ -43,6 +54,11 @@ const SETTLE_PERIOD: Duration = Duration::from_secs(10);
 /// first learners are promoted quickly.
 const INITIAL_STABLE_PERIOD: Duration = Duration::from_secs(2);
 
+/// Timeout for a leaving node to report its membership state.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after its join during which a node without heartbeats may still be starting.
+const STARTUP_PERIOD: Duration = Duration::from_secs(60);
+
 /// Label and value that exclude a node from voting.
 const NO_VOTE_LABEL: (&str, &str) = ("quorate.dev/voter", "never");
 /// The standard Kubernetes zone label.
@@ -53,6 +69,7 @@ pub(crate) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub(crate) struct VoterPlanner {
     store: Store,
     snapshots: Snapshots,
+    links: Arc<dyn PeerTransport>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     /// Time of this node's last voter change.
@@ -62,8 +79,14 @@ pub(crate) struct VoterPlanner {
 impl VoterPlanner {
     /// Creates a planner for this node.
     #[must_use]
-    pub(crate) fn new(store: Store, snapshots: Snapshots, clock: Arc<dyn Clock>, random: Arc<dyn Random>) -> Self {
-        Self { store, snapshots, clock, random, changed: Arc::default() }
+    pub(crate) fn new(
+        store: Store,
+        snapshots: Snapshots,
+        links: Arc<dyn PeerTransport>,
+        clock: Arc<dyn Clock>,
+        random: Arc<dyn Random>,
+    ) -> Self {
+        Self { store, snapshots, links, clock, random, changed: Arc::default() }
     }
 
     /// Returns the planner's view and its current plan, or `None` if this node is not the leader.
@@ -104,11 +127,30 @@ impl VoterPlanner {
             self.apply_step(&view, step, &reasons).await;
         }
         let voters = view.voters.into_iter().flatten().collect();
-        let departures = departures(&self.snapshots.borrow(), &voters);
-        for (node, txn) in departures {
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        for stored in departures(&snapshot, &voters) {
+            if !is_lost(&stored.object, self.clock.wall()) && !self.confirms_leaving(&stored.object).await {
+                continue;
+            }
+            let (node, txn) = (stored.object.name(), Txn::new().remove(stored.key.clone(), stored.modified));
             match self.store.propose(self.random.request_id(), txn).await {
                 Ok(outcome) => tracing::info!(node, ?outcome, "node left the cluster"),
                 Err(error) => tracing::warn!(node, error = %chain(&error), "failed to remove leaving node"),
+            }
+        }
+    }
+
+    /// Returns whether a node reports that it is leaving.
+    async fn confirms_leaving(&self, node: &Object) -> bool {
+        let Some(id) = registration::node_id(node) else { return true };
+        let request = Request::Overview { forwarded: true };
+        let call = peer::call(&*self.links, id, StreamHeader::ApiRequest, &request, cap::API);
+        match tokio::time::timeout(CONFIRMATION_TIMEOUT, call).await {
+            Ok(Ok(Response::Overview(document))) => serde_json::from_slice::<ClusterHealth>(&document.0)
+                .is_ok_and(|health| health.standing != MemberState::Member),
+            response => {
+                tracing::debug!(node = node.name(), ?response, "leaving node did not report its state");
+                false
             }
         }
     }
@@ -163,16 +205,21 @@ fn registered(snapshot: &Snapshot) -> BTreeMap<NodeId, RegisteredNode> {
     snapshot.list(&NODES).filter_map(|stored| entry(&stored.object)).collect()
 }
 
-/// Returns the name and deletion transaction of each leaving node that no longer votes or runs
-/// pods.
-fn departures(snapshot: &Snapshot, voters: &BTreeSet<NodeId>) -> Vec<(String, Txn)> {
+/// Returns whether a node's heartbeats have stopped, and it is too old to be still starting.
+fn is_lost(node: &Object, wall: Timestamp) -> bool {
+    let joined = node.creation_timestamp().and_then(|joined| joined.parse::<Timestamp>().ok());
+    node.as_node().ready_status() == Some("Unknown")
+        && joined.is_none_or(|joined| wall.duration_since(joined).unsigned_abs() >= STARTUP_PERIOD)
+}
+
+/// Returns the leaving nodes that no longer vote or run pods.
+fn departures<'a>(snapshot: &'a Snapshot, voters: &BTreeSet<NodeId>) -> Vec<&'a Stored> {
     let leaving = snapshot.list(&NODES).filter(|stored| node_leave::is_leaving(&stored.object));
     let free = leaving.filter(|stored| {
         registration::node_id(&stored.object).is_none_or(|id| !voters.contains(&id))
             && blocking_pod_count(snapshot, stored.object.name()) == 0
     });
-    free.map(|stored| (stored.object.name().to_owned(), Txn::new().remove(stored.key.clone(), stored.modified)))
-        .collect()
+    free.map(AsRef::as_ref).collect()
 }
 
 /// Counts the pods that must terminate before `node` can leave. Pods that tolerate the leaving
@@ -276,7 +323,10 @@ mod tests {
     fn leaving_node_is_removed_once_demoted_and_drained() {
         let departing = |objects: &[Value], voters: &[u128]| {
             let voters = voters.iter().copied().map(NodeId).collect();
-            departures(&snapshot(objects), &voters).into_iter().map(|(name, _)| name).collect::<Vec<_>>()
+            departures(&snapshot(objects), &voters)
+                .into_iter()
+                .map(|node| node.object.name().to_owned())
+                .collect::<Vec<_>>()
         };
         let n2 = || node("n2", 2, &leaving());
         assert_eq!(departing(&[n2()], &[1, 2, 3]), Vec::<String>::new(), "the node is still a voter");

@@ -5,5 +5,6 @@ mod chaos;
 mod corruption;
 mod dev_simulated;
 mod kv;
+mod membership;
 mod recovery;
 mod service;

@@ -205,3 +205,34 @@ fn any_node_reports_the_leaders_view_of_health() {
         assert!(because.starts_with("no leader: ") || because.starts_with(&cut_off), "{because}");
     });
 }
+
+#[test]
+fn readiness_of_other_nodes_is_unknown_without_quorum() {
+    for survivor_leads in [true, false] {
+        sim::run(1, async move |mut sim| {
+            sim.bootstrap(3).await;
+            let leader = sim.leader().unwrap();
+            let survivor = sim.host_names().into_iter().find(|name| (*name == leader) == survivor_leads).unwrap();
+            for name in sim.host_names().into_iter().filter(|name| *name != survivor) {
+                sim.kill(&name).await;
+            }
+            sim.advance(Duration::from_secs(10)).await;
+            for member in cluster_health(&sim, &survivor).await.members {
+                assert_eq!(member.ready.unwrap(), if member.name == survivor { "True" } else { "Unknown" });
+            }
+        });
+    }
+}
+
+#[test]
+fn lost_node_leaves_without_confirming() {
+    sim::run(1, async |mut sim| {
+        sim.bootstrap(3).await;
+        let leader = sim.leader().unwrap();
+        let node = sim.host_names().into_iter().find(|name| *name != leader).unwrap();
+        sim.kill(&node).await;
+        sim.advance(Duration::from_secs(60)).await;
+        let printed = sim.run_cli(&format!("quorate leave {node} --timeout 60s"), b"").await;
+        assert!(printed.contains("was unreachable and may not know that it has left"), "{printed}");
+    });
+}
