@@ -5,3 +5,4 @@ mod log_position;
 pub(crate) mod member_cleanup;
 mod peer_check;
 pub mod quorum_loss;
+pub(crate) mod volume_adoption;

@@ -37,7 +37,10 @@ pub(crate) struct Restore {
     /// Verify the backup and show the result without writing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Data directory of the new node; must not contain existing state
+    /// Discard the keys and store of the node in the data directory, and keep its volumes
+    #[arg(long)]
+    pub(crate) fresh: bool,
+    /// Data directory of the new node; without --fresh, it must not contain a node
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
     pub(crate) data_dir: PathBuf,
     /// UDP listen address that will be passed to `quorate up`

@@ -172,9 +172,10 @@ fn inspect(file: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
 }
 
 fn restore(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> Result<(), CliError> {
-    let Restore { file, dry_run, data_dir, listen, advertise, name } = arguments;
+    let Restore { file, dry_run, fresh, data_dir, listen, advertise, name } = arguments;
     let (contexts, context) = unused_context(global)?;
-    let target = RestoreTarget::new(data_dir.clone(), name.clone(), *listen, advertise);
+    let target =
+        RestoreTarget { fresh: *fresh, ..RestoreTarget::new(data_dir.clone(), name.clone(), *listen, advertise) };
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     // A restore reads the file twice. It reports a file that cannot be read.
     let total = file.metadata().ok().map(|metadata| metadata.len().saturating_mul(if *dry_run { 1 } else { 2 }));

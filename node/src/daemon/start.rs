@@ -44,6 +44,7 @@ use crate::{
         mesh::{self, MeshTransport},
         raft_transport::RaftNetwork,
     },
+    recovery::volume_adoption,
     server::{
         https::{self, HttpsServer},
         quic::{DoqHandler, StreamAcceptor},
@@ -258,6 +259,9 @@ pub(super) async fn start(
     let (cluster, addresses) = (record.cluster.cluster_id, daemon.addresses.clone());
     let mdns = MdnsDiscovery { cluster, addresses, mesh: mesh.clone(), status: store.status() };
     task::spawn(tasks, "mdns", mdns.run(stop.clone()));
+    let (data_dir, random) = (daemon.data_dir.path().to_owned(), Arc::clone(&daemon.random));
+    let adoption = volume_adoption::run(node, data_dir, running.objects.clone(), random, stop.clone());
+    task::spawn(tasks, "volume_adoption", adoption);
     let later_start = mesh.newer_incarnation();
     let epoch_monitor = EpochMonitor::new(&mesh, running.objects.clone(), Arc::clone(&daemon.random));
     if let Some(tcp) = tcp {

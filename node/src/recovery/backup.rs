@@ -51,12 +51,14 @@ const NOT_RESTORED: &str = "failed to restore the backup";
 /// The node that a backup is restored to.
 #[derive(Debug, Clone)]
 pub struct RestoreTarget {
-    /// The data directory of the new cluster's first node. It must not contain a node.
+    /// The data directory of the new cluster's first node.
     pub data: PathBuf,
     /// The node's name.
     pub name: String,
     /// The node's advertised addresses.
     pub addresses: Vec<SocketAddr>,
+    /// Whether to discard a node that the directory already contains. Its volumes are kept.
+    pub fresh: bool,
 }
 
 impl RestoreTarget {
@@ -65,7 +67,7 @@ impl RestoreTarget {
     #[must_use]
     pub fn new(data: PathBuf, name: Option<String>, listen: SocketAddr, advertise: &[SocketAddr]) -> Self {
         let name = name.unwrap_or_else(local_addresses::host_name);
-        Self { data, name, addresses: local_addresses::to_advertise(listen, advertise) }
+        Self { data, name, addresses: local_addresses::to_advertise(listen, advertise), fresh: false }
     }
 }
 
@@ -125,12 +127,15 @@ pub fn restore(
         SuccessorNode { settings: &record.cluster, node: identity.node, name: &target.name, kind: &adoption };
     let leftovers = member_cleanup::summarize(&snapshot, &successor);
     if dry_run {
-        ensure_unused(&target.data)?;
+        ensure_unused(target)?;
         return Ok(RestoreReport { summary, cluster: None, cleanup: leftovers });
     }
 
     let data_dir = DataDir::open(&target.data).map_err(|error| data_dir_error(&error))?;
-    ensure_unused(&target.data)?;
+    ensure_unused(target)?;
+    if target.fresh {
+        data_dir.remove_node().map_err(|error| data_dir_error(&error))?;
+    }
     let staging = data_dir.restoring();
     let failed = |path: &Path, error: &io::Error| {
         restore_error(Reason::Internal, format!("{}: {error}", path.display())).hint("check the disk, then retry")
@@ -184,18 +189,20 @@ fn load(source: impl Read) -> Result<(BackupSummary, Snapshot), LoadError> {
     Ok((summary, snapshot))
 }
 
-/// Fails if the data directory contains a node or any part of one.
-fn ensure_unused(data: &Path) -> Result<(), ApiError> {
+/// Fails if the data directory contains a node or any part of one, unless it may be discarded.
+fn ensure_unused(target: &RestoreTarget) -> Result<(), ApiError> {
+    if target.fresh {
+        return Ok(());
+    }
+    let data = &target.data;
     let (parts, unfinished) = (data_dir::existing_files(data), data.join("restoring").exists());
     let because = match parts.as_slice() {
         ["node.json", ..] => format!("{} already contains a node", data.display()),
         [_, ..] if !unfinished => format!("{} contains part of a node: {}", data.display(), parts.join(" and ")),
         _ => return Ok(()),
     };
-    Err(restore_error(Reason::Conflict, because).hint(
-        "choose another --data-dir, or move this one aside once nothing is mounted below it (for example, after a \
-         reboot)",
-    ))
+    Err(restore_error(Reason::Conflict, because)
+        .hint("add --fresh to discard that node's keys and store and keep its volumes, or choose another --data-dir"))
 }
 
 /// Removes the remains of an interrupted restore and marks the start of a new one.

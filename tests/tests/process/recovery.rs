@@ -188,6 +188,56 @@ fn follower_backup_restores_as_a_separate_cluster() {
     machines.wait_for_output("n1", "get configmap later", |_| true);
 }
 
+const DATABASE: &str = "apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  replicas: 2
+  serviceName: db
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      containers: [{name: db, image: db, volumeMounts: [{name: data, mountPath: /data}]}]
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+";
+
+#[test]
+fn restore_returns_claims_to_nodes_that_have_their_data() {
+    let mut machines = LoopbackCluster::new();
+    machines.start("n1", None);
+    let token = machines.token("n1");
+    machines.start("n2", Some(&token));
+    machines.wait_for_output("n1", "get nodes", |nodes| nodes.matches(" Ready ").count() == 2);
+    machines.apply("n1", "db", DATABASE);
+    machines.wait_for_output("n1", "get statefulsets", |sets| sets.contains("2/2"));
+    let location = "NODE:.spec.nodeAffinity.required.nodeSelectorTerms[0].matchExpressions[0].values[0]";
+    let list_volumes = format!("get pv --no-headers -o custom-columns=NAME:.metadata.name,{location}");
+    let volumes = machines.run_on("n1", &list_volumes).expect_success();
+    // The simulated runtime writes no files.
+    for (volume, node) in volumes.lines().filter_map(|line| line.split_once(' ')) {
+        std::fs::create_dir_all(machines.data_dir(node.trim()).join("pods/volumes").join(volume)).unwrap();
+    }
+    let file = machines.directory().join("db.backup").display().to_string();
+    let _ = machines.run_on("n1", &format!("backup save {file}")).expect_success();
+    machines.stop("n2");
+    machines.stop("n1");
+
+    let data = machines.data_dir("n1").display().to_string();
+    let restore = ["backup", "restore", &file, "--data-dir", &data, "--name", "n1", "--context", "restored"];
+    machines.run(&restore).assert_error(1, &["already contains a node", "--fresh"]);
+    let _ = machines.run(&[&restore[..], &["--fresh"]].concat()).expect_success();
+    machines.start("n1", None);
+    machines.wait_for_output("n1", "get pvc", |claims| claims.contains(" Bound ") && claims.contains(" Lost "));
+    let token = machines.token("n1");
+    machines.start_with("n2", &["join", &token, "--fresh"]);
+    machines.wait_for_output("n1", "get pvc", |claims| claims.matches(" Bound ").count() == 2);
+    machines.wait_for_output("n1", "get pods", |pods| pods.matches(" Running ").count() == 2);
+    assert_eq!(machines.run_on("n1", &list_volumes).expect_success(), volumes);
+}
+
 #[test]
 fn context_renew_restores_access_from_a_node() {
     let mut machines = LoopbackCluster::new();

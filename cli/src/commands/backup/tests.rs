@@ -96,7 +96,8 @@ async fn save_to_stdout_writes_only_the_backup() {
 #[test]
 fn restore_warns_about_duplicate_workloads() {
     let summary = backup::inspect(golden().as_slice()).unwrap();
-    let target = RestoreTarget { data: PathBuf::from("/data"), name: "n1".to_owned(), addresses: Vec::new() };
+    let target =
+        RestoreTarget { data: PathBuf::from("/data"), name: "n1".to_owned(), addresses: Vec::new(), fresh: false };
     for cluster in [None, Some(ClusterId(7))] {
         let restored = RestoreReport { summary: summary.clone(), cluster, cleanup: CleanupSummary::default() };
         let (mut out, mut err) = (Vec::new(), Vec::new());

@@ -100,9 +100,10 @@ impl<'a> Claim<'a> {
             None => Err("is not bound to the volume that it names".to_owned()),
             Some(volume) => match data_loss_reason(objects, volume) {
                 None => Ok(Self { claim, exclusive, volume: Ok(volume) }),
-                Some(reason) => {
-                    Err(format!("is lost: {reason}; to start with an empty volume, delete the claim and the pod"))
-                }
+                Some(reason) => Err(format!(
+                    "is lost: {reason}; join a machine that has the data, or delete the claim and the pod to \
+                         start with an empty volume"
+                )),
             },
         }
     }

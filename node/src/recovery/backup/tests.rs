@@ -88,7 +88,12 @@ async fn fixture() -> Fixture {
     let directory = tempfile::tempdir().unwrap();
     let (old, file) = (directory.path().join("old"), directory.path().join("backup"));
     fs::write(&file, backup_of_new_cluster(&old).await).unwrap();
-    let target = RestoreTarget { data: directory.path().join("new"), name: "m1".to_owned(), addresses: Vec::new() };
+    let target = RestoreTarget {
+        data: directory.path().join("new"),
+        name: "m1".to_owned(),
+        addresses: Vec::new(),
+        fresh: false,
+    };
     Fixture { _directory: directory, old, file, target }
 }
 
@@ -133,6 +138,19 @@ async fn restore_creates_new_cluster_with_new_ca_and_old_state() {
         format!("{} already contains a node", target.data.display())
     );
     assert_eq!(because(restore_to(&file, &target, true)), format!("{} already contains a node", target.data.display()));
+}
+
+#[tokio::test]
+async fn fresh_restore_replaces_the_node_and_keeps_its_volumes() {
+    let Fixture { file, target, old, _directory } = fixture().await;
+    let (target, volume) = (RestoreTarget { data: old.clone(), fresh: true, ..target }, old.join("pods/volumes/pvc-1"));
+    fs::create_dir_all(&volume).unwrap();
+    let cluster = || DataDir::open(&old).unwrap().load_for_start().unwrap().unwrap().cluster.cluster_id;
+    restore_to(&file, &target, true).unwrap();
+    restore_to(&old.join("node.json"), &target, false).unwrap_err();
+    assert_eq!(cluster(), ClusterId(7), "a dry run or an invalid backup must not discard the node");
+    assert_eq!(restore_to(&file, &target, false).unwrap().cluster, Some(cluster()));
+    assert!(volume.is_dir());
 }
 
 #[tokio::test]

@@ -1,7 +1,8 @@
 //! Reconciliation of one PersistentVolumeClaim.
 //!
 //! Invariant: a claim whose volume or node is deleted becomes `Lost` and never gets another volume.
-//! Its users would otherwise find an empty volume in place of their data.
+//! Its users would otherwise find an empty volume in place of their data. It becomes `Bound` again
+//! if a node that has the data adopts the volume.
 
 use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES},

@@ -223,8 +223,8 @@ fn claim_on_deleted_node_is_lost_and_not_reprovisioned() {
     assert_eq!(volume_phase(&cluster), Some("Failed".into()));
     assert_eq!(
         unschedulable_message(&cluster, &next),
-        "persistentvolumeclaim \"data\" is lost: the data was on node n1, which has been deleted; to start with an \
-         empty volume, delete the claim and the pod"
+        "persistentvolumeclaim \"data\" is lost: the data was on node n1, which has been deleted; join a machine \
+         that has the data, or delete the claim and the pod to start with an empty volume"
     );
     cluster.partitioned.clear();
     cluster.apply(crate::testing::node("n1"));

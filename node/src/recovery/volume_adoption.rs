@@ -1,0 +1,165 @@
+//! Adoption of persistent volumes whose node no longer exists.
+//!
+//! After a restore, a recovery or a node deletion, a machine rejoins under a new Node UID but may
+//! still have the data of its volumes. The node then points those volumes at itself, and the volume
+//! controller binds their claims again. It checks only at startup, so that it never adopts a
+//! directory that an operator is still copying.
+//!
+//! Invariant: a volume is never taken from an existing node, nor adopted while a container of its
+//! former node still mounts the data.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use quorate_apiserver::ObjectStore;
+use quorate_objects::{
+    kinds::{NODES, PERSISTENTVOLUMES},
+    object::Object,
+    persistent_volume::{self, NODE_UID},
+    snapshot::{Snapshot, Stored},
+};
+use quorate_proto::{
+    error::ApiError,
+    ids::NodeId,
+    kv::{
+        query::ReadConsistency,
+        txn::{Outcome, Txn},
+    },
+    random::Random,
+};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use crate::{membership::registration, task::Periodic};
+
+/// Delay before retrying an adoption that failed or had to wait.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Adopts the orphaned volumes whose data is in `data_dir`. Returns when none remains or `shutdown`
+/// is cancelled.
+pub(crate) async fn run(
+    own: NodeId,
+    data_dir: PathBuf,
+    objects: impl ObjectStore,
+    random: Arc<dyn Random>,
+    shutdown: CancellationToken,
+) {
+    let mut passes = Periodic::immediate(RETRY_DELAY, &shutdown);
+    while passes.next_pass().await {
+        match shutdown.run_until_cancelled(adopt_all(own, &data_dir, &objects, &*random)).await {
+            None | Some(Ok(true)) => return,
+            Some(Ok(false)) => {}
+            Some(Err(error)) => tracing::debug!(because = error.because, "failed to adopt volumes; retrying"),
+        }
+    }
+}
+
+/// Makes one attempt for each volume. Returns whether nothing remains to be done.
+async fn adopt_all(
+    own: NodeId,
+    data_dir: &Path,
+    objects: &dyn ObjectStore,
+    random: &dyn Random,
+) -> Result<bool, ApiError> {
+    let snapshot = objects.snapshot(ReadConsistency::Linearizable).await?;
+    let node = registration::name_of(&snapshot, own).and_then(|name| snapshot.find(&NODES, None, &name));
+    let Some(node) = node else { return Ok(false) };
+    let mut is_complete = true;
+    for volume in orphaned_volumes(&snapshot) {
+        let name = volume.object.name();
+        if !data_dir.join(persistent_volume::path(name)).is_dir() {
+            continue;
+        }
+        if let Some(process) = find_mounting_process(name, data_dir) {
+            tracing::warn!(volume = name, process, "cannot adopt volume while it is mounted: stop its old container");
+            is_complete = false;
+            continue;
+        }
+        match objects.propose(random.request_id(), adopt(volume, &node.object)).await? {
+            Outcome::Applied(_) => tracing::info!(volume = name, "adopted volume whose data is on this node"),
+            Outcome::Stale(_) => is_complete = false,
+        }
+    }
+    Ok(is_complete)
+}
+
+/// Returns the volumes whose node no longer exists.
+fn orphaned_volumes(snapshot: &Snapshot) -> Vec<&Stored> {
+    let has_node = |volume: &Object| snapshot.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
+    snapshot.list(&PERSISTENTVOLUMES).filter(|volume| !has_node(&volume.object)).map(AsRef::as_ref).collect()
+}
+
+/// Returns the transaction that assigns a volume to `node`. If two nodes have a copy, the first one
+/// wins.
+fn adopt(volume: &Stored, node: &Object) -> Txn {
+    let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node.name()]});
+    let mut adopted = volume.object.clone();
+    adopted.merge(&json!({
+        "metadata": {"annotations": {NODE_UID: node.uid()}},
+        "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}}},
+    }));
+    Txn::new().update(volume.key.clone(), volume.modified, adopted.to_document())
+}
+
+/// Returns the ID of a process that has the volume mounted. Processes that exit during the scan or
+/// cannot be inspected are skipped.
+fn find_mounting_process(volume: &str, data_dir: &Path) -> Option<u32> {
+    let processes = fs::read_dir("/proc").ok()?.flatten();
+    processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(|process| {
+        let mounts = fs::read_to_string(format!("/proc/{process}/mountinfo"));
+        mounts.is_ok_and(|mounts| mounts_volume(&mounts, volume, data_dir))
+    })
+}
+
+/// Returns whether a `mountinfo` file lists a bind mount of the volume or of a path in it. The
+/// agent's own `subPath` mounts below `data_dir` do not count, because they outlive containers.
+fn mounts_volume(mountinfo: &str, volume: &str, data_dir: &Path) -> bool {
+    mountinfo.lines().any(|line| {
+        let mut fields = line.split(' ').skip(3);
+        let (Some(root), Some(mount_point)) = (fields.next(), fields.next()) else { return false };
+        root.split('/').any(|component| component == volume) && !Path::new(mount_point).starts_with(data_dir)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_volumes_of_deleted_nodes_are_adopted() {
+        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "uid": "new"}});
+        let node = Object::from_value(node).unwrap();
+        let mut snapshot = Snapshot::default();
+        snapshot.commit(&Txn::new().create(NODES.key(None, "n1").unwrap(), node.to_document())).unwrap();
+        for (name, uid) in [("orphaned", "old"), ("owned", "new")] {
+            let metadata = json!({"name": name, "annotations": {NODE_UID: uid}});
+            let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata});
+            let (key, volume) = (PERSISTENTVOLUMES.key(None, name).unwrap(), Object::from_value(volume).unwrap());
+            snapshot.commit(&Txn::new().create(key, volume.to_document())).unwrap();
+        }
+        let txns: Vec<_> = orphaned_volumes(&snapshot).into_iter().map(|volume| adopt(volume, &node)).collect();
+        assert_eq!(txns.len(), 1);
+        snapshot.commit(&txns[0]).unwrap();
+        assert!(orphaned_volumes(&snapshot).is_empty());
+        let adopted = &snapshot.find(&PERSISTENTVOLUMES, None, "orphaned").unwrap().object;
+        assert_eq!(persistent_volume::node_name(adopted), Some("n1"));
+        assert!(snapshot.commit(&txns[0]).is_err(), "a second node with a copy must get a conflict");
+    }
+
+    #[test]
+    fn container_mounts_block_adoption() {
+        let blocks = |root: &str, mount_point: &str| {
+            let mountinfo =
+                format!("1 0 8:1 / / rw - ext4 /dev/a rw\n\n9 1 8:1 {root} {mount_point} rw - ext4 /dev/a rw");
+            mounts_volume(&mountinfo, "pvc-1", Path::new("/var/lib/quorate"))
+        };
+        assert!(blocks("/var/lib/quorate/pods/volumes/pvc-1", "/data"));
+        assert!(blocks("/pvc-1/tables", "/data"), "a subPath on a dedicated disk");
+        assert!(!blocks("/var/lib/quorate/pods/volumes/pvc-10", "/data"));
+        assert!(!blocks("/pvc-1/tables", "/var/lib/quorate/pods/pods/uid/subpath"));
+    }
+}
