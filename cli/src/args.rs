@@ -35,7 +35,7 @@ use quorate_proto::clock::Timestamp;
 pub(crate) use self::backup::{Backup, Cut, Recover, Restore};
 pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret};
 pub(crate) use self::dev::{Dev, DevInit, DevTarget, DevUp};
-pub(crate) use self::drain::{Drain, Label, Taint};
+pub(crate) use self::drain::{Drain, Label, Rebalance, Taint};
 pub(crate) use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};
 pub(crate) use self::image::{Image, Load};
 pub(crate) use self::kv::{
@@ -168,6 +168,8 @@ pub(crate) enum Verb {
     Uncordon(NodeNames),
     /// Evict the pods of nodes as fast as disruption budgets allow
     Drain(Drain),
+    /// Even out stateless pods across the nodes, within their disruption budgets
+    Rebalance(Rebalance),
     /// Set and remove labels
     Label(Label),
     /// Set and remove annotations

@@ -32,6 +32,7 @@ pub(crate) mod logs;
 pub(crate) mod manual;
 pub(crate) mod patch;
 pub(crate) mod port_forward;
+pub(crate) mod rebalance;
 pub(crate) mod recover;
 pub(crate) mod reset;
 pub(crate) mod rollout;

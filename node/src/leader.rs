@@ -9,6 +9,7 @@
 mod autoscaler_metrics;
 pub(crate) mod heartbeats;
 pub(crate) mod pending_reasons;
+mod rebalance;
 pub mod voters;
 
 use std::{sync::Arc, time::Duration};
@@ -101,6 +102,7 @@ impl LeaderTasks {
             task::spawn(&tasks, "autoscaler_metrics", self.metrics_task(recommendations_tx).run(end.clone()));
             task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, end.clone()));
             task::spawn(&tasks, "scheduler", self.clone().run_scheduler(end.clone()));
+            task::spawn(&tasks, "rebalance", rebalance::run(self.clone(), end.clone()));
             task::spawn(&tasks, "voters", self.planner.clone().run(end.clone()));
             tasks.close();
             let lost = wait_for_role(&mut status, false, &shutdown).await;

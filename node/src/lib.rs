@@ -28,3 +28,4 @@ mod version;
 
 pub use self::version::version;
 pub use quorate_apiserver::offline as check;
+pub use quorate_control::rebalance;

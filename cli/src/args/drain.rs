@@ -1,4 +1,4 @@
-//! Arguments of `quorate drain`, `label`, `annotate` and `taint`.
+//! Arguments of `quorate drain`, `rebalance`, `label`, `annotate` and `taint`.
 
 use std::time::Duration;
 
@@ -38,6 +38,19 @@ pub(crate) struct Drain {
     pub(crate) skip_wait_for_delete_timeout: u32,
     /// Time to wait for each node; 0s waits indefinitely
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    pub(crate) timeout: Duration,
+    /// Show what would be done without changing anything
+    #[arg(long, value_name = "HOW", default_value = "none", hide_default_value = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "server", value_parser = dry_run)]
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Rebalance {
+    /// Turn the cluster's automatic rebalancing on or off, instead of moving pods now
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) auto: Option<bool>,
+    /// Time to wait for the replacements of each batch of pods; 0s waits indefinitely
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration, conflicts_with = "auto")]
     pub(crate) timeout: Duration,
     /// Show what would be done without changing anything
     #[arg(long, value_name = "HOW", default_value = "none", hide_default_value = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "server", value_parser = dry_run)]

@@ -56,7 +56,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
         )?;
     } else {
         writeln!(session.console.out, "{name} has left")?;
-        let remedy = "stop its daemon and erase its data directory, which holds the cluster key";
+        let remedy = "run `quorate reset` on it to stop its daemon and erase the cluster key";
         session.warn(&[format!("{name} was unreachable and may not know that it has left: {remedy}")])?;
     }
     Ok(())

@@ -16,6 +16,7 @@ mod controllers;
 mod decision;
 mod manager;
 mod object;
+pub mod rebalance;
 mod scheduler;
 mod state;
 mod work_queue;

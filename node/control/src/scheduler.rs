@@ -60,6 +60,7 @@ mod node_info;
 mod pod_info;
 mod preemption;
 mod queue;
+pub(crate) mod rebalance_plan;
 mod resources;
 mod rollout_deadlock;
 mod select_node;

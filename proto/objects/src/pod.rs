@@ -6,7 +6,7 @@ pub mod node_capacity;
 pub mod priority;
 pub mod resources;
 
-pub use crate::{accessors::HOST_PORT_CONFLICT, object::field_cache::LOST};
+pub use crate::{accessors::HOST_PORT_CONFLICT, object::field_cache::{DISPLACED_UNTIL, LOST}};
 
 /// The not-ready reason of a node whose runtime is unresponsive and on which no pod container is
 /// running.
@@ -14,3 +14,6 @@ pub const CONTAINERS_ENDED: &str = "ContainersEnded";
 
 /// The annotation of a force-deleted pod. If its node fails, deletion does not wait for the node.
 pub const FORCED: &str = "quorate.dev/forced";
+
+/// The annotation of a pod that rebalancing evicts. The value is the node for its replacement.
+pub const REBALANCE_TO: &str = "quorate.dev/rebalance-to";

@@ -235,7 +235,7 @@ fn max_pod_count(deployment: &Object) -> u64 {
 }
 
 fn is_active(pod: &Stored) -> bool {
-    !pod.object.is_terminating() && !pod.object.as_pod().is_finished()
+    pod.object.as_pod().is_active() && !pod.object.as_pod().is_displaced()
 }
 
 fn pods_of<'a>(snapshot: &'a Snapshot, deployment: &Object) -> impl Iterator<Item = &'a Arc<Stored>> {

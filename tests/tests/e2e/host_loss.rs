@@ -128,6 +128,26 @@ pub(crate) fn set_link(host: &str, state: &str) {
 }
 
 #[test]
+fn short_link_loss_keeps_the_original_pods() {
+    let cluster = DevCluster::up();
+    cluster.load_images();
+    cluster.apply(&pods::deployment("web", 3));
+    let before = wait_for("three ready pods", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 3, &HOSTS));
+    let cut = before[0].node.clone();
+    let remaining: Vec<_> = HOSTS.into_iter().filter(|host| *host != cut).collect();
+    let container = pods::container(&cluster, &cut, "web").unwrap();
+
+    set_link(&cut, "down");
+    wait_for("a ready replacement", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 3, &remaining));
+    set_link(&cut, "up");
+    wait_for("the replacement to be deleted", WAIT_TIMEOUT, || {
+        let pods = pods::list_pods(&cluster, "web")?;
+        ensure(pods == before, format!("{pods:#?}"))
+    });
+    assert_eq!(pods::container(&cluster, &cut, "web"), Ok(container));
+}
+
+#[test]
 fn node_deleted_while_partitioned_stops_pods_on_reconnect() {
     let cluster = DevCluster::up();
     cluster.load_images();

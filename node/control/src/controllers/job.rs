@@ -34,7 +34,7 @@ use crate::{
         event,
     },
     state::ClusterState,
-    workload::{owner_index::namespace_accepts_objects, pod_template::TxnBudget},
+    workload::{displacement, owner_index::namespace_accepts_objects, pod_template::TxnBudget},
 };
 
 mod backoff;
@@ -122,11 +122,12 @@ fn reconcile_job(
 
     let outcome =
         Outcome::recorded(&job.object).or_else(|| Outcome::evaluate(&job.object, &spec, &pods, &tally, context.wall));
+    let unfinished = || [pods.active.as_slice(), &pods.displaced].concat();
     let plan = match &outcome {
         Some(outcome) => {
-            Plan { delete: pods.active.clone(), count_as_failed: *outcome != Outcome::Completed, create: Vec::new() }
+            Plan { delete: unfinished(), count_as_failed: *outcome != Outcome::Completed, create: Vec::new() }
         }
-        None if spec.suspended => Plan { delete: pods.active.clone(), ..Plan::default() },
+        None if spec.suspended => Plan { delete: unfinished(), ..Plan::default() },
         None => {
             if let Some(left) = completion::time_left(&job.object, &spec, context.wall) {
                 decision.wake_at(context.now + left);
@@ -178,6 +179,11 @@ fn reconcile_job(
 
     let is_deleted = |pod: &Stored| deleted.iter().any(|deleted| deleted.key == pod.key);
     let remaining = || pods.active.iter().filter(|pod| !is_deleted(pod));
+    // A pod whose node has returned is older than its replacement, which `plan_pods` deletes.
+    let returned = remaining().filter(|pod| pod.object.as_pod().is_displaced() && !pod.object.as_pod().is_lost());
+    for pod in returned.take(left - created) {
+        budget.try_add_step(&mut txn, displacement::reinstate(pod));
+    }
     let counts = status::Counts {
         active: remaining().count() + created,
         ready: remaining().filter(|pod| pod.object.as_pod().is_ready()).count(),

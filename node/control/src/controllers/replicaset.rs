@@ -1,15 +1,15 @@
 //! ReplicaSet controller.
 //!
-//! Terminating and finished pods do not count as replicas and are replaced. As in Kubernetes,
-//! matching orphans are adopted and pods that no longer match are released.
+//! Terminating, finished and displaced pods do not count as replicas and are replaced. As in
+//! Kubernetes, matching orphans are adopted and pods that no longer match are released.
 //!
-//! Invariant: a decision never raises the number of active pods above `spec.replicas`. The
+//! Invariant: a decision never raises the number of replicas above `spec.replicas`. The
 //! transaction that creates pods also compares and writes the set, so a second decision on the same
 //! snapshot fails.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{kinds::PODS, object::Object, snapshot::Stored};
+use quorate_objects::{kinds::PODS, object::Object, pod::REBALANCE_TO, snapshot::Stored};
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
 
@@ -29,6 +29,7 @@ use crate::{
     },
 };
 
+mod failback;
 mod scale_down_order;
 
 /// Maximum number of pods of one set that a decision creates or deletes. It exposes a mistake early
@@ -50,11 +51,16 @@ pub(crate) fn reconcile(
         Err(reason) => return decision.explain(&set.key, reason),
     };
     let terminating = set.object.is_terminating();
-    let mut active = Adopter { objects: state.objects, owner: set, selector: &selector }.claim(&PODS, decision);
-    active.retain(|pod| pod.object.as_pod().is_active());
+    let owned = Adopter { objects: state.objects, owner: set, selector: &selector }.claim(&PODS, decision);
+    let (displaced, mut active): (Vec<&Stored>, Vec<&Stored>) =
+        owned.iter().filter(|pod| pod.object.as_pod().is_active()).partition(|pod| pod.object.as_pod().is_displaced());
 
     let desired = usize::try_from(number(&set.object, &["spec", "replicas"]).unwrap_or(1)).unwrap_or_default();
-    let mut txn = Txn::new();
+    let mut txn = failback::plan(set, &displaced, &active, desired, state, context, decision);
+    if !txn.writes.is_empty() {
+        // The write triggers another reconcile, which scales the set and updates its status.
+        return decision.propose(update_as_lock(txn, set, &set.object));
+    }
     let mut deleted: Vec<&str> = Vec::new();
     let (mut created, mut rejection) = (0, None);
     if !terminating && active.len() > desired {
@@ -68,7 +74,9 @@ pub(crate) fn reconcile(
         }
     } else if !terminating && active.len() < desired && namespace_accepts_objects(state.objects, &set.object) {
         let missing = (desired - active.len()).min(MAX_PODS_PER_STEP);
-        (txn, created, rejection) = create_pods(set, missing, state, context);
+        let mut evicted = owned.iter().filter(|pod| pod.object.is_terminating() && !pod.object.as_pod().is_lost());
+        let nominated = evicted.find_map(|pod| pod.object.annotation(REBALANCE_TO));
+        (txn, created, rejection) = create_pods(set, missing, nominated, state, context);
     }
     active.retain(|pod| !deleted.contains(&pod.object.name()));
     let mut changed = with_status(&set.object, &active, created, state, context, decision);
@@ -85,22 +93,33 @@ pub(crate) fn reconcile(
 }
 
 /// Creates as many of the missing pods as the quota and the transaction size allow. Returns the
-/// transaction, the count, and the reason for any shortfall.
+/// transaction, the count, and the reason for any shortfall. The scheduler tries the `nominated`
+/// node first for the first pod.
 fn create_pods(
     set: &Stored,
     missing: usize,
+    mut nominated: Option<&str>,
     state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
 ) -> (Txn, usize, Option<String>) {
     let mut budget = TxnBudget::for_owner(&set.object, state);
     let (mut txn, mut created) = (Txn::new(), 0);
     while created < missing {
-        if let Err(reason) = budget.create_pod(&mut txn, pod_template::pod(&set.object, "", context)) {
+        let mut pod = pod_template::pod(&set.object, "", context);
+        if let (Some(pod), Some(node)) = (&mut pod, nominated.take()) {
+            pod.set(&["status", "nominatedNodeName"], node);
+        }
+        if let Err(reason) = budget.create_pod(&mut txn, pod) {
             return (budget.charge_quotas(txn), created, Some(reason));
         }
         created += 1;
     }
     (budget.charge_quotas(txn), created, None)
+}
+
+/// Returns a set's `spec.minReadySeconds`.
+fn min_ready(set: &Object) -> Duration {
+    Duration::from_secs(number(set, &["spec", "minReadySeconds"]).unwrap_or_default().max(0).unsigned_abs())
 }
 
 fn sort_for_scale_down(pods: &mut [&Stored]) {
@@ -120,8 +139,7 @@ fn with_status(
     context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) -> Object {
-    let min_ready = number(set, &["spec", "minReadySeconds"]).unwrap_or_default().max(0);
-    let min_ready = Duration::from_secs(min_ready.unsigned_abs());
+    let min_ready = min_ready(set);
     let template = set.strings(&["spec", "template", "metadata", "labels"]);
     let labelled = |pod: &Object| template.iter().all(|(label, value)| pod.label(label) == Some(value));
     let (mut ready, mut available) = (0, 0);

@@ -54,7 +54,7 @@ mod tests {
         cluster.run();
         cluster.partitioned = vec!["n3".into()];
         cluster.advance(8);
-        assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Terminating", "web n1 Ready"]);
+        assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Running", "web n1 Ready"]);
         assert_eq!(cluster.get(&limits).object.at(&["status", "used", "pods"]), Some(&json!("3")));
     }
 

@@ -5,10 +5,11 @@
 //! `timeAdded`. As in Kubernetes, a new leader restarts that timer, because the clock that wrote
 //! `timeAdded` may have been behind.
 //!
-//! Two cases have a default toleration. If the container runtime is down but its containers still
-//! run, as during an engine upgrade, pods get Kubernetes' default of 300 s. After a cold start of
-//! the cluster, nodes get time to boot, because the slowest would otherwise lose its pods on every
-//! power failure.
+//! Pods get Kubernetes' default toleration of 300 s if their node is unreachable, or if its
+//! container runtime is down but its containers still run, as during an engine upgrade. A pod that
+//! relies on the default for an unreachable node is displaced in the meantime, so that its
+//! replacement starts immediately (see `node/control/src/workload/displacement.rs`). After a cold
+//! start of the cluster, displacement waits for slow nodes to boot.
 //!
 //! An evicted pod remains until its agent confirms termination or the Node is deleted. Pods on an
 //! unreachable node get a `NodeLost` status. They are removed without confirmation if the user
@@ -46,14 +47,15 @@ use crate::{
         taint::{self, NO_EXECUTE, NOT_READY, OUT_OF_SERVICE, UNREACHABLE, taints, tolerates, tolerations},
     },
     state::ClusterState,
+    workload::displacement::{self, RECOVERY_PERIOD},
 };
 
-/// Default toleration, in seconds, for a node whose container runtime is down.
-const RUNTIME_DOWN_TOLERATION: i64 = 300;
+/// Default toleration, in seconds, for a node that is unreachable or whose container runtime is down.
+const DEFAULT_TOLERATION: i64 = RECOVERY_PERIOD.as_secs().cast_signed();
 
-/// Default toleration, in seconds, for a node that has not returned after a cold start. It may be
+/// Delay before pods are displaced from a node that has not returned after a cold start. It may be
 /// checking its file systems.
-const BOOT_TOLERATION: i64 = 180;
+const BOOT_PERIOD: Duration = Duration::from_secs(180);
 
 /// A node from which pods may have to be evicted.
 struct TaintedNode<'a> {
@@ -97,7 +99,15 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
                 Some(left) if left.is_zero() => LostPodOutcome::Evicted,
                 Some(left) => {
                     decision.wake_at(context.now + left);
-                    LostPodOutcome::EvictedAt(context.wall.checked_add(left).unwrap_or(context.wall))
+                    let deadline = context.wall.checked_add(left).unwrap_or(context.wall);
+                    match tainted.time_to_displacement(&pod.object, context.wall) {
+                        Some(wait) if wait.is_zero() => LostPodOutcome::DisplacedUntil(deadline),
+                        Some(wait) => {
+                            decision.wake_at(context.now + wait);
+                            LostPodOutcome::EvictedAt(deadline)
+                        }
+                        None => LostPodOutcome::EvictedAt(deadline),
+                    }
                 }
                 None => LostPodOutcome::Tolerated,
             },
@@ -122,6 +132,8 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
                 );
             }
             mark_terminating(&mut changed, context.wall);
+        } else if let LostPodOutcome::DisplacedUntil(deadline) = outcome {
+            displacement::mark(&mut changed, deadline);
         }
         if let Some(outage) = tainted.unreachable.as_ref().filter(|_| !pod.object.as_pod().is_finished()) {
             let why = lost_pod_status::status_message(&pod.object, outage, outcome);
@@ -165,20 +177,29 @@ impl<'a> TaintedNode<'a> {
         let reports_containers = status.condition("MemoryPressure").is_some();
         let ended =
             !reports_containers || status.condition("Ready").and_then(|ready| ready.reason()) == Some(CONTAINERS_ENDED);
-        for (key, seconds, applies) in
-            [(NOT_READY, RUNTIME_DOWN_TOLERATION, !ended), (UNREACHABLE, BOOT_TOLERATION, self.starting)]
-        {
+        for (key, applies) in [(NOT_READY, !ended), (UNREACHABLE, true)] {
             let taint = self.taints.iter().find(|taint| taint.key == key && applies);
             if taint.is_some_and(|taint| !all.iter().any(|toleration| tolerates(toleration, taint))) {
                 all.push(Toleration {
                     key: Some(key.to_owned()),
                     operator: Some("Exists".to_owned()),
-                    toleration_seconds: Some(seconds),
+                    toleration_seconds: Some(DEFAULT_TOLERATION),
                     ..Toleration::default()
                 });
             }
         }
         all
+    }
+
+    /// Returns the time until a pod is displaced, or `None` if it stays a replica until it is
+    /// evicted. A pod with its own toleration is never displaced.
+    fn time_to_displacement(&self, pod: &Object, wall: Timestamp) -> Option<Duration> {
+        let taint = self.taints.iter().find(|taint| taint.key == UNREACHABLE && self.unreachable.is_some())?;
+        if !displacement::is_replaceable(pod) || tolerations(pod).iter().any(|own| tolerates(own, taint)) {
+            return None;
+        }
+        let delay = if self.starting && !pod.as_pod().is_displaced() { BOOT_PERIOD } else { Duration::ZERO };
+        Some(delay.saturating_sub(taint_age(taint, wall)))
     }
 
     /// Returns whether the node is unreachable and tainted as out of service. The user has then
@@ -205,11 +226,15 @@ fn time_left(taints: &[Taint], tolerations: &[Toleration], wall: Timestamp) -> O
             return Some(Duration::ZERO);
         };
         let allowed = Duration::from_secs(toleration.toleration_seconds?.max(0).unsigned_abs());
-        let since = taint.time_added.as_ref().map_or(wall, |added| added.0);
-        let lasted = Duration::try_from(wall.duration_since(since)).unwrap_or_default();
-        Some(allowed.saturating_sub(lasted))
+        Some(allowed.saturating_sub(taint_age(taint, wall)))
     };
     taints.iter().filter_map(left).min()
+}
+
+/// Returns the time since a taint was added.
+fn taint_age(taint: &Taint, wall: Timestamp) -> Duration {
+    let since = taint.time_added.as_ref().map_or(wall, |added| added.0);
+    Duration::try_from(wall.duration_since(since)).unwrap_or_default()
 }
 
 #[cfg(test)]

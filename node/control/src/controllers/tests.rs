@@ -69,6 +69,11 @@ fn perform(cluster: &mut Cluster, web: &Key, action: &Action) {
     }
 }
 
+/// Counts the active pods with a name prefix that are not displaced.
+fn replica_count(cluster: &Cluster, prefix: &str) -> usize {
+    cluster.active(prefix).iter().filter(|pod| !pod.object.as_pod().is_displaced()).count()
+}
+
 /// Returns the maximum number of pods after a step. This is the strategy's limit, or the existing
 /// or requested count if that is higher because the strategy was tightened.
 fn allowed(cluster: &Cluster) -> usize {
@@ -77,7 +82,7 @@ fn allowed(cluster: &Cluster) -> usize {
     let surge = spec["strategy"]["rollingUpdate"]["maxSurge"].as_u64().unwrap_or_else(|| (replicas * 25).div_ceil(100));
     let desired_or_active = cluster.objects.list(&REPLICASETS).map(|set| {
         let desired = set.object.at(&["spec", "replicas"]).unwrap().as_u64().unwrap();
-        desired.max(cluster.active(set.object.name()).len() as u64)
+        desired.max(replica_count(cluster, set.object.name()) as u64)
     });
     usize::try_from(desired_or_active.sum::<u64>().max(replicas + surge)).unwrap()
 }
@@ -105,7 +110,7 @@ proptest! {
             if let Some(theirs) = theirs {
                 cluster.execute(&theirs);
             }
-            let after = cluster.active("web").len();
+            let after = replica_count(&cluster, "web");
             prop_assert!(after <= allowed, "{after} of {allowed}: {:?}", cluster.show());
         }
         cluster.partitioned.clear();

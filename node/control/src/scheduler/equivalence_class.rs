@@ -53,7 +53,7 @@ pub(super) struct NodeCounts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     Active,
-    /// The pod is being deleted.
+    /// The pod is being deleted, or is displaced.
     Terminating,
     /// The pod is waiting for preemption on this node.
     Nominated,

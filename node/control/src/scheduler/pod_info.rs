@@ -83,7 +83,11 @@ impl PodInfo {
 
     /// Returns the state in which the pod occupies its node.
     pub(super) fn presence(&self) -> Presence {
-        if self.is_terminating() { Presence::Terminating } else { Presence::Active }
+        if self.is_terminating() || self.stored.object.as_pod().is_displaced() {
+            Presence::Terminating
+        } else {
+            Presence::Active
+        }
     }
 
     /// Returns whether the pod uses bin packing instead of spreading.

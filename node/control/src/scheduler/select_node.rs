@@ -28,6 +28,11 @@ pub(super) fn select_node(
     if let Some(name) = cache.constraints[pod.constraints].pinned.clone() {
         return select_pinned(cache, pod, volumes, &name);
     }
+    // As in Kubernetes, a nominated node is used if the pod fits there.
+    let nominated = pod.stored.object.as_pod().status().nominated_node_name();
+    if let Some(slot) = nominated.and_then(|name| select_pinned(cache, pod, volumes, name).ok()) {
+        return Ok(slot);
+    }
     cache.refresh_constraints(pod);
     let affinity = cache.affinity_state(pod);
     let constraints = &cache.constraints[pod.constraints];

@@ -20,7 +20,7 @@ use crate::{
     decision::{ReconcileContext, add_step},
     object::{node_affinity::pin, taint::NO_SCHEDULE},
     state::ClusterState,
-    workload::owner_index::controlled_by,
+    workload::{displacement, owner_index::controlled_by},
 };
 
 /// Maximum length of a name before its random suffix, so that it fits in a DNS label.
@@ -72,6 +72,8 @@ pub(crate) fn named_pod(
         metadata.extend(own);
     }
     let mut pod = Object::from_value(pod).ok()?;
+    // A template copied from a displaced pod would otherwise yield pods that never count as replicas.
+    displacement::unmark(&mut pod);
     if let Some(node) = pod.as_pod().node_name().map(str::to_owned) {
         pin_to_node(&mut pod, &node);
     }

@@ -62,6 +62,12 @@ impl<'a> Pod<'a> {
         self.0.cached().lost
     }
 
+    /// Returns whether the pod is displaced by a node outage, and so does not count as a replica.
+    #[must_use]
+    pub fn is_displaced(self) -> bool {
+        self.0.cached().displaced
+    }
+
     /// Returns whether the pod's containers have terminated permanently, or its agent has reported
     /// that none are left. Finalizers may retain such a pod, but it no longer uses node resources.
     #[must_use]
@@ -124,6 +130,7 @@ views! {
         name: Option<&'a str> = ["name"];
         claim_name: Option<&'a str> = ["persistentVolumeClaim", "claimName"];
         empty_dir: Option<&'a Value> = ["emptyDir"];
+        host_path: Option<&'a Value> = ["hostPath"];
     }
 
     /// A toleration of a pod.

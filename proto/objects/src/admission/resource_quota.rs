@@ -128,8 +128,9 @@ fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceLi
         let ports = if has_node_ports(object) { object.items(&["spec", "ports"]).len() } else { 0 };
         amounts.add("services.nodeports", i64::try_from(ports).unwrap_or(i64::MAX));
     }
-    // A terminating pod on an unreachable node must not block its replacement (`QuotaV1Pod`).
-    let is_abandoned = object.is_terminating() && object.as_pod().is_lost();
+    // A terminating or displaced pod on an unreachable node must not block its replacement
+    // (`QuotaV1Pod`).
+    let is_abandoned = object.as_pod().is_lost() && (object.is_terminating() || object.as_pod().is_displaced());
     if kind == &PODS && !object.as_pod().is_finished() && !is_abandoned {
         amounts.add("pods", 1);
         for (name, amount) in ResourceList::from_pod(object, "requests").0 {

@@ -20,6 +20,10 @@ use crate::kinds::EVENTS;
 /// The `status.reason` of a pod whose node is unreachable.
 pub const LOST: &str = "NodeLost";
 
+/// The annotation of a displaced pod: one whose node became unreachable, and for which its
+/// controller runs a replacement. The value is the RFC 3339 deadline for the pod to recover.
+pub const DISPLACED_UNTIL: &str = "quorate.dev/displaced-until";
+
 /// The frequently read fields of an object.
 #[derive(Debug)]
 pub(crate) struct FieldCache {
@@ -37,6 +41,8 @@ pub(crate) struct FieldCache {
     pub(crate) finished: bool,
     pub(crate) ready: bool,
     pub(crate) lost: bool,
+    /// Whether a pod has the annotation [`DISPLACED_UNTIL`].
+    pub(crate) displaced: bool,
     /// The time of an event's last occurrence.
     pub(crate) last_event_time: Option<Timestamp>,
 }
@@ -58,6 +64,7 @@ impl FieldCache {
             finished: ended || terminating && grace == Some(0),
             ready: object.is_true("Ready"),
             lost: object.text(&["status", "reason"]) == Some(LOST),
+            displaced: object.annotation(DISPLACED_UNTIL).is_some(),
             last_event_time: if object.kind() == EVENTS.kind { last_event_time(object) } else { None },
         }
     }

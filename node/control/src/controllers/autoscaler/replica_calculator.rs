@@ -77,7 +77,7 @@ pub(super) fn replicas(
     wall: Timestamp,
 ) -> Result<(i64, AverageUsage), String> {
     let (mut measured, mut missing, mut unready) = (Vec::new(), Vec::new(), Vec::new());
-    for pod in pods.iter().filter(|pod| pod.as_pod().is_active()) {
+    for pod in pods.iter().filter(|pod| pod.as_pod().is_active() && !pod.as_pod().is_displaced()) {
         let requested = requested(metric, pod)?;
         let found = pod_usage(metric, pod, used.get(pod.uid()).map_or(&[], Vec::as_slice));
         let pending = pod.as_pod().status().phase().is_none_or(|phase| phase == "Pending");

@@ -45,7 +45,11 @@ impl<'a> SetState<'a> {
     ) -> Self {
         let object = &set.object;
         let pods = state.objects.controlled_by(&PODS, object);
-        let active: Vec<&Stored> = pods.iter().copied().filter(|pod| pod.object.as_pod().is_active()).collect();
+        let active: Vec<&Stored> = pods
+            .iter()
+            .copied()
+            .filter(|pod| pod.object.as_pod().is_active() && !pod.object.as_pod().is_displaced())
+            .collect();
         let min_ready = number(object, &["spec", "minReadySeconds"]).unwrap_or_default().max(0);
         let min_ready = Duration::from_secs(min_ready.unsigned_abs());
         let waits = active.iter().filter_map(|pod| available_in(pod, min_ready, state, context));

@@ -22,7 +22,7 @@ pub(super) struct RolloutBounds {
 pub(super) struct SetSize {
     /// `spec.replicas`.
     pub(super) replicas: i64,
-    /// Pods that are neither finished nor terminating.
+    /// Pods that are not finished, terminating or displaced.
     pub(super) active: i64,
     /// Active pods that are available.
     pub(super) available: i64,

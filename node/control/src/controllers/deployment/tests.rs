@@ -438,7 +438,8 @@ fn recreate_keeps_old_revision_while_node_is_unreachable() {
             cluster.partitioned = vec!["n2".into()];
         }
         let decision = cluster.advance(60);
-        assert_eq!(images(&cluster), ["web:1"; 2]);
+        // A pod that was lost before the update is displaced, and exists beside its replacement.
+        assert_eq!(images(&cluster), vec!["web:1"; 2 + usize::from(lost_before)]);
         let why = "waiting for 1 old pods on unreachable nodes: the previous revision runs until the nodes return \
             or are deleted";
         assert_eq!(decision.reasons[&key], why);

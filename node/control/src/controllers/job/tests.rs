@@ -312,6 +312,8 @@ fn replaces_pods_of_lost_node() {
     cluster.run();
     cluster.partitioned = vec!["n3".into()];
     cluster.advance(8);
+    assert_eq!((cluster.show().len(), status(&cluster, &key)), (4, "3 3 0 0".into()));
+    cluster.advance(300);
     assert_eq!(status(&cluster, &key), "3 3 0 1");
     assert_eq!(cluster.show().iter().filter(|line| line.ends_with("Terminating")).count(), 1);
     cluster.remove(&NODES.key(None, "n3").unwrap());
@@ -321,12 +323,34 @@ fn replaces_pods_of_lost_node() {
 }
 
 #[test]
+fn short_outage_keeps_the_original_and_counts_no_failure() {
+    for (spec, pods_during_outage) in [
+        (json!({}), 2),
+        (json!({"completions": 1, "completionMode": "Indexed"}), 2),
+        (json!({"backoffLimit": 0}), 1),
+        (json!({"podReplacementPolicy": "Failed"}), 1),
+    ] {
+        let mut cluster = Cluster::with_nodes(3);
+        let key = cluster.apply(job("work", &spec));
+        cluster.run();
+        cluster.partitioned = vec!["n1".into()];
+        cluster.advance(10);
+        assert_eq!(cluster.show().len(), pods_during_outage, "{spec}");
+        cluster.partitioned.clear();
+        cluster.advance(1);
+        assert_eq!(cluster.show(), ["work n1 Ready"], "{spec}");
+        assert!(status(&cluster, &key).starts_with("1 1 0 0"), "{spec}");
+        assert!(!cluster.active("work")[0].object.as_pod().is_displaced());
+    }
+}
+
+#[test]
 fn awaited_pod_is_replaced_when_lost_node_is_deleted() {
     let mut cluster = Cluster::with_nodes(3);
     let key = cluster.apply(job("work", &json!({"podReplacementPolicy": "Failed"})));
     cluster.run();
     cluster.partitioned = vec!["n1".into()];
-    cluster.advance(8);
+    cluster.advance(308);
     assert_eq!((cluster.show(), status(&cluster, &key)), (vec!["work n1 Terminating".to_owned()], "0 0 0 0".into()));
     cluster.remove(&NODES.key(None, "n1").unwrap());
     cluster.advance(1);
@@ -344,7 +368,7 @@ fn completion_does_not_wait_for_lost_node() {
         finish(&mut cluster, None, "Succeeded");
     }
     assert_eq!(cluster.show().iter().filter(|line| line.ends_with("Terminating")).count(), 1);
-    assert_eq!(status(&cluster, &key), "0 0 3 1 SuccessCriteriaMet:CompletionsReached Complete:CompletionsReached");
+    assert_eq!(status(&cluster, &key), "0 0 3 0 SuccessCriteriaMet:CompletionsReached Complete:CompletionsReached");
 }
 
 /// Returns a Job with `backoffLimit: 0` that ignores disruptions and fails immediately on exit code

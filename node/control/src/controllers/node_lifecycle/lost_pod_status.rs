@@ -23,6 +23,8 @@ pub(crate) enum LostPodOutcome<'a> {
     Evicted,
     /// The pod will be evicted at this time.
     EvictedAt(Timestamp),
+    /// The pod is displaced, and will be evicted at this time.
+    DisplacedUntil(Timestamp),
     /// The pod tolerates the node's failure indefinitely.
     Tolerated,
     /// Eviction is suspended during a mass outage. Holds the explanation.
@@ -49,6 +51,11 @@ pub(crate) fn status_message(pod: &Object, node_state: &str, outcome: LostPodOut
         LostPodOutcome::EvictedAt(when) => {
             format!("{node_state}: the pod will be evicted at {} unless {node} returns", rfc3339(when))
         }
+        LostPodOutcome::DisplacedUntil(when) => format!(
+            "{node_state}: the pod may be replaced on another node in the meantime, and is kept if {node} returns \
+             before {}",
+            rfc3339(when)
+        ),
         LostPodOutcome::Tolerated => format!("{node_state}: the pod tolerates this and stays bound to {node}"),
         LostPodOutcome::Suspended(reason) => format!("{node_state}; {reason}"),
     }

@@ -1,7 +1,7 @@
 //! Taint eviction tests.
 
 use quorate_objects::kinds::PODS;
-use quorate_proto::clock::rfc3339;
+use quorate_proto::{clock::rfc3339, kv::key::Key};
 use serde_json::json;
 
 use super::*;
@@ -10,31 +10,109 @@ use crate::{
     testing::{Cluster, deployment, pod, replicaset, statefulset},
 };
 
-#[test]
-fn pods_leave_unreachable_node_and_do_not_return() {
+/// Returns a cluster with one replica on each of three nodes, after `n3` has timed out.
+fn with_displaced_pod() -> (Cluster, Key) {
     let mut cluster = Cluster::with_nodes(3);
     cluster.apply(replicaset("web", 3));
     cluster.run();
-    assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Ready"]);
     cluster.partitioned = vec!["n3".into()];
-    let decision = cluster.advance(7);
+    cluster.advance(6);
+    assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Running", "web n1 Ready"]);
+    let displaced = cluster.objects.list(&PODS).find(|pod| pod.object.as_pod().is_displaced()).unwrap().key.clone();
+    (cluster, displaced)
+}
+
+#[test]
+fn original_stays_if_node_returns_within_five_minutes() {
+    let (mut cluster, original) = with_displaced_pod();
+    let deadline = rfc3339(cluster.context().wall + RECOVERY_PERIOD);
+    let revision = store_revision(&cluster);
+    let decision = cluster.advance(298);
+    assert_eq!(store_revision(&cluster), revision, "the pod must be written once");
+    let why = "no heartbeat from n3 for 6s: the pod may be replaced on another node in the meantime, and is kept if n3 \
+        returns before";
+    assert_eq!(decision.reasons[&original], format!("{why} {deadline}"));
+    cluster.partitioned.clear();
+    cluster.advance(1);
+    assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Ready"]);
+    assert!(!cluster.get(&original).object.as_pod().is_displaced());
+}
+
+#[test]
+fn replacement_stays_after_five_minutes() {
+    let (mut cluster, original) = with_displaced_pod();
+    let decision = cluster.advance(300);
     assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Terminating", "web n1 Ready"]);
-    let ending = decision.reasons.iter().find(|(key, _)| PODS.matches_key(key)).map(|(_, reason)| reason.as_str());
     let why = "no heartbeat from n3 for 6s: the pod is replaced on another node if still needed, and terminates \
         when n3 returns or is deleted";
-    assert_eq!(ending, Some(why));
+    assert_eq!(decision.reasons[&original], why);
     cluster.partitioned.clear();
     cluster.advance(1);
     assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n1 Ready"]);
 }
 
 #[test]
-fn bare_pod_terminates_and_is_removed_with_its_node() {
+fn replacement_is_retired_only_for_a_ready_original() {
+    for (recovers, last) in [(true, "web n3 Ready"), (false, "web n1 Ready")] {
+        let (mut cluster, original) = with_displaced_pod();
+        let unready = json!({"metadata": {"annotations": {"test/broken": "yes"}}, "status": {"reason": null}});
+        cluster.partitioned.clear();
+        cluster.last_heartbeat.insert("n3".into(), cluster.now);
+        cluster.patch(&original, &unready);
+        cluster.advance(60);
+        assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Running", "web n1 Ready"]);
+        if recovers {
+            cluster.patch(&original, &json!({"metadata": {"annotations": {"test/broken": null}}}));
+        }
+        cluster.advance(240);
+        assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", last]);
+    }
+}
+
+#[test]
+fn originals_stay_if_replacements_fit_only_on_their_node() {
+    let mut cluster = Cluster::with_nodes(3);
+    let mut web = deployment("web", 2, "web:1");
+    web["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "n3"});
+    cluster.apply(web);
+    cluster.run();
+    let keys = |cluster: &Cluster| cluster.objects.list(&PODS).map(|pod| pod.key.clone()).collect::<Vec<_>>();
+    let originals = keys(&cluster);
+    cluster.partitioned = vec!["n3".into()];
+    cluster.advance(10);
+    assert_eq!(cluster.show(), ["web n3 Running", "web n3 Running", "web - Pending", "web - Pending"]);
+    cluster.partitioned.clear();
+    cluster.advance(1);
+    assert_eq!(keys(&cluster), originals);
+}
+
+#[test]
+fn displaced_pod_blocks_neither_quota_nor_rollout() {
+    let mut cluster = Cluster::with_nodes(3);
+    let quota = cluster.apply(
+        json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "pods"}, "spec": {"hard": {"pods": "3"}}}),
+    );
+    cluster.apply(deployment("web", 3, "web:1"));
+    cluster.run();
+    cluster.partitioned = vec!["n3".into()];
+    cluster.advance(6);
+    assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Running", "web n1 Ready"]);
+    cluster.remove(&quota);
+    cluster.apply(deployment("web", 3, "web:2"));
+    cluster.advance(1);
+    assert_eq!(cluster.show()[0], "web n3 Terminating", "the old revision must not return");
+    assert_eq!(cluster.deployment("web").at(&["status", "updatedReplicas"]), Some(&3.into()));
+}
+
+#[test]
+fn bare_pod_is_evicted_after_five_minutes() {
     let mut cluster = Cluster::with_nodes(3);
     cluster.apply(pod("a"));
     cluster.run();
     cluster.partitioned = vec!["n1".into()];
-    cluster.advance(10);
+    cluster.advance(305);
+    assert_eq!(cluster.show(), ["a n1 Running"]);
+    cluster.advance(1);
     assert_eq!(cluster.show(), ["a n1 Terminating"]);
     cluster.remove(&NODES.key(None, "n1").unwrap());
     cluster.run();
@@ -159,9 +237,7 @@ fn new_leader_restarts_runtime_down_toleration_once() {
 fn slow_node_gets_three_minutes_after_cold_start() {
     let ends_after = |led_before: Option<&str>| {
         let mut cluster = Cluster::with_nodes(3);
-        let mut slow = pod("slow");
-        slow["spec"]["nodeName"] = "n3".into();
-        cluster.apply(slow);
+        cluster.apply(replicaset("web", 3));
         cluster.run();
         cluster.last_heartbeat.clear();
         cluster.change_leader();
@@ -169,7 +245,7 @@ fn slow_node_gets_three_minutes_after_cold_start() {
         cluster.partitioned = vec!["n3".into()];
         (1..400).find(|_| {
             cluster.advance(1);
-            cluster.show() == ["slow n3 Terminating"]
+            cluster.show().len() == 4
         })
     };
     assert_eq!([Some("n1"), None].map(ends_after), [Some(6), Some(186)]);
@@ -246,6 +322,8 @@ fn node_lost_status_is_written_once_and_cleared() {
     let mut cluster = Cluster::with_nodes(3);
     let mut alone = pod("alone");
     alone["spec"]["nodeName"] = "n3".into();
+    alone["spec"]["tolerations"] =
+        json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "tolerationSeconds": 0}]);
     cluster.apply(alone);
     let mut tolerant = pod("patient");
     tolerant["spec"]["nodeName"] = "n3".into();
@@ -376,7 +454,7 @@ fn pods_stay_ready_and_report_mass_outage() {
     assert_eq!(pod_statuses(&cluster, "n3"), ["- - | True -"]);
     assert!(
         pod_statuses(&cluster, "n4")[0]
-            .starts_with("NodeLost no heartbeat from n4 for 6s: the pod is replaced on another node")
+            .starts_with("NodeLost no heartbeat from n4 for 6s: the pod may be replaced on another node")
     );
     assert_eq!(cluster.show().iter().filter(|line| line.ends_with("Ready")).count(), 5, "{:?}", cluster.show());
 }

@@ -1,0 +1,24 @@
+//! Leader task that runs the rebalancing controller periodically.
+
+use std::sync::Arc;
+
+use quorate_control::rebalance;
+use quorate_offload::offload_if;
+use tokio_util::sync::CancellationToken;
+
+use super::LeaderTasks;
+use crate::task::Periodic;
+
+/// Reconciles and proposes until `end` is cancelled. The next pass repeats a proposal that failed.
+pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
+    let mut passes = Periodic::delayed(rebalance::INTERVAL, &end);
+    while passes.next_pass().await {
+        let snapshot = Arc::clone(&leader.snapshots.borrow());
+        let decision = offload_if(rebalance::is_enabled(&snapshot), || {
+            rebalance::reconcile(&snapshot, &leader.reconcile_context())
+        });
+        for txn in decision.operations {
+            end.run_until_cancelled(leader.propose(txn)).await;
+        }
+    }
+}
