@@ -6,7 +6,10 @@ pub mod node_capacity;
 pub mod priority;
 pub mod resources;
 
-pub use crate::{accessors::HOST_PORT_CONFLICT, object::field_cache::{DISPLACED_UNTIL, LOST}};
+pub use crate::{
+    accessors::HOST_PORT_CONFLICT,
+    object::field_cache::{DISPLACED_UNTIL, LOST},
+};
 
 /// The not-ready reason of a node whose runtime is unresponsive and on which no pod container is
 /// running.
