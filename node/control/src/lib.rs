@@ -12,9 +12,9 @@
 //! idempotent: one that is made twice, or by two leaders, takes effect once. Repeated reconciling
 //! converges to an empty decision.
 
+mod controller_manager;
 mod controllers;
 mod decision;
-mod manager;
 mod object;
 pub mod rebalance;
 mod scheduler;
@@ -26,8 +26,8 @@ mod workload;
 mod testing;
 
 pub use self::{
+    controller_manager::ControllerManager,
     decision::{Decision, Reasons, ReconcileContext},
-    manager::ControllerManager,
     scheduler::Scheduler,
     state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},
 };

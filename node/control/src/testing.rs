@@ -29,9 +29,9 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 use crate::{
+    controller_manager::ControllerManager,
     controllers::{ReconcileCluster, ReconcileObject},
     decision::{Decision, ReconcileContext},
-    manager::ControllerManager,
     object::edit::{Condition, set_condition},
     scheduler::Scheduler,
     state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},

@@ -15,6 +15,9 @@ pub use crate::{
 /// running.
 pub const CONTAINERS_ENDED: &str = "ContainersEnded";
 
+/// The not-ready reason of a node that is stopping its pods because its machine shuts down.
+pub const NODE_SHUTDOWN: &str = "NodeShutdown";
+
 /// The annotation of a force-deleted pod. If its node fails, deletion does not wait for the node.
 pub const FORCED: &str = "quorate.dev/forced";
 
