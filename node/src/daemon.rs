@@ -33,6 +33,7 @@ use quorate_proto::{
 };
 pub use quorate_raft::OPENRAFT_LOG_FILTER;
 use quorate_raft::is_disk_full;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -52,6 +53,7 @@ mod degraded;
 mod initial_state;
 mod join;
 pub mod maintenance;
+mod node_shutdown;
 mod oom_score;
 pub mod rlimit;
 mod run;
@@ -166,6 +168,8 @@ struct Daemon {
     addresses: Vec<SocketAddr>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
+    /// The running node, if any, for a graceful node shutdown.
+    shutdown_target: watch::Sender<Option<node_shutdown::ShutdownTarget>>,
 }
 
 impl Daemon {
@@ -179,6 +183,7 @@ impl Daemon {
             addresses,
             clock: Arc::new(SystemClock::start()),
             random: Arc::new(SystemRandom),
+            shutdown_target: watch::Sender::new(None),
             settings,
         };
         daemon.check_port()?;

@@ -102,6 +102,8 @@ pub struct Node {
     pub member_state: watch::Receiver<MemberState>,
     /// Set to `true` when all reachable peers reject this node as a non-member.
     pub rejected: watch::Sender<bool>,
+    /// The agent, which starts once this node is registered.
+    pub agent: Arc<OnceCell<Agent>>,
 }
 
 impl Node {
@@ -288,14 +290,14 @@ impl Node {
             reporter,
             withdrawal,
             peers,
-            agent,
+            agent: Arc::clone(&agent),
             agent_snapshots,
             presence,
             capture_error,
             tasks: tasks.clone(),
         };
         task::spawn(tasks, "node_status", agent_task.run(deps, snapshots.clone(), shutdown.clone()));
-        Ok(Self { services, snapshots, overlay, objects, member_state, rejected })
+        Ok(Self { services, snapshots, overlay, objects, member_state, rejected, agent })
     }
 }
 

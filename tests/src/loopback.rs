@@ -147,7 +147,15 @@ impl LoopbackCluster {
     /// # Panics
     /// If it is not running or exits with an error.
     pub fn stop(&mut self, name: &str) {
-        self.signal(name, Signal::SIGTERM);
+        self.stop_with(name, Signal::SIGTERM);
+    }
+
+    /// Sends a daemon a signal that makes it exit, and waits for that.
+    ///
+    /// # Panics
+    /// If it is not running or exits with an error.
+    pub fn stop_with(&mut self, name: &str, signal: Signal) {
+        self.signal(name, signal);
         self.wait_for_exit(name);
     }
 

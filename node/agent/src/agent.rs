@@ -1,7 +1,7 @@
 //! The handle to the node agent.
 //!
 //! Starts the agent's tasks, exposes its health, reads container logs and resolves the targets of
-//! streaming connections. The handle only reads. Only the sync loop creates and removes containers.
+//! streaming connections. Only the sync loop creates and removes containers.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -43,7 +43,10 @@ use crate::{
         reporter::{Outbox, Reporter},
         runtime_health::RuntimeHealth,
     },
-    sync::{self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor, plan_cache::PlanCache},
+    sync::{
+        self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor, node_shutdown::NodeShutdown,
+        plan_cache::PlanCache,
+    },
 };
 
 /// Capacity of the channel from actions and probes to the sync loop.
@@ -69,6 +72,11 @@ struct Shared {
     images: ImageManager,
     inventory: watch::Receiver<Option<Vec<StoredImage>>>,
     pressure: watch::Receiver<Option<NodePressure>>,
+    node_shutdown: watch::Sender<NodeShutdown>,
+    /// Wakes the sync loop.
+    changed: Arc<Notify>,
+    /// Cancelled when the agent stops.
+    stopped: CancellationToken,
 }
 
 impl std::fmt::Debug for Agent {
@@ -150,6 +158,9 @@ impl Agent {
             images: images.clone(),
             inventory: inventory.watch(),
             pressure: pressure_receiver,
+            node_shutdown: watch::Sender::new(NodeShutdown::NotRequested),
+            changed: Arc::clone(&changed),
+            stopped: shutdown.clone(),
         };
         tasks.spawn(Arc::clone(&outbox).run(reporter, shutdown.clone()));
         let samples = watch::Sender::new(AvailableResources::default());
@@ -176,6 +187,7 @@ impl Agent {
             health,
             info,
             local_endpoints,
+            node_shutdown: shared.node_shutdown.clone(),
             pods: BTreeMap::new(),
             plans: PlanCache::default(),
             verify_incremental,
@@ -188,6 +200,29 @@ impl Agent {
         };
         tasks.spawn(sync_loop.run(snapshots, inbox, changed));
         Self { shared: Arc::new(shared) }
+    }
+
+    /// Stops all pods gracefully because the machine is shutting down. This agent starts no
+    /// container afterwards.
+    ///
+    /// Returns when the pods have stopped, or when they cannot be stopped because the runtime is
+    /// unhealthy or the agent has exited.
+    pub async fn stop_pods(&self) {
+        let shared = &self.shared;
+        let (mut progress, mut health) = (self.node_shutdown(), self.health());
+        shared.node_shutdown.send_replace(NodeShutdown::StoppingPods);
+        shared.changed.notify_one();
+        tokio::select! {
+            _ = progress.wait_for(|progress| *progress == NodeShutdown::PodsStopped) => tracing::info!("stopped all pods"),
+            Ok(_) = health.wait_for(Option::is_some) => tracing::warn!("failed to stop the pods: the runtime is unavailable"),
+            () = shared.stopped.cancelled() => tracing::warn!("failed to stop the pods: the agent has exited"),
+        }
+    }
+
+    /// Watches the progress of [`Agent::stop_pods`].
+    #[must_use]
+    pub fn node_shutdown(&self) -> watch::Receiver<NodeShutdown> {
+        self.shared.node_shutdown.subscribe()
     }
 
     /// Watches the runtime's health. The value is `None` while it is healthy.

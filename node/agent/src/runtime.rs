@@ -130,6 +130,14 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns whether the container's `postStart` hook was recorded as completed.
     async fn is_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError>;
 
+    /// Records that a node shutdown stops the container. If it then exits with code 0, listings
+    /// show code 143, so that unfinished work does not count as completed.
+    ///
+    /// The default suits a runtime whose stopped containers never exit with code 0.
+    async fn mark_interrupted(&self, _pod: &PodRef, _name: &str, _id: &str) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     /// Performs housekeeping that pods do not depend on. Returns `false` if it must be called
     /// again.
     ///

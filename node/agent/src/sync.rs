@@ -12,6 +12,7 @@ pub(crate) mod backoff;
 pub(crate) mod endpoint_drain;
 pub(crate) mod execute;
 mod lifecycle_hook;
+pub(crate) mod node_shutdown;
 pub(crate) mod plan;
 pub(crate) mod plan_cache;
 pub(crate) mod pod_state;
@@ -44,6 +45,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     execute::{ActionExecutor, Outcome, SyncMessage},
+    node_shutdown::NodeShutdown,
     plan::PodPlan,
     plan_cache::{Fingerprint, PlanCache},
     pod_worker::PodWorker,
@@ -89,6 +91,7 @@ pub(crate) struct SyncLoop {
     pub(crate) health: watch::Sender<Option<RuntimeHealth>>,
     pub(crate) info: watch::Sender<Option<RuntimeInfo>>,
     pub(crate) local_endpoints: watch::Sender<Vec<LocalEndpoint>>,
+    pub(crate) node_shutdown: watch::Sender<NodeShutdown>,
     /// Pod workers by pod UID.
     pub(crate) pods: BTreeMap<String, PodWorker>,
     /// The pods whose plans are current.
@@ -252,6 +255,7 @@ impl SyncLoop {
             self.pods.entry(container.pod.uid.clone()).or_insert_with(|| PodWorker::new(container.pod.clone(), now));
         }
         admission::admit_pods(&mut self.pods, |uid| by_pod.contains_key(uid), now);
+        self.advance_node_shutdown(&bound_here, &by_pod, now);
         let predecessors = self.terminating_pods(&bound_here, &by_pod);
         let machine = self.machine();
         self.allocate_devices(&observed);
@@ -272,8 +276,8 @@ impl SyncLoop {
             let Some(mut worker) = self.pods.remove(&uid) else { continue };
             let observed = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
             let revision = worker.bound.as_ref().map(|bound| bound.modified);
-            let inputs =
-                Fingerprint::new((shared_inputs, revision, observed, deferred.get(&uid), &worker.state.admission));
+            let gates = (&worker.state.admission, worker.state.node_shutdown.is_some());
+            let inputs = Fingerprint::new((shared_inputs, revision, observed, deferred.get(&uid), gates));
             let is_current = self.plans.is_current(&uid, inputs, now);
             if is_current && !self.verify_incremental {
                 self.pods.insert(uid, worker);
@@ -503,7 +507,9 @@ impl SyncLoop {
 
     /// Starts the probes that are due and returns when the next one is due.
     fn start_due_probes(&self, worker: &mut PodWorker, observed: &[&Container], now: Instant) -> Option<Instant> {
-        let bound = worker.bound.clone().filter(|bound| !bound.is_deleting() && !bound.is_finished())?;
+        let is_stopping = worker.state.node_shutdown.is_some();
+        let bound =
+            worker.bound.clone().filter(|bound| !is_stopping && !bound.is_deleting() && !bound.is_finished())?;
         let host = self.config.host_address.to_string();
         let address: Ipv4Addr = pod_ip(&bound, current_sandbox(observed), &host).parse().ok()?;
         let mut wake_at = None;

@@ -20,7 +20,10 @@ use quorate_proto::{
     rpc::cluster_status::MemberState,
 };
 use quorate_raft::{FLOOR, Fault, check_free_space};
-use tokio::sync::watch;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::watch,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -30,7 +33,7 @@ use super::{
         disk_full::{self, RestartBackoff},
         duplicate_identity, stale_epoch,
     },
-    fatal_error, rename_hint,
+    fatal_error, node_shutdown, rename_hint,
     shutdown::ShutdownHandles,
     start::{LaunchError, StartedNode, bind, clean_up_network, start},
     startup_error,
@@ -57,9 +60,18 @@ enum ExitReason {
     AddressChanged(Vec<SocketAddr>),
 }
 
-/// Runs the node until `shutdown` is cancelled or a fatal error occurs. Restarts it after
-/// recoverable failures, including a full disk.
-pub(super) async fn run(
+/// Runs the node until `shutdown` is cancelled, the machine shuts down or a fatal error occurs.
+pub(super) async fn run(daemon: Daemon, record: NodeRecord, shutdown: CancellationToken) -> Result<(), ApiError> {
+    let signal = signal(SignalKind::user_defined1()).map_err(|error| startup_error(&error))?;
+    let node_shutdown = node_shutdown::on_signal(signal, daemon.shutdown_target.subscribe(), &shutdown);
+    tokio::select! {
+        result = Box::pin(run_with_restarts(daemon, record, shutdown.clone())) => result,
+        never = node_shutdown => match never {},
+    }
+}
+
+/// Runs the node, and restarts it after recoverable failures, including a full disk.
+async fn run_with_restarts(
     mut daemon: Daemon,
     mut record: NodeRecord,
     shutdown: CancellationToken,
@@ -87,7 +99,7 @@ pub(super) async fn run(
     }
 }
 
-/// Runs the node like [`run`], but returns disk-full errors to the caller.
+/// Runs the node like [`run_with_restarts`], but returns disk-full errors to the caller.
 async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &CancellationToken) -> Result<(), ApiError> {
     if record.incarnation == 0 {
         // Replaying the join request would yield this node's ID, so remove it before the node first
@@ -199,7 +211,7 @@ async fn run_once(
             tracing::info!(node = record.name, cluster = %record.cluster.cluster_id, "the node is up");
             let store = started.store.clone();
             let ended = wait_for_exit(daemon, record, &identity, started, &handles.stop, shutdown).await;
-            tracing::info!("stopping the node; its containers continue to run");
+            tracing::info!("stopping the node; running containers are left untouched");
             store.shutdown().await;
             ended
         }
@@ -207,6 +219,7 @@ async fn run_once(
         Err(LaunchError::Stopped) => Ok(ExitReason::Stopped),
         Err(LaunchError::Failed(api_error)) => Err(api_error),
     };
+    daemon.shutdown_target.send_replace(None);
     handles.wait(shutdown).await;
     result
 }

@@ -238,6 +238,11 @@ pub(super) async fn start(
         corruption
             .map_or_else(|| LaunchError::Failed(startup_error(&error)), |fault| LaunchError::Corrupt(fault.to_string()))
     })?;
+    daemon.shutdown_target.send_replace(Some(super::node_shutdown::ShutdownTarget {
+        name: record.name.clone(),
+        agent: Arc::clone(&running.agent),
+        snapshots: running.snapshots.clone(),
+    }));
     let renewal = CertRenewal {
         identity: identity.clone(),
         data_dir: Arc::clone(&daemon.data_dir),

@@ -6,7 +6,11 @@
 use std::net::SocketAddr;
 
 use quorate_agent::{Allocatable, NodePressure, RuntimeInfo, StoredImage, kind_of_device};
-use quorate_objects::{meta::quantity::Quantity, object::Object, pod::CONTAINERS_ENDED};
+use quorate_objects::{
+    meta::quantity::Quantity,
+    object::Object,
+    pod::{CONTAINERS_ENDED, NODE_SHUTDOWN},
+};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
@@ -50,6 +54,8 @@ pub(crate) struct LocalStatus<'a> {
     pub runtime_error: Option<&'a str>,
     /// Whether the node's existing containers have also stopped.
     pub containers_ended: bool,
+    /// Whether a graceful node shutdown has begun.
+    pub shutting_down: bool,
 }
 
 /// Returns the merge patch that brings the Node's `status` up to date, or `None` if it is already
@@ -108,6 +114,7 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
 
 fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Value> {
     let ready = match own.runtime_error {
+        _ if own.shutting_down => ["Ready", "False", NODE_SHUTDOWN, "node is shutting down"],
         None => ["Ready", "True", "NodeReady", "node is ready to run pods"],
         Some(trouble) if own.containers_ended => ["Ready", "False", CONTAINERS_ENDED, trouble],
         Some(trouble) => ["Ready", "False", "RuntimeNotReady", trouble],
@@ -223,6 +230,15 @@ mod tests {
         for (capacity, reserved) in [(512, 228), (2048, 356), (262_144, 2148)] {
             assert_eq!(allocatable(capacity)["memory"], format!("{}Ki", (capacity - reserved) << 10));
         }
+    }
+
+    #[test]
+    fn node_is_not_ready_while_shutting_down() {
+        let mut node = node();
+        let own = LocalStatus { hostname: "box", shutting_down: true, ..LocalStatus::default() };
+        node.merge(&json!({ "status": patch(&node, &own, at(0)).unwrap() }));
+        let condition = node.condition("Ready").unwrap();
+        assert_eq!((&condition["reason"], &condition["status"]), (&json!("NodeShutdown"), &json!("False")));
     }
 
     #[test]

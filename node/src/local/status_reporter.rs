@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use quorate_agent::{Agent, ReportError, Reporter};
+use quorate_agent::{Agent, NodeShutdown, ReportError, Reporter};
 use quorate_apiserver::{Api, Caller};
 use quorate_objects::kinds::NODES;
 use quorate_proto::{
@@ -74,6 +74,7 @@ pub(crate) async fn sync_node_status(
     let hostname = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
     let (mut health, mut info, mut inventory) = (agent.health(), agent.info(), agent.inventory());
     let (mut pressure, mut capture_error) = (agent.pressure(), capture_error.unwrap_or_else(|| watch::channel(None).1));
+    let mut node_shutdown = agent.node_shutdown();
     let mut retry = None;
     // Revision at which the Node object was last found current. Reset on any local change.
     let mut synced = None;
@@ -87,6 +88,7 @@ pub(crate) async fn sync_node_status(
             changed = inventory.changed() => if changed.is_err() { return } else { synced = None },
             changed = pressure.changed() => if changed.is_err() { return } else { synced = None },
             Ok(()) = capture_error.changed() => synced = None,
+            Ok(()) = node_shutdown.changed() => synced = None,
             () = sleep_or_pend(retry) => {}
         }
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
@@ -112,6 +114,7 @@ pub(crate) async fn sync_node_status(
             capture_error,
             runtime_error,
             containers_ended,
+            shutting_down: *node_shutdown.borrow_and_update() != NodeShutdown::NotRequested,
         };
         retry = match node_status::patch(&node.object, &state, clock.wall()) {
             None => {

@@ -6,5 +6,6 @@ mod corruption;
 mod dev_simulated;
 mod kv;
 mod membership;
+mod node_shutdown;
 mod recovery;
 mod service;

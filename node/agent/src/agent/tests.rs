@@ -29,6 +29,7 @@ mod log_links;
 mod loopback;
 mod missing_references;
 mod node_pressure;
+mod node_shutdown;
 mod persistent;
 mod probes;
 mod registry;

@@ -470,12 +470,17 @@ impl Runtime for Docker {
 
     async fn mark_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || container::post_start_marker::record(&dir, &uid, &name, &id)).await
+        blocking(move || container::marker::Marker::PostStartDone.record(&dir, &uid, &name, &id)).await
     }
 
     async fn is_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || Ok(container::post_start_marker::is_recorded(&dir, &uid, &name, &id))).await
+        blocking(move || Ok(container::marker::Marker::PostStartDone.is_recorded(&dir, &uid, &name, &id))).await
+    }
+
+    async fn mark_interrupted(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {
+        let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
+        blocking(move || container::marker::Marker::Interrupted.record(&dir, &uid, &name, &id)).await
     }
 
     async fn run_housekeeping(&self) -> bool {

@@ -257,7 +257,10 @@ impl ActionExecutor {
                 .await;
                 Ok(Outcome::Resized { name, id, limits })
             }
-            Action::Stop { name, id, grace, why, call } => {
+            Action::Stop { name, id, grace, why, call, interrupts } => {
+                if interrupts && let Err(error) = self.runtime.mark_interrupted(pod, &name, &id).await {
+                    tracing::warn!(pod = %pod.name, %error, "an interrupted container may be reported as completed");
+                }
                 let field = format!("spec.containers{{{name}}}");
                 self.record_event(pod, Event::normal("Killing", why).with_field_path(&field)).await;
                 let stopped = async {

@@ -61,7 +61,8 @@ pub(crate) enum Action {
     /// decreases.
     UpdateLimits { slot: String, name: String, id: String, limits: Limits, lowers_memory: bool },
     /// Runs the `preStop` hook, then stops the container.
-    Stop { name: String, id: String, grace: Duration, why: String, call: Option<HookCall> },
+    /// With `interrupts`, exit code 0 does not count as completion.
+    Stop { name: String, id: String, grace: Duration, why: String, call: Option<HookCall>, interrupts: bool },
     /// Removes a stopped container or a sandbox.
     Remove { id: String },
     /// Removes the pod's volumes.
@@ -167,6 +168,9 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
     }
     if bound.is_finished() || memory.termination.is_some() {
         return terminate::plan_termination(bound, observed, memory, context);
+    }
+    if let Some(since) = memory.node_shutdown {
+        return terminate::plan_node_shutdown(bound, observed, memory, since, context);
     }
     let mut plan = PodPlan { wake_at: memory.deadline, ..PodPlan::default() };
     if let Admission::Blocked { reject_at, message } = &memory.admission {

@@ -92,7 +92,9 @@ pub(crate) struct PodState {
     pub(crate) failures: FailureBackoff,
     /// When the deletion was first observed.
     pub(crate) deleting: Option<Instant>,
-    /// Whether the pod was locally ready at that time.
+    /// When a graceful node shutdown reached the pod.
+    pub(crate) node_shutdown: Option<Instant>,
+    /// Whether the pod was locally ready at either time.
     pub(crate) ready_at_deletion: bool,
     /// Whether all nodes have since stopped sending new connections to the pod.
     pub(crate) drained: bool,
@@ -114,7 +116,7 @@ impl PodState {
     pub(crate) fn observe(&mut self, bound: &BoundPod, observed: &[&Container], now: Instant, wall: Timestamp) {
         if bound.is_deleting() && self.deleting.is_none() {
             self.deleting = Some(now);
-            self.ready_at_deletion = self.last_status().is_some_and(is_ready);
+            self.ready_at_deletion |= self.last_status().is_some_and(is_ready);
         }
         self.enforce_active_deadline(bound, now, wall);
         for (container, _) in bound.containers() {
@@ -151,6 +153,12 @@ impl PodState {
                 }
             }
         }
+    }
+
+    /// Marks the pod as stopping for a node shutdown. Idempotent.
+    pub(crate) fn begin_node_shutdown(&mut self, now: Instant) {
+        self.node_shutdown.get_or_insert(now);
+        self.ready_at_deletion |= self.last_status().is_some_and(is_ready);
     }
 
     /// Returns whether a terminating pod was receiving traffic: from any node if its stored status
@@ -213,7 +221,7 @@ impl PodState {
             Some(ContainerReadiness {
                 starting: self.is_post_start_pending(container, current),
                 started: health.is_some_and(ContainerHealth::started),
-                ready: health.is_some_and(ContainerHealth::ready),
+                ready: self.node_shutdown.is_none() && health.is_some_and(ContainerHealth::ready),
             })
         });
         readiness.map(Option::unwrap_or_default).collect()

@@ -24,6 +24,7 @@ use crate::{
     status::{
         event::{Event, EventRateLimiter},
         inputs::{Termination, Waiting, WaitingReason},
+        local_endpoints::is_ready,
     },
     sync::{
         backoff::FailureBackoff,
@@ -95,8 +96,11 @@ impl PodWorker {
     /// the endpoint drain.
     pub(crate) fn should_start_drain(&mut self) -> bool {
         let memory = &self.state;
+        // During a node shutdown, the revision that removes the endpoint is the unready status.
+        let is_removed =
+            |bound: &BoundPod| bound.is_deleting() || (memory.node_shutdown.is_some() && !is_ready(&bound.status));
         let needs_drain =
-            self.bound.as_ref().is_some_and(|bound| bound.is_deleting() && memory.was_receiving_traffic(bound));
+            self.bound.as_ref().is_some_and(|bound| is_removed(bound) && memory.was_receiving_traffic(bound));
         needs_drain && !std::mem::replace(&mut self.drain_started, true)
     }
 

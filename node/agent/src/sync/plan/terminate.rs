@@ -1,4 +1,5 @@
-//! Planning for pods that are deleted, finished or no longer bound to this node (pure).
+//! Planning for pods that are deleted, finished or no longer bound to this node, and for a node
+//! shutdown (pure).
 //!
 //! Invariant: containers are stopped before anything is removed. The sandbox is removed with the
 //! last container, and the volumes after that. The pod terminates within its grace period plus a
@@ -7,6 +8,7 @@
 use std::time::Duration;
 
 use quorate_objects::accessors::PodStatus;
+use quorate_proto::clock::Instant;
 
 use super::{Action, Context, POD_SLOT, PodPlan};
 use crate::{
@@ -39,8 +41,42 @@ pub(super) fn plan_deletion(
     memory: &PodState,
     context: Context<'_>,
 ) -> PodPlan {
-    let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
     let since = memory.deleting.unwrap_or(context.now);
+    let mut plan = drain_and_stop(bound, observed, memory, since, None, context);
+    if plan.stopping.is_some() {
+        remove_all(observed, memory, context, &mut plan);
+    }
+    plan
+}
+
+/// Plans a pod on a node that has been shutting down `since`. Nothing is removed, because the pod
+/// resumes after the next boot.
+pub(super) fn plan_node_shutdown(
+    bound: &BoundPod,
+    observed: &[&Container],
+    memory: &PodState,
+    since: Instant,
+    context: Context<'_>,
+) -> PodPlan {
+    let mut plan = drain_and_stop(bound, observed, memory, since, Some("The node is shutting down"), context);
+    for action in &mut plan.actions {
+        if let Action::Stop { name, interrupts, .. } = action {
+            *interrupts = bound.containers().any(|(of, stage)| of.name == *name && !bound.restarts(stage, 0));
+        }
+    }
+    plan
+}
+
+/// Waits for the endpoint drain that began at `since`, then stops the pod's containers.
+fn drain_and_stop(
+    bound: &BoundPod,
+    observed: &[&Container],
+    memory: &PodState,
+    since: Instant,
+    why: Option<&str>,
+    context: Context<'_>,
+) -> PodPlan {
+    let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
     let had_traffic = memory.was_receiving_traffic(bound);
     let drain = if had_traffic { context.config.drain.min(bound.grace() / 2) } else { Duration::ZERO };
     let drained = memory.drained || context.now >= since + drain;
@@ -52,8 +88,7 @@ pub(super) fn plan_deletion(
     let waited = memory.stopping.unwrap_or(context.now).since(memory.grace_shortened_at.unwrap_or(since));
     let grace = bound.grace().saturating_sub(waited.min(drain));
     let grace = memory.termination.as_ref().and_then(|ending| ending.grace).map_or(grace, |limit| grace.min(limit));
-    stop_in_order(bound, observed, memory, grace, None, context, &mut plan);
-    remove_all(observed, memory, context, &mut plan);
+    stop_in_order(bound, observed, memory, grace, why, context, &mut plan);
     plan
 }
 
@@ -176,5 +211,5 @@ fn stop_without_hook(container: &Container, grace: Duration, why: Option<&str>) 
         Role::Sandbox => POD_SLOT.to_owned(),
     };
     let why = why.map_or_else(|| format!("Stopping container {name}"), str::to_owned);
-    Action::Stop { name, id: container.id.clone(), grace, why, call: None }
+    Action::Stop { name, id: container.id.clone(), grace, why, call: None, interrupts: false }
 }

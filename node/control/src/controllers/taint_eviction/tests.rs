@@ -203,6 +203,7 @@ fn pods_get_five_minutes_while_runtime_is_down() {
     for (reason, tolerations, expected) in [
         ("RuntimeNotReady", json!([]), 300..310),
         ("ContainersEnded", json!([]), 1..10),
+        ("NodeShutdown", json!([]), 1..10),
         ("RuntimeNotReady", tolerant.clone(), 30..40),
         ("ContainersEnded", tolerant, 30..40),
     ] {

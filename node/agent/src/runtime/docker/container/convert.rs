@@ -316,6 +316,8 @@ pub(crate) fn container_body(
         healthcheck: Some(no_health_check()),
         labels: Some(labels),
         stop_signal: container.stop_signal.clone(),
+        // The engine applies this when it shuts down itself. Its default is 10 s.
+        stop_timeout: Some(i32::try_from(container.grace.as_secs()).unwrap_or(i32::MAX).into()),
         host_config: Some(HostConfig {
             network_mode: Some(joined.clone()),
             ipc_mode: Some(if container.host_ipc { "host".to_owned() } else { joined }),

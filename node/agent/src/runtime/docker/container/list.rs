@@ -14,12 +14,18 @@ use tokio::time::Instant;
 
 use super::{
     cache::{CacheEntry, Refresh},
-    convert, termination_message,
+    convert,
+    marker::Marker,
+    termination_message,
 };
 use crate::runtime::{
     Container, Role, RunState, Runtime as _, RuntimeError,
     docker::{Docker, QUERY_TIMEOUT, blocking, lock, sandbox, timeout},
 };
+
+/// The exit code and message of a container that exited with code 0 during a node shutdown.
+const INTERRUPTED_EXIT: (i32, &str) =
+    (143, "container was stopped because the node shut down: exit code 0 does not indicate completion");
 
 impl Docker {
     /// Returns the current state of this cluster's containers.
@@ -90,7 +96,24 @@ impl Docker {
         if let Some(Container { state: RunState::Exited { termination_message, .. }, .. }) = &mut entry.container {
             *termination_message = self.read_termination_message(&inspected).await?;
         }
+        if let Some(container) = &mut entry.container {
+            self.apply_interruption(container).await?;
+        }
         Ok(Some(entry))
+    }
+
+    /// Replaces exit code 0 of a container that is marked as interrupted.
+    async fn apply_interruption(&self, container: &mut Container) -> Result<(), RuntimeError> {
+        if let Role::Container { name, .. } = &container.role
+            && let RunState::Exited { code: code @ 0, message, .. } = &mut container.state
+        {
+            let (dir, uid) = (self.config.dir.clone(), container.pod.uid.clone());
+            let (name, id) = (name.clone(), container.id.clone());
+            if blocking(move || Ok(Marker::Interrupted.is_recorded(&dir, &uid, &name, &id))).await? {
+                (*code, *message) = (INTERRUPTED_EXIT.0, INTERRUPTED_EXIT.1.to_owned());
+            }
+        }
+        Ok(())
     }
 
     /// Builds a cache entry from an inspect response.
