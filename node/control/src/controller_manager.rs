@@ -33,9 +33,10 @@ use crate::{
     work_queue::WorkQueue,
 };
 
-/// Number of transactions after which a pass leaves the remaining tasks queued. It bounds the time
-/// until the next pass, which may have to handle a lost node.
-const MAX_TRANSACTIONS: usize = 64;
+/// Number of written objects after which a pass leaves the remaining tasks queued. It bounds the
+/// backlog that a linearizable read must wait for, and the time until the next pass, which may have
+/// to handle a lost node.
+const MAX_WRITES: usize = 64;
 
 /// A step of the wall clock beyond this invalidates all deadlines that were derived from it.
 const MAX_CLOCK_STEP: Duration = Duration::from_secs(1);
@@ -99,14 +100,14 @@ impl ControllerManager {
         let are_observers_due = mem::take(&mut self.are_observers_due);
         let mut observers = cluster_tasks().filter(|task| are_observers_due && task.is_observer());
         let (mut proposals, mut count) = (BTreeMap::new(), 0);
-        while let Some(task) = observers.next().or_else(|| (count < MAX_TRANSACTIONS).then(|| self.queue.pop())?) {
+        while let Some(task) = observers.next().or_else(|| (count < MAX_WRITES).then(|| self.queue.pop())?) {
             let object = task.object.as_ref().and_then(|key| state.objects.get(key)).map(AsRef::as_ref);
             let decision =
                 self.tracker.run(&task, |objects| task.run(object, &ClusterState { objects, ..*state }, context));
             self.queue.set_deadline(&task, decision.wake_at);
             self.explanations.replace(&task, decision.reasons);
             if !decision.operations.is_empty() {
-                count += decision.operations.len();
+                count += decision.operations.iter().map(|txn| txn.writes.len()).sum::<usize>();
                 proposals.insert(task, decision.operations);
             }
         }

@@ -72,7 +72,7 @@ const MAX_BINDINGS: usize = 256;
 
 /// Maximum number of `Unschedulable` status updates per decision, so that they do not delay
 /// bindings.
-const MAX_STATUS_UPDATES: usize = 64;
+const MAX_STATUS_UPDATES: usize = 32;
 
 /// The status field that names the node on which a pod is preempting others.
 const NOMINATED: &str = "nominatedNodeName";

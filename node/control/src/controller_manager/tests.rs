@@ -53,17 +53,17 @@ fn wall_clock_step_queues_everything() {
 #[test]
 fn failing_proposals_do_not_starve_later_tasks() {
     let (mut cluster, mut manager) = converged(0);
-    for number in 0..2 * MAX_TRANSACTIONS {
+    for number in 0..MAX_WRITES {
         cluster.apply(deployment(&format!("d{number}"), 1, "web:1"));
     }
     let mut locked = BTreeSet::new();
     for _ in 0..2 {
         manager.enqueue(&cluster.state(), &cluster.context());
         let operations = manager.reconcile(&cluster.state(), &cluster.context()).operations;
-        assert_eq!(operations.len(), MAX_TRANSACTIONS);
+        assert_eq!(operations.len(), MAX_WRITES / 2, "each writes a Deployment and its set");
         locked.extend(operations.iter().map(|txn| txn.compares[0].key.clone()));
     }
-    assert_eq!(locked.len(), 2 * MAX_TRANSACTIONS);
+    assert_eq!(locked.len(), MAX_WRITES);
 }
 
 #[test]
