@@ -16,7 +16,9 @@ fn node_that_leaves_right_after_joining_exits_and_erases_its_keys() {
     let data = machines.data_dir("n2");
     wait_for("n2 to be admitted", WAIT_TIMEOUT, || ensure(data.join("cluster.key").exists(), machines.read_log("n2")));
     machines.freeze("n2");
-    machines.run_on("n1", "leave n2 --timeout 3s").assert_error(3, &["n2 will leave once it has received the request"]);
+    let leave = machines.run_on("n1", "leave n2 --timeout 3s");
+    assert!(leave.to_string().contains("n2 will leave once it has received the request"), "{leave}");
+    leave.assert_error(3, &["timed out waiting for node/n2 to leave"]);
     machines.thaw("n2");
 
     machines.wait_for_exit("n2");

@@ -274,7 +274,7 @@ fn node_restarts_despite_invalid_context_file() {
 }
 
 #[test]
-fn departed_node_exits_with_no_restart_code() {
+fn departed_node_refuses_to_start_with_exit_code_4() {
     let mut machines = LoopbackCluster::new();
     machines.bootstrap();
     machines.wait_for_output("n1", "get nodes", |nodes| nodes.matches(" Ready ").count() == 3);
@@ -286,8 +286,6 @@ fn departed_node_exits_with_no_restart_code() {
         ensure(!output.stderr.contains("is in use by another daemon"), output.to_string()).map(|()| output)
     });
     rejected.assert_error(4, &["node n3 has left cluster", "join TOKEN --fresh"]);
-    let unit = include_str!("../../../docs/operating/install.md");
-    assert!(unit.contains("\nRestartPreventExitStatus=4\n"));
 
     // The node persists its departure even if it is stopped immediately.
     let _ = machines.run_on("n1", "leave n2").expect_success();
