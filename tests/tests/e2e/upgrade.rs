@@ -168,13 +168,18 @@ fn assert_pods_start_on_every_host(cluster: &DevCluster) {
 ///
 /// Events are left out, because the checks cause new ones. So is the status of nodes, which
 /// reports the daemon's version. A restarting node is briefly not ready, which a DaemonSet's status
-/// follows, so the resource version of DaemonSets is left out too.
+/// follows, so the resource version of DaemonSets is left out too. Nodes from release 0.1.0 gain the
+/// kubelet's beta platform labels.
 fn objects(cluster: &DevCluster) -> String {
     let state = cluster.dump_state();
     let mut documents = serde_json::Deserializer::from_str(&state).into_iter::<Value>();
     let mut list = documents.next().unwrap().unwrap();
     for set in list["items"].as_array_mut().unwrap().iter_mut().filter(|item| item["kind"] == "DaemonSet") {
         set["metadata"]["resourceVersion"].take();
+    }
+    for node in list["items"].as_array_mut().unwrap().iter_mut().filter(|item| item["kind"] == "Node") {
+        let labels = node["metadata"]["labels"].as_object_mut().unwrap();
+        labels.retain(|label, _| !["beta.kubernetes.io/arch", "beta.kubernetes.io/os"].contains(&label.as_str()));
     }
     let items = list["items"].as_array().unwrap().iter().filter(|item| item["kind"] != "Event");
     let by_uid: BTreeMap<_, _> = items.map(|item| (item["metadata"]["uid"].as_str().unwrap(), item)).collect();
