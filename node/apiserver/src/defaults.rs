@@ -13,6 +13,7 @@ pub(crate) mod core;
 pub(crate) mod pod;
 
 use quorate_objects::{kinds::Kind, object::Object, schema};
+use quorate_proto::clock::Timestamp;
 use serde_json::{Map, Value};
 
 /// Modifies a top-level map of the object, if it exists.
@@ -21,6 +22,48 @@ pub(crate) fn edit(object: &mut Object, field: &str, change: impl FnOnce(&mut Ma
         let mut map = map.clone();
         change(&mut map);
         object.set(&[field], map);
+    }
+}
+
+/// Calls `change` for each map at a dotted path. A list on the path stands for all of its items.
+pub(crate) fn visit(object: &mut Object, path: &str, change: &mut dyn FnMut(&mut Map<String, Value>)) {
+    fn descend(value: &mut Value, path: &[&str], change: &mut dyn FnMut(&mut Map<String, Value>)) {
+        match (value, path) {
+            (Value::Array(items), _) => items.iter_mut().for_each(|item| descend(item, path, change)),
+            (Value::Object(map), []) => change(map),
+            (Value::Object(map), [name, rest @ ..]) => {
+                map.get_mut(*name).into_iter().for_each(|child| descend(child, rest, change));
+            }
+            _ => {}
+        }
+    }
+    let path: Vec<&str> = path.split('.').collect();
+    let (top, rest) = path.split_at(1);
+    if let Some(mut value) = object.at(top).cloned() {
+        descend(&mut value, rest, change);
+        object.set(top, value);
+    }
+}
+
+/// Sets the field at a dotted path wherever it is missing and its parent exists. See [`visit`].
+pub(crate) fn set_at(object: &mut Object, path: &str, value: impl Into<Value>) {
+    let value = value.into();
+    match path.rsplit_once('.') {
+        Some((parent, field)) => visit(object, parent, &mut |map| set_if_missing(map, field, value.clone())),
+        None if object.at(&[path]).is_none() => object.set(&[path], value),
+        None => {}
+    }
+}
+
+/// Formats the times at the given JSON pointers with six decimals. Go clients cannot parse a
+/// `MicroTime` with any other precision.
+pub(crate) fn micro_times(object: &mut Value, pointers: &[&str]) {
+    for pointer in pointers {
+        if let Some(Value::String(text)) = object.pointer_mut(pointer)
+            && let Ok(time) = text.parse::<Timestamp>()
+        {
+            *text = format!("{time:.6}");
+        }
     }
 }
 

@@ -6,11 +6,23 @@
 //!
 //! Invariant: every served kind has exactly one strategy, and strategies are pure.
 
+mod admissionregistration;
+mod apiextensions;
+mod apiregistration;
 mod apps;
 mod autoscaling;
 mod batch;
+mod certificates;
+mod coordination;
 mod core;
+mod csi;
+mod endpoints;
+mod flowcontrol;
+mod networking;
+mod node;
 mod policy;
+mod rbac;
+mod resource;
 mod scheduling;
 mod storage;
 
@@ -51,7 +63,48 @@ pub(crate) fn builtin() -> Vec<(Kind, Arc<dyn Strategy>)> {
         (kinds::DISRUPTIONBUDGETS, Arc::new(policy::PodDisruptionBudgetStrategy)),
         (kinds::PRIORITYCLASSES, Arc::new(scheduling::PriorityClassStrategy)),
         (kinds::STORAGECLASSES, Arc::new(storage::StorageClassStrategy)),
+        (kinds::PODTEMPLATES, Arc::new(core::PodTemplateStrategy)),
+        (kinds::REPLICATIONCONTROLLERS, Arc::new(core::ReplicationControllerStrategy)),
+        (kinds::ENDPOINTS, Arc::new(endpoints::EndpointsStrategy)),
+        (kinds::ENDPOINTSLICES, Arc::new(endpoints::EndpointSliceStrategy)),
+        (kinds::LEASES, Arc::new(coordination::LeaseStrategy)),
+        (kinds::RUNTIMECLASSES, Arc::new(node::RuntimeClassStrategy)),
+        (kinds::CERTIFICATESIGNINGREQUESTS, Arc::new(certificates::CertificateSigningRequestStrategy)),
+        (kinds::INGRESSES, Arc::new(networking::IngressStrategy)),
+        (kinds::INGRESSCLASSES, Arc::new(networking::IngressClassStrategy)),
+        (kinds::NETWORKPOLICIES, Arc::new(networking::NetworkPolicyStrategy)),
+        (kinds::SERVICECIDRS, Arc::new(networking::ServiceCidrStrategy)),
+        (kinds::IPADDRESSES, Arc::new(networking::IpAddressStrategy)),
+        (kinds::CSIDRIVERS, Arc::new(csi::CsiDriverStrategy)),
+        (kinds::CSINODES, Arc::new(csi::CsiNodeStrategy)),
+        (kinds::CSISTORAGECAPACITIES, Arc::new(csi::CsiStorageCapacityStrategy)),
+        (kinds::VOLUMEATTACHMENTS, Arc::new(csi::VolumeAttachmentStrategy)),
+        (kinds::VOLUMEATTRIBUTESCLASSES, Arc::new(csi::VolumeAttributesClassStrategy)),
+        (kinds::DEVICECLASSES, Arc::new(resource::DeviceClassStrategy)),
+        (kinds::RESOURCECLAIMS, Arc::new(resource::ResourceClaimStrategy { is_template: false })),
+        (kinds::RESOURCECLAIMTEMPLATES, Arc::new(resource::ResourceClaimStrategy { is_template: true })),
+        (kinds::RESOURCESLICES, Arc::new(resource::ResourceSliceStrategy)),
+        (kinds::FLOWSCHEMAS, Arc::new(flowcontrol::FlowSchemaStrategy)),
+        (kinds::PRIORITYLEVELCONFIGURATIONS, Arc::new(flowcontrol::PriorityLevelConfigurationStrategy)),
+        (kinds::ROLES, Arc::new(rbac::RoleStrategy)),
+        (kinds::CLUSTERROLES, Arc::new(rbac::RoleStrategy)),
+        (kinds::ROLEBINDINGS, Arc::new(rbac::RoleBindingStrategy)),
+        (kinds::CLUSTERROLEBINDINGS, Arc::new(rbac::RoleBindingStrategy)),
+        (kinds::CUSTOMRESOURCEDEFINITIONS, Arc::new(apiextensions::CustomResourceDefinitionStrategy)),
+        (kinds::APISERVICES, Arc::new(apiregistration::ApiServiceStrategy)),
+        (kinds::MUTATINGWEBHOOKCONFIGURATIONS, Arc::new(admissionregistration::WebhookConfigurationStrategy)),
+        (kinds::VALIDATINGWEBHOOKCONFIGURATIONS, Arc::new(admissionregistration::WebhookConfigurationStrategy)),
+        (kinds::VALIDATINGADMISSIONPOLICIES, Arc::new(admissionregistration::ValidatingAdmissionPolicyStrategy)),
+        (
+            kinds::VALIDATINGADMISSIONPOLICYBINDINGS,
+            Arc::new(admissionregistration::ValidatingAdmissionPolicyBindingStrategy),
+        ),
     ]
+}
+
+/// Builds the warning for a kind that is only stored and validated.
+fn inert(reason: &str) -> Option<String> {
+    Some(format!("the object is stored, but nothing acts on it: {reason}"))
 }
 
 /// The behaviour of one kind in the API server.

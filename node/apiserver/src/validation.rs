@@ -11,6 +11,7 @@ pub(crate) mod autoscaling;
 pub(crate) mod batch;
 mod container;
 pub(crate) mod core;
+pub(crate) mod field;
 pub(crate) mod names;
 pub(crate) mod pod;
 mod pod_failure_policy;

@@ -9,6 +9,7 @@ pub(crate) mod cronjob;
 pub(crate) mod daemonset;
 pub(crate) mod deployment;
 pub(crate) mod disruption;
+pub(crate) mod endpoints;
 pub(crate) mod garbage_collector;
 pub(crate) mod job;
 pub(crate) mod load_balancer;
@@ -25,7 +26,8 @@ pub(crate) mod ttl;
 use quorate_objects::{
     kinds::{
         CRONJOBS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS, JOBS, JOINTOKENS, Kind, NAMESPACES,
-        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, RESOURCEQUOTAS, SERVICES, STATEFULSETS,
+        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS, RESOURCEQUOTAS, SERVICES,
+        STATEFULSETS,
     },
     snapshot::Stored,
 };
@@ -85,6 +87,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Observer(autoscaler::reconcile),
     Controller::Each(Scope::Kind(&DEPLOYMENTS), deployment::reconcile),
     Controller::Each(Scope::Kind(&REPLICASETS), replicaset::reconcile),
+    Controller::Each(Scope::Kind(&REPLICATIONCONTROLLERS), replicaset::reconcile),
     Controller::Each(Scope::Kind(&DAEMONSETS), daemonset::reconcile),
     Controller::Each(Scope::Kind(&STATEFULSETS), statefulset::reconcile),
     Controller::Each(Scope::Kind(&CRONJOBS), cronjob::reconcile),
@@ -94,6 +97,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), persistent_volume::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),
     Controller::Each(Scope::Kind(&SERVICES), load_balancer::reconcile),
+    Controller::Each(Scope::Kind(&SERVICES), endpoints::reconcile),
     Controller::Each(Scope::Kind(&DISRUPTIONBUDGETS), disruption::reconcile),
     Controller::Each(Scope::Kind(&JOINTOKENS), ttl::reconcile_join_token),
     Controller::Each(Scope::Kind(&EVENTS), ttl::reconcile_event),

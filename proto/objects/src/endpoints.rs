@@ -18,11 +18,14 @@ use serde_json::Value;
 
 use crate::{
     accessors::{Container, ContainerPort},
-    kinds::{PODS, SERVICES},
+    kinds::{ENDPOINTSLICES, PODS, SERVICES},
     meta::selector::Selector,
     object::Object,
     snapshot::{DependencyTracker, Difference, Flag, Snapshot, Stored},
 };
+
+/// The label that links an EndpointSlice to its Service.
+pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// A Service and its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -258,6 +261,13 @@ impl Endpoints {
         outdated.append(&mut services);
         outdated
     }
+}
+
+/// Returns the EndpointSlices of a Service.
+#[must_use]
+pub fn slices_of<'a>(snapshot: &'a Snapshot, service: &Object) -> Vec<&'a Stored> {
+    let selector = Selector::from_labels([(SERVICE_NAME, service.name())]);
+    snapshot.select(&ENDPOINTSLICES, service.namespace().unwrap_or_default(), &selector)
 }
 
 fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoints> {

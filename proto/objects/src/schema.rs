@@ -13,7 +13,6 @@ mod field_table;
 pub(crate) mod openapi;
 mod quantities;
 mod semantic_eq;
-mod unsupported_kinds;
 pub(crate) mod validate;
 
 use serde_json::{Map, Value};
@@ -24,7 +23,6 @@ pub use self::{
     field_table::{FieldType, MergeStrategy, SupportLevel},
     openapi::definitions,
     quantities::canonicalize_quantities,
-    unsupported_kinds::unsupported_kind_hint,
     validate::{FieldError, FieldReport, MAX_FIELD_ERRORS, Warning, check, survey},
 };
 pub(crate) use self::{

@@ -20,8 +20,8 @@ pub enum WireValue<'a> {
     Number(i64),
     /// A string, bytes or a nested message.
     Bytes(&'a [u8]),
-    /// A four- or eight-byte number. No known field uses this wire type.
-    Fixed,
+    /// The bits of a four- or eight-byte number, such as a `double`.
+    Fixed(u64),
 }
 
 impl<'a> WireValue<'a> {
@@ -31,7 +31,7 @@ impl<'a> WireValue<'a> {
         match self {
             Self::Number(number) => Some(number),
             Self::Bytes([]) => Some(0),
-            Self::Bytes(_) | Self::Fixed => None,
+            Self::Bytes(_) | Self::Fixed(_) => None,
         }
     }
 
@@ -40,7 +40,7 @@ impl<'a> WireValue<'a> {
     pub const fn bytes(self) -> Option<&'a [u8]> {
         match self {
             Self::Bytes(bytes) => Some(bytes),
-            Self::Number(_) | Self::Fixed => None,
+            Self::Number(_) | Self::Fixed(_) => None,
         }
     }
 
@@ -76,12 +76,12 @@ pub fn take_field<'a>(message: &mut &'a [u8]) -> Option<(u64, WireValue<'a>)> {
     let tag = take_varint(message)?;
     let value = match tag & 7 {
         VARINT => WireValue::Number(take_varint(message)?.cast_signed()),
-        FIXED_64 => message.split_off(..8).map(|_| WireValue::Fixed)?,
+        FIXED_64 => WireValue::Fixed(u64::from_le_bytes(message.split_off(..8)?.try_into().ok()?)),
         LENGTH_DELIMITED => {
             let length = usize::try_from(take_varint(message)?).ok()?;
             WireValue::Bytes(message.split_off(..length)?)
         }
-        FIXED_32 => message.split_off(..4).map(|_| WireValue::Fixed)?,
+        FIXED_32 => WireValue::Fixed(u32::from_le_bytes(message.split_off(..4)?.try_into().ok()?).into()),
         _ => return None,
     };
     Some((tag >> 3, value))

@@ -3,7 +3,7 @@
 //! Source: kubernetes `pkg/printers/internalversion/printers.go`.
 
 use quorate_objects::{
-    k8s::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::LabelSelector},
+    k8s::api::core::v1::Service,
     kinds::Kind,
     meta::{age, selector::Selector},
     object::Object,
@@ -85,11 +85,32 @@ pub(crate) fn event_object(event: &Object) -> String {
     format!("{}/{}", text("kind").to_lowercase(), text("name"))
 }
 
-fn or_none(text: String) -> String {
+/// Formats the map of labels at `path`.
+pub(crate) fn label_map(object: &Object, path: &[&str]) -> String {
+    or_none(Selector::from_labels(object.strings(path)).to_string())
+}
+
+/// Joins the `fields` of the map at `path` with slashes, or returns `missing` if none is set.
+pub(crate) fn joined(object: &Object, path: &[&str], fields: &[&str], missing: &str) -> String {
+    let parts: Vec<&str> = fields.iter().filter_map(|field| object.at(path)?.get(field)?.as_str()).collect();
+    if parts.is_empty() { missing.to_owned() } else { parts.join("/") }
+}
+
+/// Lists the first three items and counts the rest, or returns `empty` if there are none.
+pub(crate) fn abbreviated<T: std::borrow::Borrow<str>>(items: &[T], empty: &str) -> String {
+    match items.split_at_checked(3) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} + {} more...", first.join(","), rest.len()),
+        _ if items.is_empty() => empty.to_owned(),
+        _ => items.join(","),
+    }
+}
+
+pub(crate) fn or_none(text: String) -> String {
     if text.is_empty() { NONE.to_owned() } else { text }
 }
 
-fn template(object: &Object, path: &[&str], field: &str) -> String {
+/// Lists one field of the containers of the pod template at `path`.
+pub(crate) fn template(object: &Object, path: &[&str], field: &str) -> String {
     let path: Vec<&str> = path.iter().copied().chain(["spec", "containers"]).collect();
     let containers = object.at(&path).and_then(Value::as_array);
     let texts = containers.into_iter().flatten().filter_map(|container| container.get(field)?.as_str());
@@ -97,11 +118,7 @@ fn template(object: &Object, path: &[&str], field: &str) -> String {
 }
 
 pub(crate) fn label_selector(object: &Object) -> String {
-    let selector = object.at(&["spec", "selector"]).and_then(|selector| {
-        let selector: LabelSelector = serde::Deserialize::deserialize(selector).ok()?;
-        Selector::from_label_selector(&selector).ok()
-    });
-    selector.map_or_else(|| NONE.to_owned(), |selector| or_none(selector.to_string()))
+    or_none(Selector::of_workload(object).unwrap_or_default().to_string())
 }
 
 pub(crate) fn node_status(node: &Object) -> String {

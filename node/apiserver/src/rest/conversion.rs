@@ -37,6 +37,9 @@ pub(crate) fn convert_document(kind: &Kind, object: Document) -> Document {
 /// directive, fields that exist only in the current template would survive the undo.
 fn with_replace_directive(stored: Document) -> Document {
     let Ok(mut converted) = Object::from_document(&stored) else { return stored };
+    if converted.at(&["data", "spec", "template"]).is_none() {
+        return stored;
+    }
     converted.set(&["data", "spec", "template", "$patch"], "replace");
     converted.to_document()
 }

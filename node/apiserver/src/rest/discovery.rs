@@ -284,7 +284,6 @@ mod tests {
             (&json!("Eviction"), &json!("policy"))
         );
         assert_eq!(named("endpoints")["shortNames"], json!(["ep"]));
-        assert_eq!(named("events")["verbs"], json!(["get", "list", "watch"]));
         assert!(!named("namespaces")["verbs"].as_array().unwrap().contains(&json!("deletecollection")));
         assert!(resources.iter().all(|resource| resource["name"] != "configmaps/status"), "config maps have no status");
     }
@@ -294,14 +293,24 @@ mod tests {
         let (groups, _) = read(NonResourcePath::Groups, "*/*");
         let names: Vec<_> = groups["groups"].as_array().unwrap().iter().map(|group| &group["name"]).collect();
         let expected = [
+            "admissionregistration.k8s.io",
+            "apiextensions.k8s.io",
+            "apiregistration.k8s.io",
             "apps",
             "authentication.k8s.io",
             "authorization.k8s.io",
             "autoscaling",
             "batch",
+            "certificates.k8s.io",
+            "coordination.k8s.io",
             "discovery.k8s.io",
+            "flowcontrol.apiserver.k8s.io",
             "metrics.k8s.io",
+            "networking.k8s.io",
+            "node.k8s.io",
             "policy",
+            "rbac.authorization.k8s.io",
+            "resource.k8s.io",
             "scheduling.k8s.io",
             "storage.k8s.io",
         ];
@@ -319,7 +328,8 @@ mod tests {
         let (groups, content_type) = read(NonResourcePath::Groups, accept);
         assert_eq!(content_type, "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
         assert_eq!(groups["apiVersion"], "apidiscovery.k8s.io/v2");
-        let deployments = &groups["items"][0]["versions"][0]["resources"];
+        let apps = groups["items"].as_array().unwrap().iter().find(|group| group["metadata"]["name"] == "apps");
+        let deployments = &apps.unwrap()["versions"][0]["resources"];
         let deployments =
             deployments.as_array().unwrap().iter().find(|kind| kind["resource"] == "deployments").unwrap();
         assert_eq!(deployments["responseKind"], json!({"group": "apps", "version": "v1", "kind": "Deployment"}));

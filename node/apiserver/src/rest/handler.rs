@@ -36,7 +36,7 @@ use crate::rest::{
     conversion, discovery,
     negotiation::{self, ResponseFormat},
     query::Query,
-    resources::{access_review, endpoints::LastEndpointsList, scale},
+    resources::{access_review, scale},
     response::{self, JSON, Reply},
     route::{self, NonResourcePath, Route, Subresource, Target},
     server::{Backend, limits},
@@ -76,8 +76,6 @@ pub(crate) struct RestHandler {
     pub(crate) shutdown: CancellationToken,
     /// The negotiated protocol upgrade, if any.
     pub(crate) pending_upgrade: Mutex<Option<Upgrade>>,
-    /// The most recent endpoints list, from which a watch can resume.
-    pub(crate) last_endpoints_list: Mutex<Option<LastEndpointsList>>,
 }
 
 /// A negotiated upgrade: the protocol and the pod connections that take over the connection.
@@ -134,11 +132,6 @@ impl RestHandler {
                 return usage
                     .map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()));
             }
-            Some(Route::Endpoints(kind, target)) if method == Method::GET => {
-                return self
-                    .endpoints(kind, &target, &query, ResponseFormat::from_accept(header(ACCEPT), &query))
-                    .await;
-            }
             Some(Route::Review(review_kind)) if method == Method::POST => {
                 return access_review::handle(
                     review_kind,
@@ -152,14 +145,6 @@ impl RestHandler {
                     HttpErrorKind::MethodNotAllowed,
                     "review resources can only be created",
                     "use POST",
-                ));
-            }
-            Some(Route::Endpoints(..)) => {
-                let hint = "for a target outside the cluster, create a Service of type `ExternalName`";
-                return Err(HttpError::new(
-                    HttpErrorKind::MethodNotAllowed,
-                    "endpoints are derived from services and pods, and are read-only",
-                    hint,
                 ));
             }
             Some(Route::NonResource(_) | Route::Metrics(_)) => {

@@ -5,8 +5,8 @@
 //! `protobuf/fields.txt` maps numbers to names and records whether a zero value is significant. All
 //! other validation happens on the JSON.
 //!
-//! Invariant: a non-zero field is decoded or rejected, never dropped. Recursion is bounded, because
-//! no type in the table contains itself.
+//! Invariant: a non-zero field is decoded or rejected, never dropped. Recursion is bounded by
+//! [`MAX_DEPTH`].
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -22,6 +22,9 @@ use crate::rest::status::{HttpError, truncate};
 
 /// Prefix of a Kubernetes protobuf body.
 pub(crate) const MAGIC: &[u8] = b"k8s\0";
+
+/// Maximum nesting of messages. Only the schema of a custom resource is recursive.
+const MAX_DEPTH: usize = 100;
 
 /// The fields of each type, by field number. Initialized on first use.
 static TYPES: LazyLock<BTreeMap<&str, BTreeMap<u64, ProtoField>>> = LazyLock::new(|| {
@@ -61,9 +64,10 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, HttpError> {
     let mut object = Map::new();
     object.insert("apiVersion".to_owned(), version.into());
     object.insert("kind".to_owned(), kind.into());
-    // A type whose fields differ from the newest version's is prefixed with its version.
-    let older = format!("{}.{kind}", version.rsplit('/').next().unwrap_or_default());
-    decode_message(if TYPES.contains_key(older.as_str()) { &older } else { kind }, message, &mut object)?;
+    // A type whose name is not unique is prefixed with its version or its group.
+    let prefixes = [version.rsplit('/').next(), version.split('.').next()].into_iter().flatten();
+    let prefixed = prefixes.map(|prefix| format!("{prefix}.{kind}")).find(|name| TYPES.contains_key(name.as_str()));
+    decode_message(prefixed.as_deref().unwrap_or(kind), message, &mut object, 0)?;
     Ok(Value::Object(object))
 }
 
@@ -75,7 +79,15 @@ fn envelope(body: &[u8]) -> Option<(&str, &str, &[u8])> {
 }
 
 /// Decodes the fields of a message into `object`.
-fn decode_message(name: &str, mut message: &[u8], object: &mut Map<String, Value>) -> Result<(), HttpError> {
+fn decode_message(
+    name: &str,
+    mut message: &[u8],
+    object: &mut Map<String, Value>,
+    depth: usize,
+) -> Result<(), HttpError> {
+    if depth > MAX_DEPTH {
+        return Err(HttpError::bad_request(format!("the request body nests more than {MAX_DEPTH} messages")));
+    }
     let Some(fields) = TYPES.get(name) else {
         return Err(HttpError::bad_request(format!("kind `{}` is not supported in protobuf requests", truncate(name))));
     };
@@ -93,23 +105,23 @@ fn decode_message(name: &str, mut message: &[u8], object: &mut Map<String, Value
         };
         match &field.type_ {
             FieldType::Object(inner) if field.name == "-" => {
-                decode_message(inner, raw.bytes().ok_or_else(malformed)?, object)?;
+                decode_message(inner, raw.bytes().ok_or_else(malformed)?, object, depth)?;
             }
             FieldType::List(item) => {
-                let item = value(item, raw)?;
+                let item = value(item, raw, depth)?;
                 if let Some(items) = object.entry(field.name).or_insert_with(|| json!([])).as_array_mut() {
                     items.push(item);
                 }
             }
             FieldType::Map(item) => {
                 let [key, raw_value, _] = raw.bytes().and_then(first_three_fields).ok_or_else(malformed)?;
-                let (key, item) = (key.text().ok_or_else(malformed)?, value(item, raw_value)?);
+                let (key, item) = (key.text().ok_or_else(malformed)?, value(item, raw_value, depth)?);
                 if let Some(items) = object.entry(field.name).or_insert_with(|| json!({})).as_object_mut() {
                     items.insert(key.to_owned(), item);
                 }
             }
             type_ => {
-                let value = value(type_, raw)?;
+                let value = value(type_, raw, depth)?;
                 if !(value.is_null() || field.omitempty && is_zero(&value)) {
                     object.insert(field.name.to_owned(), value);
                 }
@@ -119,13 +131,29 @@ fn decode_message(name: &str, mut message: &[u8], object: &mut Map<String, Value
     Ok(())
 }
 
-fn value(type_: &FieldType, raw: WireValue<'_>) -> Result<Value, HttpError> {
-    if let (FieldType::Object(name), Some(message)) = (type_, raw.bytes()) {
-        let mut object = Map::new();
-        decode_message(name, message, &mut object)?;
-        return Ok(Value::Object(object));
+fn value(type_: &FieldType, raw: WireValue<'_>, depth: usize) -> Result<Value, HttpError> {
+    match (type_, raw.bytes()) {
+        (FieldType::Object(name), Some(message)) => {
+            let mut object = Map::new();
+            decode_message(name, message, &mut object, depth + 1)?;
+            Ok(if name.starts_with("JSONSchemaPropsOr") { union_member(object) } else { Value::Object(object) })
+        }
+        // A list in a map is wrapped in a message.
+        (FieldType::List(item), Some(mut message)) => {
+            let mut items = Vec::new();
+            while !message.is_empty() {
+                items.push(value(item, take_field(&mut message).ok_or_else(malformed)?.1, depth)?);
+            }
+            Ok(items.into())
+        }
+        _ => scalar(type_, raw).ok_or_else(malformed),
     }
-    scalar(type_, raw).ok_or_else(malformed)
+}
+
+/// Returns the JSON form of a union such as `JSONSchemaPropsOrBool`: its schema if it has one, and
+/// otherwise its other member.
+fn union_member(mut members: Map<String, Value>) -> Value {
+    members.remove("Schema").or_else(|| members.into_values().next()).unwrap_or_default()
 }
 
 /// Converts a value that is a scalar in JSON. Returns `None` if it has another type.
@@ -153,7 +181,12 @@ fn scalar(type_: &FieldType, raw: WireValue<'_>) -> Option<Value> {
             let [json, ..] = first_three_fields(raw.bytes()?)?;
             serde_json::from_slice(json.bytes()?).ok()?
         }
-        FieldType::Number | FieldType::List(_) | FieldType::Map(_) | FieldType::Object(_) => return None,
+        FieldType::Number => {
+            let WireValue::Fixed(bits) = raw else { return None };
+            // As in Go's JSON, a whole number has no fraction.
+            serde_json::from_str(&f64::from_bits(bits).to_string()).ok()?
+        }
+        FieldType::List(_) | FieldType::Map(_) | FieldType::Object(_) => return None,
     })
 }
 

@@ -3,15 +3,11 @@
 //! Invariant: `route` serves every resource listed here.
 
 pub(crate) mod access_review;
-pub(crate) mod endpoints;
 mod metrics;
 pub(crate) mod scale;
 
 use std::{borrow::Cow, sync::LazyLock};
 
-use quorate_objects::kinds::Kind;
-
-use self::endpoints::{ENDPOINTS, ENDPOINTSLICES};
 use crate::rest::route::GroupVersion;
 
 /// A resource without stored objects.
@@ -32,7 +28,7 @@ const METRICS: GroupVersion<'static> = GroupVersion { group: "metrics.k8s.io", v
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// All virtual resources. Within a group, the preferred version comes first.
-pub(crate) static VIRTUAL_RESOURCES: LazyLock<[VirtualResource; 8]> = LazyLock::new(|| {
+pub(crate) static VIRTUAL_RESOURCES: LazyLock<[VirtualResource; 6]> = LazyLock::new(|| {
     [
         review(AUTHENTICATION, "v1", "selfsubjectreviews", "SelfSubjectReview"),
         // kubectl 1.27 supports only this version.
@@ -41,26 +37,12 @@ pub(crate) static VIRTUAL_RESOURCES: LazyLock<[VirtualResource; 8]> = LazyLock::
         review("authorization.k8s.io", "v1", "selfsubjectrulesreviews", "SelfSubjectRulesReview"),
         metrics("nodes", "NodeMetrics", false),
         metrics("pods", "PodMetrics", true),
-        endpoints(&ENDPOINTS),
-        endpoints(&ENDPOINTSLICES),
     ]
 });
 
 /// Describes a node or pod metrics resource.
 const fn metrics(name: &'static str, kind: &'static str, namespaced: bool) -> VirtualResource {
     VirtualResource { version: METRICS, name, kind, short: &[], namespaced, verbs: &["get", "list"] }
-}
-
-/// Describes an endpoints resource.
-fn endpoints(kind: &'static Kind) -> VirtualResource {
-    VirtualResource {
-        version: GroupVersion::from_kind(kind),
-        name: &kind.plural,
-        kind: &kind.kind,
-        short: &kind.short,
-        namespaced: kind.namespaced,
-        verbs: &["get", "list", "watch"],
-    }
 }
 
 /// Describes a self-subject review resource.

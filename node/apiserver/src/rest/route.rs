@@ -5,13 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SCALABLE, SERVICES};
+use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SCALABLE};
 use quorate_proto::rpc::Reference;
 
-use crate::rest::resources::{
-    VIRTUAL_RESOURCES, VirtualResource,
-    endpoints::{ENDPOINTS, ENDPOINTSLICES},
-};
+use crate::rest::resources::{VIRTUAL_RESOURCES, VirtualResource};
 
 /// The destination of a request path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,9 +19,6 @@ pub(crate) enum Route<'a> {
     Objects(Target),
     /// Resource metrics of pods or nodes.
     Metrics(Target),
-    /// The Endpoints or EndpointSlices of services. A slice's name differs from that of its
-    /// service.
-    Endpoints(&'static Kind, Target),
     /// A self-subject review.
     Review(&'static VirtualResource),
 }
@@ -129,15 +123,11 @@ pub(crate) fn find<'a>(path: &str, registry: &'a Registry) -> Option<Route<'a>> 
         ["apis", group, version] => NonResourcePath::Resources(find_served_version(group, version, registry)?),
         ["apis", "metrics.k8s.io", "v1beta1", rest @ ..] => return metrics_target(rest, registry).map(Route::Metrics),
         ["api", version, rest @ ..] => {
-            return parse_target("", version, rest, registry)
-                .map(Route::Objects)
-                .or_else(|| endpoints_route("", version, rest));
+            return parse_target("", version, rest, registry).map(Route::Objects);
         }
         ["apis", group, version, rest @ ..] => {
             let objects = parse_target(group, version, rest, registry).map(Route::Objects);
-            return objects
-                .or_else(|| review_route(group, version, rest))
-                .or_else(|| endpoints_route(group, version, rest));
+            return objects.or_else(|| review_route(group, version, rest));
         }
         _ => return None,
     };
@@ -170,22 +160,6 @@ fn review_route(group: &str, version: &str, path: &[&str]) -> Option<Route<'stat
         (its_group, its_version, [derived.name].as_slice()) == (group, version, path) && derived.verbs == ["create"]
     };
     VIRTUAL_RESOURCES.iter().find(is_match).map(Route::Review)
-}
-
-/// Resolves a path of Endpoints or EndpointSlices to the services that it addresses.
-fn endpoints_route(group: &str, version: &str, path: &[&str]) -> Option<Route<'static>> {
-    let (namespace, plural, name) = match path {
-        [plural] => (None, plural, None),
-        ["namespaces", namespace, plural] => (Some(*namespace).filter(|name| !name.is_empty()), plural, None),
-        ["namespaces", namespace, plural, name] if !namespace.is_empty() && !name.is_empty() => {
-            (Some(*namespace), plural, Some(*name))
-        }
-        _ => return None,
-    };
-    let mut kinds = [&ENDPOINTS, &ENDPOINTSLICES].into_iter();
-    let kind = kinds.find(|kind| (&*kind.group, &*kind.version, &*kind.plural) == (group, version, *plural))?;
-    let (namespace, name) = (namespace.map(str::to_owned), name.map(str::to_owned));
-    Some(Route::Endpoints(kind, Target { kind: SERVICES, namespace, name, subresource: Subresource::Main }))
 }
 
 /// Resolves a metrics path to the pods or nodes that it addresses.

@@ -96,16 +96,8 @@ pub async fn serve<C>(
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (pending_upgrade, last_endpoints_list) = (Mutex::default(), Mutex::default());
-    let handler = Arc::new(RestHandler {
-        user,
-        backend,
-        clock,
-        random,
-        shutdown: shutdown.clone(),
-        pending_upgrade,
-        last_endpoints_list,
-    });
+    let pending_upgrade = Mutex::default();
+    let handler = Arc::new(RestHandler { user, backend, clock, random, shutdown: shutdown.clone(), pending_upgrade });
     let shared = Arc::clone(&handler);
     let service = service_fn(move |request: HttpRequest<Incoming>| {
         let handler = Arc::clone(&shared);

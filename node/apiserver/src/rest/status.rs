@@ -4,7 +4,7 @@
 //! message from the causes. Both forms include the cause and the hint.
 
 use hyper::StatusCode;
-use quorate_objects::{kinds::Kind, schema};
+use quorate_objects::kinds::Kind;
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
@@ -67,7 +67,7 @@ impl HttpError {
             "ephemeralcontainers" => Some("use `kubectl debug` to copy the pod or to debug its node"),
             "proxy" => Some("use `kubectl port-forward` to reach its ports"),
             "token" => Some("authenticate with a client certificate instead: `quorate kubeconfig` prints one"),
-            kind => schema::unsupported_kind_hint(kind),
+            _ => None,
         });
         HttpError::from(ApiError::new(Reason::NotFound, "request failed", because))
             .hint(hint.unwrap_or("run `kubectl api-resources` to list the supported resources"))

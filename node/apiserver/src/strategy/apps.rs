@@ -151,6 +151,24 @@ impl Strategy for StatefulSetStrategy {
 pub(super) struct ControllerRevisionStrategy;
 
 impl Strategy for ControllerRevisionStrategy {
+    fn normalize(&self, value: &mut serde_json::Value) {
+        // Responses add this directive, and clients send it back.
+        if let Some(template) = value.pointer_mut("/data/spec/template").and_then(|value| value.as_object_mut()) {
+            template.remove("$patch");
+        }
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        validation::field::check(object, errors, |revision| {
+            revision.get("data").required();
+            revision.get("revision").at_least(0);
+        });
+    }
+
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        immutable_field(stored, next, &["data"], errors);
+    }
+
     fn columns(&self) -> Vec<Column> {
         vec![
             Column::name(),

@@ -11,7 +11,7 @@ use crate::{
         Column,
         columns::{self, pod::PodColumns},
     },
-    validation::{self, immutable_field, typed},
+    validation::{self, field::check, immutable_field, typed},
 };
 
 pub(super) struct NamespaceStrategy;
@@ -128,6 +128,74 @@ impl Strategy for PodStrategy {
             Column::path("IP", &["status", "podIP"], "<none>").wide(),
             Column::path("NODE", &["spec", "nodeName"], "<none>").wide(),
         ]
+    }
+}
+
+pub(super) struct PodTemplateStrategy;
+
+impl Strategy for PodTemplateStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        defaults::visit(object, "template.spec", &mut defaults::pod::spec);
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        check(object, errors, |root| {
+            root.get("template.metadata.labels").labels();
+            root.get("template.spec").required().typed(validation::pod::spec);
+        });
+    }
+
+    fn always_has_generation(&self) -> bool {
+        true
+    }
+
+    fn delete_returns_object(&self) -> bool {
+        true
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        let labels = |object: &Object| columns::label_map(object, &["template", "metadata", "labels"]);
+        vec![
+            Column::name(),
+            Column::computed("CONTAINERS", |object| columns::template(object, &["template"], "name")),
+            Column::computed("IMAGES", |object| columns::template(object, &["template"], "image")),
+            Column::computed("POD LABELS", labels),
+        ]
+    }
+}
+
+pub(super) struct ReplicationControllerStrategy;
+
+impl Strategy for ReplicationControllerStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        edit(object, "spec", defaults::apps::replicaset);
+        let Some(labels) = object.at(&["spec", "template", "metadata", "labels"]).cloned() else { return };
+        for path in [["spec", "selector"], ["metadata", "labels"]] {
+            if object.strings(&path).is_empty() {
+                object.set(&path, labels.clone());
+            }
+        }
+    }
+
+    fn prepare_for_create(&self, object: &mut Object) {
+        object.set(&["status", "replicas"], 0);
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        // Apart from the form of its selector, the spec is that of a ReplicaSet.
+        let mut set = object.clone();
+        set.set(&["apiVersion"], "apps/v1");
+        set.set(&["kind"], "ReplicaSet");
+        set.set(&["spec", "selector"], serde_json::json!({"matchLabels": object.strings(&["spec", "selector"])}));
+        typed(&set, errors, validation::apps::replicaset);
+    }
+
+    fn selectable_fields(&self) -> Vec<&str> {
+        vec!["status.replicas"]
+    }
+
+    fn columns(&self) -> Vec<Column> {
+        super::apps::ReplicaSetStrategy.columns()
     }
 }
 
@@ -362,6 +430,18 @@ impl Strategy for PersistentVolumeStrategy {
 pub(super) struct EventStrategy;
 
 impl Strategy for EventStrategy {
+    fn normalize(&self, value: &mut Value) {
+        defaults::micro_times(value, &["/eventTime", "/series/lastObservedTime"]);
+    }
+
+    fn validate_name(&self, name: &str) -> Result<(), String> {
+        validation::names::path_segment(name)
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        check(object, errors, validation::core::event);
+    }
+
     fn selectable_fields(&self) -> Vec<&str> {
         vec![
             "involvedObject.apiVersion",

@@ -11,7 +11,7 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use super::{NODE_PORTS, labels, names, rules};
+use super::{NODE_PORTS, field::Field, labels, names, rules};
 use crate::errors::{FieldError, truncate};
 
 /// Maximum data size of a config map or secret in bytes, as in Kubernetes.
@@ -182,6 +182,25 @@ pub(crate) fn node(node: &Node, errors: &mut Vec<FieldError>) {
         labels(&path, [(taint.key.as_str(), taint.value.as_deref().unwrap_or_default())], errors);
         let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
         rules::one_of(&format!("{path}.effect"), Some(&taint.effect), &effects, errors);
+    }
+}
+
+/// Validates an event. One with an `eventTime` follows the stricter rules of `events.k8s.io`.
+pub(crate) fn event(event: &Field<'_>) {
+    for path in ["eventTime", "firstTimestamp", "lastTimestamp", "series.lastObservedTime"] {
+        event.get(path).syntax(names::time);
+    }
+    if event.get("eventTime").is_set() {
+        event.get("reportingComponent").required().syntax(names::qualified);
+        for field in ["reportingInstance", "action", "reason"] {
+            event.get(field).required().max_len(128);
+        }
+        event.get("message").max_len(1024);
+        return;
+    }
+    let involved = event.get("involvedObject.namespace");
+    if event.get("metadata.namespace").text() != involved.text().or(Some("default")) {
+        involved.error("must match the event's namespace, which is `default` for a cluster-scoped object");
     }
 }
 

@@ -2,6 +2,11 @@
 //!
 //! An `Err` holds the part of the message that follows the field path.
 
+use std::net::IpAddr;
+
+use quorate_objects::meta::selector::is_label_name;
+use quorate_proto::clock::Timestamp;
+
 use crate::errors::truncate;
 
 /// Hint that describes the syntax of a qualified name.
@@ -40,6 +45,50 @@ pub(crate) fn subdomain(text: &str) -> Result<(), String> {
     } else {
         Err(syntax_error(text, "lower-case letters, digits, `-` and `.`"))
     }
+}
+
+/// Validates a name that only has to be usable as one segment of a URL path, such as a role's.
+pub(crate) fn path_segment(text: &str) -> Result<(), String> {
+    if [".", ".."].contains(&text) || text.contains(['/', '%']) || text.contains(char::is_control) {
+        return Err(format!("must not be `.` or `..`, or contain `/` or `%`, but is `{}`", truncate(text)));
+    }
+    Ok(())
+}
+
+/// Validates a qualified name, which has the syntax of a label key.
+pub(crate) fn qualified(text: &str) -> Result<(), String> {
+    if is_label_name(&text.to_ascii_lowercase()) {
+        Ok(())
+    } else {
+        Err(format!("must be a qualified name such as `example.com/name`, not `{}`", truncate(text)))
+    }
+}
+
+/// Validates a domain with a path, which names a controller or a signer.
+pub(crate) fn domain_prefixed_path(text: &str) -> Result<(), String> {
+    match text.split_once('/') {
+        Some((domain, path)) if subdomain(domain).is_ok() && !path.is_empty() => Ok(()),
+        _ => Err(format!("must be a domain-prefixed path such as `example.com/name`, not `{}`", truncate(text))),
+    }
+}
+
+/// Validates the name of a CSI or device driver.
+pub(crate) fn driver(text: &str) -> Result<(), String> {
+    if text.len() > 63 {
+        return Err(format!("has {} characters, at most 63 are allowed", text.len()));
+    }
+    subdomain(&text.to_ascii_lowercase())
+}
+
+/// Parses an IP address.
+pub(crate) fn ip_address(text: &str) -> Result<IpAddr, String> {
+    text.parse().map_err(|_| format!("must be an IP address, not `{}`", truncate(text)))
+}
+
+/// Validates an RFC 3339 time.
+pub(crate) fn time(text: &str) -> Result<(), String> {
+    let expected = |_| format!("must be a time such as `2027-01-15T08:00:00Z`, not `{}`", truncate(text));
+    text.parse::<Timestamp>().map(drop).map_err(expected)
 }
 
 /// Validates a port name (RFC 6335).

@@ -273,7 +273,7 @@ fn projected(path: &str, volume: &ProjectedVolumeSource, errors: &mut Vec<FieldE
     }
 }
 
-fn toleration(path: &str, toleration: &Toleration, errors: &mut Vec<FieldError>) {
+pub(crate) fn toleration(path: &str, toleration: &Toleration, errors: &mut Vec<FieldError>) {
     let operator = toleration.operator.as_deref();
     one_of(&format!("{path}.operator"), operator, &["Exists", "Equal"], errors);
     one_of(

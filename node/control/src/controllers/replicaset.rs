@@ -1,4 +1,4 @@
-//! ReplicaSet controller.
+//! ReplicaSet controller, which also reconciles ReplicationControllers.
 //!
 //! Terminating, finished and displaced pods do not count as replicas and are replaced. As in
 //! Kubernetes, matching orphans are adopted and pods that no longer match are released.

@@ -11,6 +11,9 @@ use crate::{
     state::ClusterState,
 };
 
+/// How far an event's time may lie in the future and still count.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// Deletes a join token when it expires.
 pub(crate) fn reconcile_join_token(
     _: &ClusterState<'_>,
@@ -31,6 +34,11 @@ pub(crate) fn reconcile_event(
     decision: &mut Decision,
 ) {
     let Some(seen) = event.object.last_event_time() else { return };
+    // Clients write the timestamps. One that lies before the creation or far in the future says
+    // nothing about the event's age.
+    let created = time(&event.object, &["metadata", "creationTimestamp"]).unwrap_or(seen);
+    let horizon = context.wall.checked_add(MAX_CLOCK_SKEW).unwrap_or(Timestamp::MAX);
+    let seen = if seen > horizon { created } else { seen.max(created) };
     // After a cold start, events may come from clocks that were not set yet. Age them from the
     // leader's start.
     let seen = seen.max(state.cold_start_time(context).unwrap_or(Timestamp::MIN));

@@ -8,7 +8,6 @@
 //! revision, so a deleted controller adopts nothing.
 
 use quorate_objects::{
-    k8s::apimachinery::pkg::apis::meta::v1::LabelSelector,
     kinds::Kind,
     meta::selector::Selector,
     object::Object,
@@ -17,11 +16,7 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
 
-use crate::{
-    decision::Decision,
-    object::edit::{update, view},
-    workload::owner_index::controlled_by,
-};
+use crate::{decision::Decision, object::edit::update, workload::owner_index::controlled_by};
 
 /// The view of one controller on the pods, ReplicaSets or ControllerRevisions that it may own.
 #[derive(Debug, Clone, Copy)]
@@ -68,9 +63,7 @@ impl<'a> Adopter<'a, '_> {
 /// # Errors
 /// Returns a message if the selector is malformed, invalid or empty.
 pub(crate) fn selector(owner: &Object) -> Result<Selector, String> {
-    let selector: LabelSelector =
-        view(owner, &["spec", "selector"]).map_err(|error| format!("failed to parse selector: {error}"))?;
-    let selector = Selector::from_label_selector(&selector).map_err(|error| format!("invalid selector: {error}"))?;
+    let selector = Selector::of_workload(owner)?;
     if selector.is_empty() { Err("selector is empty and would match every pod".to_owned()) } else { Ok(selector) }
 }
 

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    kinds::{JOBS, REPLICASETS},
+    kinds::{JOBS, REPLICASETS, REPLICATIONCONTROLLERS},
     object::Object,
     persistent_volume,
     pod::DISPLACED_UNTIL,
@@ -30,7 +30,9 @@ const ANNOTATION_PATH: [&str; 3] = ["metadata", "annotations", DISPLACED_UNTIL];
 /// pods with claims, because persistent volumes are node-local.
 pub(crate) fn is_replaceable(pod: &Object) -> bool {
     pod.as_pod().is_active()
-        && pod.controller().is_some_and(|owner| owner.kind == REPLICASETS.kind || owner.kind == JOBS.kind)
+        && pod
+            .controller()
+            .is_some_and(|owner| [REPLICASETS, REPLICATIONCONTROLLERS, JOBS].iter().any(|kind| kind.kind == owner.kind))
         && persistent_volume::claims(pod).next().is_none()
 }
 

@@ -177,7 +177,7 @@ pub(crate) fn free_hash(objects: &Snapshot, kind: &Kind, owner: &Object, templat
 
 /// Hashes a template with FNV-1a over its canonical JSON, encoded in Kubernetes' name alphabet.
 /// Each `attempt` gives a different hash.
-fn hash(template: &Value, attempt: u32) -> String {
+pub(crate) fn hash(template: &Value, attempt: u32) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let bytes = template.to_string().into_bytes().into_iter().chain(attempt.to_le_bytes());
     let hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));

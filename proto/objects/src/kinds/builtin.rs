@@ -52,6 +52,13 @@ builtin_kinds! {
         namespaced: false, access: NoCreate,
     }
 
+    /// Custom resource definitions.
+    CUSTOMRESOURCEDEFINITIONS {
+        group: "apiextensions.k8s.io", version: "v1", kind: "CustomResourceDefinition",
+        plural: "customresourcedefinitions", singular: "customresourcedefinition", short: ["crd", "crds"],
+        namespaced: false, access: Full,
+    }
+
     /// Limit ranges: default resources and per-container bounds in a namespace.
     LIMITRANGES {
         group: "", version: "v1", kind: "LimitRange",
@@ -70,6 +77,13 @@ builtin_kinds! {
     PRIORITYCLASSES {
         group: "scheduling.k8s.io", version: "v1", kind: "PriorityClass",
         plural: "priorityclasses", singular: "priorityclass", short: ["pc"],
+        namespaced: false, access: Full,
+    }
+
+    /// Runtime classes: the runtime handler, overhead and node constraints of a pod.
+    RUNTIMECLASSES {
+        group: "node.k8s.io", version: "v1", kind: "RuntimeClass",
+        plural: "runtimeclasses", singular: "runtimeclass", short: [],
         namespaced: false, access: Full,
     }
 
@@ -94,10 +108,59 @@ builtin_kinds! {
         namespaced: true, access: Full,
     }
 
+    /// Cluster roles: cluster-wide sets of permissions.
+    CLUSTERROLES {
+        group: "rbac.authorization.k8s.io", version: "v1", kind: "ClusterRole",
+        plural: "clusterroles", singular: "clusterrole", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Cluster role bindings: grants of a cluster role in all namespaces.
+    CLUSTERROLEBINDINGS {
+        group: "rbac.authorization.k8s.io", version: "v1", kind: "ClusterRoleBinding",
+        plural: "clusterrolebindings", singular: "clusterrolebinding", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Roles: sets of permissions in one namespace.
+    ROLES {
+        group: "rbac.authorization.k8s.io", version: "v1", kind: "Role",
+        plural: "roles", singular: "role", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Role bindings: grants of a role or a cluster role in one namespace.
+    ROLEBINDINGS {
+        group: "rbac.authorization.k8s.io", version: "v1", kind: "RoleBinding",
+        plural: "rolebindings", singular: "rolebinding", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Network policies.
+    NETWORKPOLICIES {
+        group: "networking.k8s.io", version: "v1", kind: "NetworkPolicy",
+        plural: "networkpolicies", singular: "networkpolicy", short: ["netpol"],
+        namespaced: true, access: Full,
+    }
+
     /// Services.
     SERVICES {
         group: "", version: "v1", kind: "Service",
         plural: "services", singular: "service", short: ["svc"],
+        namespaced: true, access: Full,
+    }
+
+    /// Endpoints: the backends of the Service with the same name.
+    ENDPOINTS {
+        group: "", version: "v1", kind: "Endpoints",
+        plural: "endpoints", singular: "endpoints", short: ["ep"],
+        namespaced: true, access: Full,
+    }
+
+    /// Endpoint slices: subsets of the backends of a Service.
+    ENDPOINTSLICES {
+        group: "discovery.k8s.io", version: "v1", kind: "EndpointSlice",
+        plural: "endpointslices", singular: "endpointslice", short: [],
         namespaced: true, access: Full,
     }
 
@@ -129,10 +192,24 @@ builtin_kinds! {
         namespaced: true, access: Full,
     }
 
+    /// Pod templates.
+    PODTEMPLATES {
+        group: "", version: "v1", kind: "PodTemplate",
+        plural: "podtemplates", singular: "podtemplate", short: [],
+        namespaced: true, access: Full,
+    }
+
     /// Pods.
     PODS {
         group: "", version: "v1", kind: "Pod",
         plural: "pods", singular: "pod", short: ["po"],
+        namespaced: true, access: Full,
+    }
+
+    /// Replication controllers: the predecessor of replica sets.
+    REPLICATIONCONTROLLERS {
+        group: "", version: "v1", kind: "ReplicationController",
+        plural: "replicationcontrollers", singular: "replicationcontroller", short: ["rc"],
         namespaced: true, access: Full,
     }
 
@@ -168,7 +245,7 @@ builtin_kinds! {
     CONTROLLERREVISIONS {
         group: "apps", version: "v1", kind: "ControllerRevision",
         plural: "controllerrevisions", singular: "controllerrevision", short: [],
-        namespaced: true, access: ReadOnly,
+        namespaced: true, access: Full,
     }
 
     /// Jobs.
@@ -192,11 +269,165 @@ builtin_kinds! {
         namespaced: true, access: Full,
     }
 
+    /// Ingress classes.
+    INGRESSCLASSES {
+        group: "networking.k8s.io", version: "v1", kind: "IngressClass",
+        plural: "ingressclasses", singular: "ingressclass", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Ingresses: HTTP routes for an ingress controller.
+    INGRESSES {
+        group: "networking.k8s.io", version: "v1", kind: "Ingress",
+        plural: "ingresses", singular: "ingress", short: ["ing"],
+        namespaced: true, access: Full,
+    }
+
+    /// Service CIDRs.
+    SERVICECIDRS {
+        group: "networking.k8s.io", version: "v1", kind: "ServiceCIDR",
+        plural: "servicecidrs", singular: "servicecidr", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// IP addresses. Service IPs are allocated through [`ADDRESSES`] instead.
+    IPADDRESSES {
+        group: "networking.k8s.io", version: "v1", kind: "IPAddress",
+        plural: "ipaddresses", singular: "ipaddress", short: ["ip"],
+        namespaced: false, access: Full,
+    }
+
+    /// Leases, which clients use for leader election.
+    LEASES {
+        group: "coordination.k8s.io", version: "v1", kind: "Lease",
+        plural: "leases", singular: "lease", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Certificate signing requests.
+    CERTIFICATESIGNINGREQUESTS {
+        group: "certificates.k8s.io", version: "v1", kind: "CertificateSigningRequest",
+        plural: "certificatesigningrequests", singular: "certificatesigningrequest", short: ["csr"],
+        namespaced: false, access: Full,
+    }
+
+    /// CSI drivers.
+    CSIDRIVERS {
+        group: "storage.k8s.io", version: "v1", kind: "CSIDriver",
+        plural: "csidrivers", singular: "csidriver", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// CSI nodes: the CSI drivers of one node.
+    CSINODES {
+        group: "storage.k8s.io", version: "v1", kind: "CSINode",
+        plural: "csinodes", singular: "csinode", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// CSI storage capacities.
+    CSISTORAGECAPACITIES {
+        group: "storage.k8s.io", version: "v1", kind: "CSIStorageCapacity",
+        plural: "csistoragecapacities", singular: "csistoragecapacity", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Volume attachments.
+    VOLUMEATTACHMENTS {
+        group: "storage.k8s.io", version: "v1", kind: "VolumeAttachment",
+        plural: "volumeattachments", singular: "volumeattachment", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Volume attributes classes.
+    VOLUMEATTRIBUTESCLASSES {
+        group: "storage.k8s.io", version: "v1", kind: "VolumeAttributesClass",
+        plural: "volumeattributesclasses", singular: "volumeattributesclass", short: ["vac"],
+        namespaced: false, access: Full,
+    }
+
+    /// Device classes, for dynamic resource allocation.
+    DEVICECLASSES {
+        group: "resource.k8s.io", version: "v1", kind: "DeviceClass",
+        plural: "deviceclasses", singular: "deviceclass", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Resource claims, for dynamic resource allocation.
+    RESOURCECLAIMS {
+        group: "resource.k8s.io", version: "v1", kind: "ResourceClaim",
+        plural: "resourceclaims", singular: "resourceclaim", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Resource claim templates, for dynamic resource allocation.
+    RESOURCECLAIMTEMPLATES {
+        group: "resource.k8s.io", version: "v1", kind: "ResourceClaimTemplate",
+        plural: "resourceclaimtemplates", singular: "resourceclaimtemplate", short: [],
+        namespaced: true, access: Full,
+    }
+
+    /// Resource slices, for dynamic resource allocation.
+    RESOURCESLICES {
+        group: "resource.k8s.io", version: "v1", kind: "ResourceSlice",
+        plural: "resourceslices", singular: "resourceslice", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Priority levels, for API Priority and Fairness.
+    PRIORITYLEVELCONFIGURATIONS {
+        group: "flowcontrol.apiserver.k8s.io", version: "v1", kind: "PriorityLevelConfiguration",
+        plural: "prioritylevelconfigurations", singular: "prioritylevelconfiguration", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Flow schemas, for API Priority and Fairness.
+    FLOWSCHEMAS {
+        group: "flowcontrol.apiserver.k8s.io", version: "v1", kind: "FlowSchema",
+        plural: "flowschemas", singular: "flowschema", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// API services: the servers of aggregated API groups.
+    APISERVICES {
+        group: "apiregistration.k8s.io", version: "v1", kind: "APIService",
+        plural: "apiservices", singular: "apiservice", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Validating admission policies.
+    VALIDATINGADMISSIONPOLICIES {
+        group: "admissionregistration.k8s.io", version: "v1", kind: "ValidatingAdmissionPolicy",
+        plural: "validatingadmissionpolicies", singular: "validatingadmissionpolicy", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Validating admission policy bindings.
+    VALIDATINGADMISSIONPOLICYBINDINGS {
+        group: "admissionregistration.k8s.io", version: "v1", kind: "ValidatingAdmissionPolicyBinding",
+        plural: "validatingadmissionpolicybindings", singular: "validatingadmissionpolicybinding", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Mutating admission webhooks.
+    MUTATINGWEBHOOKCONFIGURATIONS {
+        group: "admissionregistration.k8s.io", version: "v1", kind: "MutatingWebhookConfiguration",
+        plural: "mutatingwebhookconfigurations", singular: "mutatingwebhookconfiguration", short: [],
+        namespaced: false, access: Full,
+    }
+
+    /// Validating admission webhooks.
+    VALIDATINGWEBHOOKCONFIGURATIONS {
+        group: "admissionregistration.k8s.io", version: "v1", kind: "ValidatingWebhookConfiguration",
+        plural: "validatingwebhookconfigurations", singular: "validatingwebhookconfiguration", short: [],
+        namespaced: false, access: Full,
+    }
+
     /// Events, retained for one hour.
     EVENTS {
         group: "", version: "v1", kind: "Event",
         plural: "events", singular: "event", short: ["ev"],
-        namespaced: true, access: ReadOnly,
+        namespaced: true, access: Full,
     }
 
     /// The cluster's configuration, in one object named `cluster`: address ranges, DNS zone, the CA
@@ -232,11 +463,12 @@ builtin_kinds! {
 }
 
 /// The kinds that have a settable replica count.
-pub const SCALABLE: &[&Kind] = &[&DEPLOYMENTS, &REPLICASETS, &STATEFULSETS];
+pub const SCALABLE: &[&Kind] = &[&DEPLOYMENTS, &REPLICASETS, &REPLICATIONCONTROLLERS, &STATEFULSETS];
 
 /// The kinds in the `all` category, in `kubectl`'s display order.
-pub const ALL: [&Kind; 9] = [
+pub const ALL: [&Kind; 10] = [
     &PODS,
+    &REPLICATIONCONTROLLERS,
     &SERVICES,
     &DAEMONSETS,
     &DEPLOYMENTS,

@@ -14,7 +14,9 @@ pub fn since<'a>(time: impl Into<Option<&'a str>>, now: Timestamp) -> String {
     }
 }
 
-fn human_duration(seconds: i64) -> String {
+/// Formats a duration in seconds.
+#[must_use]
+pub fn human_duration(seconds: i64) -> String {
     const MINUTE: i64 = 60;
     const HOUR: i64 = 60 * MINUTE;
     const DAY: i64 = 24 * HOUR;

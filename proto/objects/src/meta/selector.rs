@@ -166,6 +166,27 @@ impl Selector {
         Ok(Self { requirements })
     }
 
+    /// Parses a `LabelSelector` in JSON form. `null` yields the empty selector.
+    ///
+    /// # Errors
+    /// Returns a message if the selector is malformed or invalid.
+    pub fn from_value(value: &serde_json::Value) -> Result<Self, String> {
+        let selector: Option<LabelSelector> =
+            serde::Deserialize::deserialize(value).map_err(|error| format!("failed to parse selector: {error}"))?;
+        Self::from_label_selector(&selector.unwrap_or_default()).map_err(|error| format!("invalid selector: {error}"))
+    }
+
+    /// Parses the `spec.selector` of a workload. That of a ReplicationController is a map of labels.
+    ///
+    /// # Errors
+    /// Returns a message if the selector is malformed or invalid.
+    pub fn of_workload(workload: &Object) -> Result<Self, String> {
+        if workload.kind() == crate::kinds::REPLICATIONCONTROLLERS.kind {
+            return Ok(Self::from_labels(workload.strings(&["spec", "selector"])));
+        }
+        Self::from_value(workload.at(&["spec", "selector"]).unwrap_or(&serde_json::Value::Null))
+    }
+
     /// Returns whether the selector matches a label set. `label` looks up a value by name.
     pub fn matches<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.requirements.iter().all(|requirement| requirement.holds(label(&requirement.label)))

@@ -5,7 +5,11 @@
 //!
 //! Invariant: a field is honoured only if a line of `labels.txt` marks it as honoured.
 
-use std::{collections::BTreeMap, fmt, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::LazyLock,
+};
 
 use crate::kinds::Kind;
 
@@ -129,11 +133,21 @@ impl FieldTable {
         }
         let mut table = Self { types };
         let mut unmatched = Vec::new();
-        let (all, named): (Vec<_>, Vec<_>) = sections(labels).partition(|(_, line)| line.starts_with("* "));
-        // A `*` line sets the default for its section, so apply those first.
-        for (name, line) in all.into_iter().chain(named) {
-            if !line.is_empty() && !table.apply_label(name, line) {
+        let mut lines: Vec<_> = sections(labels)
+            .filter(|(_, line)| !line.is_empty())
+            .flat_map(|(names, line)| names.split(' ').map(move |name| (name, line)))
+            .collect();
+        // `*` and `**` set the default for their section, so apply those first.
+        lines.sort_by_key(|(_, line)| !line.starts_with('*'));
+        for (name, line) in &lines {
+            if !table.apply_label(name, line) {
                 unmatched.push(format!("{name}: {line}"));
+            }
+        }
+        let mut labelled = lines.iter().map(|(name, _)| *name).collect();
+        for (name, line) in &lines {
+            if let Some(rule) = line.strip_prefix("** ") {
+                table.label_nested_types(name, &Rule::parse(rule), &mut labelled);
             }
         }
         (table, unmatched)
@@ -144,7 +158,7 @@ impl FieldTable {
         let Some(row) = self.types.get_mut(name) else { return false };
         let Some((pattern, rest)) = line.split_once(' ') else { return false };
         let rule = Rule::parse(rest);
-        if pattern == "*" {
+        if pattern == "*" || pattern == "**" {
             row.fields.values_mut().for_each(|field| field.rule = rule.clone());
             return !row.fields.is_empty();
         }
@@ -155,6 +169,21 @@ impl FieldTable {
             return true;
         }
         row.fields.get_mut(pattern).map(|field| field.rule = rule).is_some()
+    }
+
+    /// Applies `rule` to the types below the honoured fields of a type, except the `labelled` ones.
+    fn label_nested_types(&mut self, name: &str, rule: &Rule, labelled: &mut BTreeSet<&'static str>) {
+        let fields = self.types.get(name).into_iter().flat_map(|row| row.fields.values());
+        let honoured = fields.filter(|field| field.rule.label == SupportLevel::Honoured);
+        let nested: Vec<_> = honoured.filter_map(|field| field.type_.innermost()).collect();
+        for (name, _) in nested {
+            if labelled.insert(name)
+                && let Some(row) = self.types.get_mut(name)
+            {
+                row.fields.values_mut().for_each(|field| field.rule = rule.clone());
+                self.label_nested_types(name, rule, labelled);
+            }
+        }
     }
 
     /// Returns the type of a served built-in kind. A registered kind has none, even if it shares

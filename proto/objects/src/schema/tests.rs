@@ -74,7 +74,7 @@ fn every_field_has_a_label_and_every_label_a_field() {
 
     let reached: BTreeSet<_> = rules.keys().map(|(name, _)| *name).collect();
     let sections = LABELS.lines().filter(|line| !line.is_empty() && !line.starts_with([' ', '#']));
-    let unreached: Vec<_> = sections.filter(|name| !reached.contains(name)).collect();
+    let unreached: Vec<_> = sections.flat_map(str::split_whitespace).filter(|name| !reached.contains(name)).collect();
     assert!(unreached.is_empty(), "types of labels.txt that no honoured field leads to: {unreached:?}");
 }
 
@@ -380,13 +380,6 @@ fn unsupported_kind_suggests_alternative() {
         [format!("kind `Gizmo` of apiVersion `example.org/v1` is not supported\n  {hint}")]
     );
     assert_eq!(kind(&CLUSTERS.api_version(), &CLUSTERS.kind).len(), 1);
-    for (version, unserved, alternative) in [
-        ("v1", "Endpoints", "use a Service of type `ExternalName`"),
-        ("discovery.k8s.io/v1", "EndpointSlice", "use a Service of type `ExternalName`"),
-        ("networking.k8s.io/v1", "Ingress", "a Service of type `LoadBalancer` exposes its ports on every node"),
-    ] {
-        assert!(kind(version, unserved)[0].contains(alternative), "{unserved}");
-    }
 }
 
 #[test]

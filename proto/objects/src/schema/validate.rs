@@ -8,7 +8,6 @@ use serde_json::{Map, Value};
 use super::{
     field_path::{Path, Step, one_line, sanitize},
     field_table::{FieldRow, FieldType, Rule, SupportLevel, TABLE, TypeRow},
-    unsupported_kinds::unsupported_kind_hint,
 };
 use crate::{
     kinds::{Kind, Registry},
@@ -98,13 +97,10 @@ fn not_served(object: &Object) -> FieldError {
             .filter(|row| similarity(row) >= MIN_SIMILARITY)
             .max_by(|a, b| similarity(a).total_cmp(&similarity(b)))
     });
-    let of_kinds = || {
-        served.map_or_else(
-            || format!("supported kinds: {}", Registry::builtin().list_served(|row| &row.kind)),
-            |row| format!("did you mean kind `{}` of apiVersion `{}`?", row.kind, row.api_version()),
-        )
-    };
-    let hint = unsupported_kind_hint(kind).map_or_else(of_kinds, str::to_owned);
+    let hint = served.map_or_else(
+        || format!("supported kinds: {}", Registry::builtin().list_served(|row| &row.kind)),
+        |row| format!("did you mean kind `{}` of apiVersion `{}`?", row.kind, row.api_version()),
+    );
     FieldError {
         path: Path(vec![Step::Field("kind".to_owned())]),
         message: format!("kind `{}` of apiVersion `{}` is not supported", sanitize(kind), sanitize(version)),

@@ -14,13 +14,13 @@ use super::{Snapshot, Stored, term::Term};
 use crate::{
     accessors::HOST_PORT_CONFLICT,
     accessors::Volume,
-    kinds::{CONTROLLERREVISIONS, Kind, PODS, REPLICASETS, SERVICES},
+    kinds::{CONTROLLERREVISIONS, ENDPOINTSLICES, Kind, PODS, REPLICASETS, SERVICES},
     meta::selector::Selector,
     object::Object,
 };
 
 /// The kinds whose labels are indexed: those that controllers and Services select.
-const SELECTABLE: [&Kind; 3] = [&PODS, &REPLICASETS, &CONTROLLERREVISIONS];
+const SELECTABLE: [&Kind; 4] = [&PODS, &REPLICASETS, &CONTROLLERREVISIONS, &ENDPOINTSLICES];
 
 /// A rare property by which objects can be listed without a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -158,7 +158,7 @@ impl Snapshot {
 
     /// Returns the objects of a kind in one namespace that match a selector, in key order.
     ///
-    /// For pods, ReplicaSets and ControllerRevisions, a selector that requires a label value reads
+    /// For the kinds whose labels are indexed, a selector that requires a label value reads
     /// only the objects with that value.
     #[must_use]
     pub fn select(&self, kind: &Kind, namespace: &str, selector: &Selector) -> Vec<&Stored> {

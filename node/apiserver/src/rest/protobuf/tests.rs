@@ -175,31 +175,35 @@ fn protobuf_table_covers_every_schema_field() {
         let (field, rest) = line.split_once(' ').unwrap();
         // `apiVersion` and `kind` are sent in the envelope, not in the object.
         let is_in_envelope = ["apiVersion", "kind"].contains(&field) && known.contains_key("metadata");
-        if !is_in_envelope && known.get(field).map(String::as_str) != rest.split(' ').next() {
+        // Free-form JSON can be a message on the wire.
+        let matches = |type_: &String| rest.split(' ').next().is_some_and(|own| own == "any" || own == type_);
+        if !is_in_envelope && !known.get(field).is_some_and(matches) {
             missing.push(format!("{name}.{field}"));
         }
     }
     assert!(known.len() > 1, "failed to parse the schema table");
-    assert!(missing.is_empty(), "run tools/schema/protobuf with a `kubectl` that supports {missing:?}");
+    assert!(missing.is_empty(), "run tools/schema/protobuf with a `kube-apiserver` that supports {missing:?}");
 }
 
 #[test]
-fn no_type_is_recursive() {
-    fn visit(name: &'static str, within: &mut Vec<&'static str>) {
-        assert!(!within.contains(&name), "{name} is in {within:?}");
-        within.push(name);
-        for field in TYPES[name].values() {
-            let mut type_ = &field.type_;
-            while let FieldType::List(inner) | FieldType::Map(inner) = type_ {
-                type_ = inner;
-            }
-            if let FieldType::Object(inner) = type_ {
-                visit(inner, within);
-            }
-        }
-        within.pop();
-    }
-    for name in TYPES.keys() {
-        visit(name, &mut Vec::new());
-    }
+fn decodes_custom_resource_schema() {
+    use quorate_proto::codec::protobuf::put_bytes;
+    let long = |number, payload: &[u8]| {
+        let mut message = Vec::new();
+        put_bytes(&mut message, number, payload);
+        message
+    };
+    let decode_schema = |schema: &[u8]| {
+        let definition = long(2, &long(7, &long(4, &long(1, schema))));
+        let type_meta = [field(1, b"apiextensions.k8s.io/v1"), field(2, b"CustomResourceDefinition")].concat();
+        let object = decode(&[field(1, &type_meta), long(2, &definition)].concat());
+        object.map(|object| object["spec"]["versions"][0]["schema"]["openAPIV3Schema"].clone())
+    };
+    let item = [field(5, b"integer"), field(8, &field(1, b"3")), vec![0x49], 10_f64.to_le_bytes().into()].concat();
+    let schema = [field(5, b"array"), long(24, &field(1, &item)), long(30, b"\x08\x01")].concat();
+    let items = json!({"type": "integer", "default": 3, "maximum": 10});
+    assert_eq!(decode_schema(&schema), Ok(json!({"type": "array", "items": items, "additionalProperties": true})));
+
+    let deep = (0..MAX_DEPTH).fold(Vec::new(), |inner, _| long(28, &inner));
+    assert_eq!(decode_schema(&deep).unwrap_err().error.because, "the request body nests more than 100 messages");
 }

@@ -2,9 +2,7 @@
 //!
 //! A `Scale` has the same structure for every scalable kind.
 
-use quorate_objects::{
-    k8s::apimachinery::pkg::apis::meta::v1::LabelSelector, meta::selector::Selector, object::Object,
-};
+use quorate_objects::{meta::selector::Selector, object::Object};
 use serde_json::{Map, Value, json};
 
 use crate::rest::status::HttpError;
@@ -20,9 +18,7 @@ pub(crate) fn from_object(object: &Object) -> Value {
     });
     let metadata: Map<String, Value> = metadata.collect();
     let replicas = |part: &str| object.at(&[part, "replicas"]).cloned().unwrap_or_else(|| json!(0));
-    let labels = object.at(&["spec", "selector"]).cloned();
-    let labels = labels.and_then(|labels| serde_json::from_value::<LabelSelector>(labels).ok()).unwrap_or_default();
-    let selector = Selector::from_label_selector(&labels).unwrap_or_default();
+    let selector = Selector::of_workload(object).unwrap_or_default();
     json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,
         "spec": {"replicas": replicas("spec")},
