@@ -77,6 +77,8 @@ const RECOVERY_TICKS: u64 = 3_000;
 /// Time for the leader to learn the free space of all disks after healing. Disks are polled every
 /// second.
 const DISK_REPORT_TICKS: u64 = 300;
+/// Time for an election to follow a failed leadership transfer, with the fastest timing.
+const TRANSFER_TICKS: u64 = 300;
 /// Number of read and write clients.
 const CLIENTS: usize = 5;
 /// Number of lease clients.
@@ -117,6 +119,8 @@ struct StoreSim {
     /// Largest factor by which any node has slowed its election timing relative to the fastest
     /// profile.
     timing_factor: u64,
+    /// The latest term whose leader was told to transfer its leadership.
+    transfer_term: Option<u64>,
 }
 
 /// Runs the simulation for one seed.
@@ -223,6 +227,7 @@ impl StoreSim {
             lost: BTreeSet::new(),
             duplicate_identity: false,
             timing_factor: 1,
+            transfer_term: None,
         }
     }
 
@@ -491,6 +496,11 @@ impl StoreSim {
             }
         }
         let healed_at = self.now();
+        // If a fault swallowed a leadership transfer, the leader rejects writes until the next election.
+        while self.is_transferring() && self.now() < healed_at + TRANSFER_TICKS * self.timing_factor {
+            self.step_clients(workload, false);
+            self.tick();
+        }
         while self.now() < healed_at + DISK_REPORT_TICKS || !self.has_converged() {
             if self.now() > healed_at + RECOVERY_TICKS * self.timing_factor {
                 let diagnostics = self.diagnostics();
@@ -513,6 +523,12 @@ impl StoreSim {
             let diagnostics = self.diagnostics();
             self.violations.push(format!("long after all faults were healed, {description}:\n{diagnostics}"));
         }
+    }
+
+    /// Returns whether the leader was told to transfer its leadership. It may have refused.
+    fn is_transferring(&self) -> bool {
+        let leader = self.leader().and_then(|leader| self.hosts[&leader].running.as_ref());
+        leader.is_some_and(|leader| Some(leader.store.status().borrow().term) == self.transfer_term)
     }
 
     /// Describes the first recovery condition that is not yet met.

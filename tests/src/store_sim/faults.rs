@@ -448,6 +448,7 @@ impl FaultInjector {
             FaultKind::Transfer => {
                 if let (true, Some(running)) = (is_leader, &world.hosts[&victim].running) {
                     let store = running.store.clone();
+                    world.transfer_term = Some(store.status().borrow().term);
                     let transfer = async move { drop(store.transfer(other).await) };
                     running.tasks.spawn_on(transfer, running.runtime.handle());
                     world.record_event("leadership was transferred", other);
