@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster;
 mod cluster_status;
+mod egress;
 pub(crate) mod images;
 pub(crate) mod kv;
 pub(crate) mod objects;

@@ -3,7 +3,7 @@
 //! Invariant: the request handlers hold no state between requests. All state comes through these
 //! traits.
 
-use std::{net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{io, net::Ipv4Addr, pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -25,6 +25,8 @@ use quorate_proto::{
         image::{ImageRequest, ImageResponse},
     },
 };
+
+use crate::egress::{Connection, Destination};
 
 /// A stream of changes with one item per revision.
 pub type ChangeStream = BoxStream<'static, Result<Arc<[Change]>, ApiError>>;
@@ -211,6 +213,12 @@ pub trait ClusterBackend: Send + Sync + 'static {
         request: ImageRequest,
         forwarded: bool,
     ) -> Result<BoxStream<'static, Result<ImageResponse, ApiError>>, ApiError>;
+
+    /// Connects to a webhook, an aggregated API server or a pod.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable, or its certificate is not trusted.
+    async fn dial(&self, destination: &Destination) -> io::Result<Pin<Box<dyn Connection>>>;
 
     /// Records a node's heartbeat. Only the leader holds heartbeats, in memory.
     ///

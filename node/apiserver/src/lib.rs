@@ -10,6 +10,7 @@
 mod authorization;
 mod backend;
 mod defaults;
+mod egress;
 mod errors;
 mod handlers;
 pub mod offline;
@@ -21,12 +22,14 @@ mod strategy;
 #[cfg(test)]
 mod testing;
 mod validation;
+mod webhook;
 
 pub use self::{
     backend::{
         ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
         WriteResult,
     },
+    egress::{Connection, Destination, Security},
     errors::{FieldError, StatusError},
     handlers::Api,
     printers::Column,

@@ -5,7 +5,9 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     net::Ipv4Addr,
+    pin::Pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -41,12 +43,13 @@ use quorate_proto::{
     testing::{FakeClock, SeededRandom},
 };
 use serde_json::{Value, json};
-use tokio::sync::watch;
+use tokio::{net::TcpStream, sync::watch};
 
 use crate::{
     backend::{
         ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
     },
+    egress::{Connection, Destination},
     handlers::Api,
     pipeline::{RequestContext, WritePlan},
 };
@@ -426,6 +429,11 @@ impl ClusterBackend for StubBackend {
         let name = format!("{request:?} {forwarded}");
         let images = vec![LoadedImage { name, id: String::new(), nodes: Vec::new() }];
         Ok(stream::iter([Ok(ImageResponse::Images(images))]).boxed())
+    }
+
+    async fn dial(&self, destination: &Destination) -> io::Result<Pin<Box<dyn Connection>>> {
+        assert_eq!(destination.host, "127.0.0.1", "tests connect only to their own servers");
+        Ok(Box::pin(TcpStream::connect(("127.0.0.1", destination.port)).await?))
     }
 
     async fn heartbeat(&self, _node: NodeId, _incarnation: u64) -> Result<(), ApiError> {

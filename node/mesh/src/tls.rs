@@ -8,6 +8,7 @@
 //! Sessions are never resumed, because resumption skips the client verifier.
 
 pub(crate) mod insecure;
+pub(crate) mod outbound;
 
 use std::{
     fmt,

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a request is forwarded at most once.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_agent::Agent;
-use quorate_apiserver::{ClusterBackend, ObjectStore as _};
+use quorate_apiserver::{ClusterBackend, Connection, Destination, ObjectStore as _};
 use quorate_objects::{
     kinds::{JOINTOKENS, NODES},
     snapshot::Snapshot,
@@ -265,6 +265,10 @@ impl ClusterBackend for NodeClusterBackend {
         forwarded: bool,
     ) -> Result<BoxStream<'static, Result<ImageResponse, ApiError>>, ApiError> {
         self.images.handle(request, forwarded).await
+    }
+
+    async fn dial(&self, destination: &Destination) -> io::Result<Pin<Box<dyn Connection>>> {
+        super::egress::dial(destination, Arc::clone(&self.clock)).await
     }
 
     async fn heartbeat(&self, node: NodeId, _incarnation: u64) -> Result<(), ApiError> {

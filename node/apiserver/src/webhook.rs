@@ -1,0 +1,143 @@
+//! The webhook client, shared by admission and conversion: posts a JSON review and reads the answer.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use http_body_util::Full;
+use hyper::{
+    Request, StatusCode,
+    header::{ACCEPT, CONTENT_TYPE, HOST},
+};
+use quorate_objects::{k8s::ByteString, snapshot::Snapshot};
+use serde::Deserialize;
+use serde_json::Value;
+use thiserror::Error;
+use url::{Host, Url};
+
+use crate::{
+    backend::ClusterBackend,
+    egress::{self, Destination, EgressError, Security},
+    errors::{FieldError, truncate},
+};
+
+/// Maximum size of a webhook's response in bytes.
+const MAX_RESPONSE: usize = 8 << 20;
+
+const HTTPS_PORT: u16 = 443;
+const JSON: &str = "application/json";
+
+/// The location of a webhook: Kubernetes' `WebhookClientConfig`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct ClientConfig {
+    url: Option<String>,
+    service: Option<ServiceReference>,
+    ca_bundle: Option<ByteString>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct ServiceReference {
+    namespace: String,
+    name: String,
+    path: Option<String>,
+    port: Option<u16>,
+}
+
+/// The reason why a webhook gave no usable answer.
+#[derive(Debug, Error)]
+pub(crate) enum WebhookError {
+    #[error("its URL {0}")]
+    Url(&'static str),
+    #[error("its path or host is not valid in a request")]
+    Request(#[from] hyper::http::Error),
+    #[error(transparent)]
+    Egress(#[from] EgressError),
+    #[error("it did not respond within {} s", .0.as_secs())]
+    Timeout(Duration),
+    #[error("it responded with status {status}: {body}")]
+    Status { status: StatusCode, body: String },
+    #[error("its response exceeds the limit of {MAX_RESPONSE} bytes (8 MiB)")]
+    TooLarge,
+    #[error("its response is malformed")]
+    Malformed(#[from] serde_json::Error),
+}
+
+impl ClientConfig {
+    /// Posts `review` to the webhook and returns the JSON of its response.
+    pub(crate) async fn call(
+        &self,
+        backend: &dyn ClusterBackend,
+        snapshot: &Snapshot,
+        review: &Value,
+        timeout: Duration,
+    ) -> Result<Value, WebhookError> {
+        let (destination, path) = self.resolve(snapshot)?;
+        let request = Request::post(format!("{path}?timeout={}s", timeout.as_secs()))
+            .header(HOST, destination.authority())
+            .header(CONTENT_TYPE, JSON)
+            .header(ACCEPT, JSON)
+            .body(Full::new(Bytes::from(review.to_string())))?;
+        let exchange = async {
+            let (head, mut chunks) = egress::send(backend, &destination, request).await?.into_parts();
+            let mut body = Vec::new();
+            while let Some(chunk) = chunks.try_next().await.map_err(EgressError::from)? {
+                if body.len() + chunk.len() > MAX_RESPONSE {
+                    return Err(WebhookError::TooLarge);
+                }
+                body.extend_from_slice(&chunk);
+            }
+            if !head.status.is_success() {
+                let body = truncate(String::from_utf8_lossy(&body).trim());
+                return Err(WebhookError::Status { status: head.status, body });
+            }
+            Ok(serde_json::from_slice(&body)?)
+        };
+        tokio::time::timeout(timeout, Box::pin(exchange)).await.map_err(|_| WebhookError::Timeout(timeout))?
+    }
+
+    /// Validates the configuration, which is the field at `path`.
+    pub(crate) fn validate(&self, path: &str, errors: &mut Vec<FieldError>) {
+        let mut report = |field: &str, message: &str| errors.push(FieldError::new(&format!("{path}{field}"), message));
+        match (&self.url, &self.service) {
+            (Some(url), None) => parse_url(url).err().into_iter().for_each(|message| report(".url", message)),
+            (None, Some(service)) => {
+                if service.namespace.is_empty() || service.name.is_empty() {
+                    report(".service", "must have a `namespace` and a `name`");
+                }
+                if service.port == Some(0) {
+                    report(".service.port", "must be between 1 and 65535");
+                }
+                if service.path.as_ref().is_some_and(|path| !path.is_empty() && !path.starts_with('/')) {
+                    report(".service.path", "must start with `/`");
+                }
+            }
+            _ => report("", "must specify exactly one of `url`, `service`"),
+        }
+    }
+
+    fn resolve(&self, snapshot: &Snapshot) -> Result<(Destination, String), WebhookError> {
+        let security = Security::Verified(self.ca_bundle.clone().unwrap_or_default().0.into());
+        if let Some(ServiceReference { namespace, name, path, port }) = &self.service {
+            let destination = Destination::service(snapshot, (namespace, name, port.unwrap_or(HTTPS_PORT)), security)?;
+            return Ok((destination, path.clone().filter(|path| !path.is_empty()).unwrap_or_else(|| "/".to_owned())));
+        }
+        let url = parse_url(self.url.as_deref().unwrap_or_default()).map_err(WebhookError::Url)?;
+        let host = match url.host() {
+            Some(Host::Ipv6(address)) => address.to_string(),
+            _ => url.host_str().unwrap_or_default().to_owned(),
+        };
+        let port = url.port().unwrap_or(HTTPS_PORT);
+        Ok((Destination { server_name: host.clone(), host, port, security }, url.path().to_owned()))
+    }
+}
+
+fn parse_url(text: &str) -> Result<Url, &'static str> {
+    let url = Url::parse(text).ok().filter(|url| url.scheme() == "https");
+    let url = url.ok_or("must have the form `https://host[:port][/path]`")?;
+    if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some() {
+        return Err("must not have a user, a query or a fragment");
+    }
+    Ok(url)
+}
