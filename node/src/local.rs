@@ -5,6 +5,7 @@ pub(crate) mod heartbeat;
 pub(crate) mod node_status;
 pub(crate) mod probe_tls;
 pub(crate) mod resolv_conf;
+pub(crate) mod revocation;
 pub(crate) mod service_sync;
 pub(crate) mod status_reporter;
 

@@ -7,3 +7,4 @@ pub(crate) mod join_approval;
 pub(crate) mod join_tokens;
 pub(crate) mod member_state;
 pub mod registration;
+pub(crate) mod token_key;

@@ -36,7 +36,7 @@ use crate::{
     local::{
         LocalNode,
         endpoint_drain::{DrainCoordinator, RouteProgress},
-        heartbeat,
+        heartbeat, revocation,
         service_sync::ServiceSync,
         status_reporter::{self, ApiReporter},
     },
@@ -196,6 +196,8 @@ impl Node {
                 service_range: (settings.service_range.network(), settings.service_range.prefix_len()),
             },
         );
+        let revocation = revocation::run(Arc::clone(api.access()), snapshots.clone(), shutdown.clone());
+        task::spawn(tasks, "revocation", revocation);
         let reporter: Arc<dyn Reporter> = Arc::new(ApiReporter::new(
             api.clone(),
             Caller::Node { id: local.node, name: Some(local.name.clone()) },

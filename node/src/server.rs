@@ -13,10 +13,11 @@ pub(crate) mod quic;
 pub(crate) mod unix_socket;
 pub(crate) mod watch_limit;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
-use quorate_apiserver::{Api, Caller};
+use quorate_apiserver::{Api, Caller, Credential};
+use quorate_mesh::Subject;
 use quorate_network::proxy::Proxy;
 use quorate_proto::{
     clock::Clock,
@@ -37,6 +38,10 @@ use crate::{
     membership::registration,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer, raft_transport},
 };
+
+/// Limits on reading the request of a client whose credential is refused.
+const MAX_DISCARDED_BYTES: u64 = 4 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The services that handle incoming streams.
 #[derive(Clone)]
@@ -189,6 +194,23 @@ impl Services {
             }
         }
     }
+}
+
+/// Returns the user credential that a client certificate represents.
+fn credential(subject: Subject) -> Credential {
+    match subject {
+        Subject::User(name) => Credential::Administrator(name),
+        Subject::Registered { name, id } => Credential::Registered { name, id },
+        Subject::Node(_) => Credential::Anonymous,
+    }
+}
+
+/// Responds with an error without decoding the request. The request is discarded concurrently,
+/// because a client that cannot finish sending reports a broken connection instead of the error.
+async fn reject(writer: Writer, reader: Reader, error: ApiError) -> Result<(), LinkError> {
+    let (mut request, mut sink) = (reader.take(MAX_DISCARDED_BYTES), tokio::io::sink());
+    let discard = tokio::time::timeout(DISCARD_TIMEOUT, tokio::io::copy(&mut request, &mut sink));
+    tokio::join!(send_error(writer, error), discard).0
 }
 
 /// Sends an error response and finishes the stream.

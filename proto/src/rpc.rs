@@ -13,6 +13,7 @@ pub mod image;
 pub mod kv;
 pub mod metrics;
 pub mod streaming;
+pub mod user;
 pub mod write;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use self::{
     image::{ImageRequest, ImageResponse, TemplateImage},
     kv::{KvRequest, KvResponse},
     streaming::Connect,
+    user::UserRequest,
     write::WriteRequest,
 };
 use crate::{
@@ -226,6 +228,8 @@ pub enum Request {
     },
     /// Any write to an object, with all options. Release 0.1 cannot decode it. Response: `Changed`.
     Write(WriteRequest),
+    /// Adds, lists or revokes users. Release 0.1 cannot decode it. Response: see [`UserRequest`].
+    User(UserRequest),
 }
 
 impl Request {
@@ -247,6 +251,7 @@ impl Request {
             | Self::Leave { .. } => true,
             Self::Write(write) => !write.dry_run,
             Self::Store(request) => matches!(request, KvRequest::Execute(_)),
+            Self::User(request) => !matches!(request, UserRequest::List),
             Self::Image(request) => !matches!(request, ImageRequest::List),
             Self::Get { .. }
             | Self::List(_)

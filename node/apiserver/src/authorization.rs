@@ -1,10 +1,13 @@
-//! Request authorization. The caller's identity comes from its certificate.
+//! Authorization rules (pure): RBAC for users, and fixed rules for nodes.
 //!
-//! Users can do everything that is not reserved for the cluster. Nodes can read, send heartbeats
-//! and report on what they run.
+//! Nodes can read, send heartbeats and report on what they run. Users can send all other requests,
+//! if [`rbac`] allows them.
 //!
-//! Invariant: every request is authorized here, in one match without a wildcard arm, before it is
+//! Invariant: every request passes [`authorize`], one match without a wildcard arm, before it is
 //! processed.
+
+pub(crate) mod escalation;
+pub(crate) mod rbac;
 
 use quorate_objects::{
     kinds::{Access, Kind, NODES, PERSISTENTVOLUMES, PODS},
@@ -22,8 +25,8 @@ use crate::{
     errors::{ErrorSubject, Verb, truncate},
 };
 
-/// Authorizes a request. `snapshot` is needed only for reports, to check which pods are bound to
-/// the node.
+/// Checks that this type of caller may send a request. `snapshot` is needed only for reports, to
+/// check which pods are bound to the node.
 pub(crate) fn authorize(
     caller: &Caller,
     request: &Request,
@@ -55,6 +58,7 @@ pub(crate) fn authorize(
         | Request::ListTokens
         | Request::RevokeToken { .. }
         | Request::Backup { .. }
+        | Request::User(_)
         | Request::Certify { .. } => only_users(caller),
         Request::Store(request) => {
             only_users(caller)?;
@@ -127,16 +131,11 @@ pub(crate) fn caller_node<'a>(caller: &Caller, snapshot: &'a Snapshot, cluster: 
     nodes.find(|node| node.as_node().spec().provider_id() == Some(&provider))
 }
 
-/// Returns the calling user's name, or an error if the caller is a node.
-pub(crate) fn require_user(caller: &Caller) -> Result<&str, ApiError> {
+fn only_users(caller: &Caller) -> Result<(), ApiError> {
     match caller {
-        Caller::User(name) => Ok(name),
+        Caller::User(_) => Ok(()),
         Caller::Node { .. } => Err(forbidden(caller, "nodes may only read and report status")),
     }
-}
-
-fn only_users(caller: &Caller) -> Result<(), ApiError> {
-    require_user(caller).map(|_| ())
 }
 
 fn only_nodes(caller: &Caller) -> Result<(), ApiError> {
@@ -206,7 +205,7 @@ fn authorize_status_update(
 
 fn forbidden(caller: &Caller, because: impl Into<String>) -> ApiError {
     let who = match caller {
-        Caller::User(name) => format!("user `{}`", truncate(name)),
+        Caller::User(user) => format!("user `{}`", truncate(&user.info.username)),
         Caller::Node { name: Some(name), .. } => format!("node `{}`", truncate(name)),
         Caller::Node { id, name: None } => format!("node {id}"),
     };
@@ -214,4 +213,4 @@ fn forbidden(caller: &Caller, because: impl Into<String>) -> ApiError {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

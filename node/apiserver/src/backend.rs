@@ -3,12 +3,14 @@
 //! Invariant: the request handlers hold no state between requests. All state comes through these
 //! traits.
 
+mod caller;
+
 use std::{io, net::Ipv4Addr, pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quorate_objects::{object::Object, snapshot::Snapshot};
+use quorate_objects::{identity::token::TokenKey, object::Object, snapshot::Snapshot};
 use quorate_proto::{
     clock::Timestamp,
     error::ApiError,
@@ -26,6 +28,7 @@ use quorate_proto::{
     },
 };
 
+pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
 use crate::egress::{Connection, Destination};
 
 /// A stream of changes with one item per revision.
@@ -39,6 +42,9 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// # Errors
     /// Returns `Unavailable` or `Timeout` if no such snapshot is available in time.
     async fn snapshot(&self, read: ReadConsistency) -> Result<Arc<Snapshot>, ApiError>;
+
+    /// Returns this node's latest snapshot without waiting, even if the store is unavailable.
+    fn latest(&self) -> Arc<Snapshot>;
 
     /// Proposes a transaction through the leader and waits until it is applied. Idempotent per
     /// request ID.
@@ -246,25 +252,19 @@ pub trait ClusterBackend: Send + Sync + 'static {
     async fn revoke_token(&self, request: RequestId, id: String) -> Result<(), ApiError>;
 
     /// Issues a user certificate for the key in a signing request. Returns it with the CA
-    /// certificate, both in DER.
+    /// certificate, both in DER. Without a credential ID, it is an administrator's certificate.
     ///
     /// # Errors
     /// Returns `Invalid` if the user name or the signing request is invalid.
-    fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError>;
-}
+    fn certify(
+        &self,
+        user: &str,
+        credential_id: Option<&str>,
+        signing_request: &[u8],
+    ) -> Result<(Bytes, Bytes), ApiError>;
 
-/// The caller's identity, from its certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Caller {
-    /// A user or program, identified by name.
-    User(String),
-    /// A node of this cluster.
-    Node {
-        /// The node ID from the certificate.
-        id: NodeId,
-        /// The node name, if known. Used only in messages, because authorization uses the ID.
-        name: Option<String>,
-    },
+    /// Returns the key that signs service account tokens.
+    fn token_key(&self) -> Arc<dyn TokenKey>;
 }
 
 /// The result of a successful write.

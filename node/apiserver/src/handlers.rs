@@ -5,6 +5,7 @@
 //! Invariant: every request gets at least one response other than an end marker, and an error is
 //! always the last response.
 
+mod authorize;
 mod idempotency;
 mod kv;
 mod list;
@@ -12,6 +13,7 @@ mod logs;
 mod pod_location;
 mod selection;
 mod status_report;
+mod users;
 mod watch;
 mod write;
 
@@ -46,6 +48,7 @@ use self::{
     watch::{ObjectWatch, VersionCache},
 };
 use crate::{
+    access::AccessControl,
     authorization,
     backend::{ApiSettings, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
     errors::{StatusError, Verb, contention_error},
@@ -72,6 +75,7 @@ struct Shared {
     settings: ApiSettings,
     registry: RwLock<Arc<ResourceRegistry>>,
     version_cache: VersionCache,
+    access: Arc<AccessControl>,
 }
 
 pub(crate) type ResponseStream = BoxStream<'static, Response>;
@@ -89,7 +93,31 @@ impl Api {
     ) -> Self {
         let version_cache = VersionCache::default();
         let registry = RwLock::new(Arc::clone(ResourceRegistry::builtin()));
-        Self { shared: Arc::new(Shared { objects, cluster, store, clock, random, settings, registry, version_cache }) }
+        let access = Arc::new(AccessControl::new(
+            Arc::clone(&objects),
+            cluster.token_key(),
+            Arc::clone(&clock),
+            Arc::clone(&random),
+        ));
+        Self {
+            shared: Arc::new(Shared {
+                objects,
+                cluster,
+                store,
+                clock,
+                random,
+                settings,
+                registry,
+                version_cache,
+                access,
+            }),
+        }
+    }
+
+    /// Returns the access control that authenticates this server's callers.
+    #[must_use]
+    pub fn access(&self) -> &Arc<AccessControl> {
+        &self.shared.access
     }
 
     /// Returns the kinds that this node currently serves, with their strategies.
@@ -122,10 +150,7 @@ impl Api {
     pub fn handle(&self, caller: Caller, request: Request) -> ResponseStream {
         let shared = Arc::clone(&self.shared);
         stream::once(async move {
-            shared
-                .dispatch_idempotent(caller, request)
-                .await
-                .unwrap_or_else(|error| single_response(Response::Error(error)))
+            shared.serve(caller, request).await.unwrap_or_else(|error| single_response(Response::Error(error)))
         })
         .flatten()
         .boxed()
@@ -137,7 +162,13 @@ impl Api {
     /// # Errors
     /// Fails if the write is rejected or cannot be committed.
     pub async fn write(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
-        self.shared.write(caller, write).await
+        if caller.authorized().is_some() {
+            return self.shared.write(caller, write).await;
+        }
+        let (caller, audit) = self.shared.authorize(caller.clone(), &Request::Write(write.clone())).await?;
+        let result = self.shared.write(&caller, write).await;
+        audit.complete(result.as_ref().err().map(|failure| &failure.error));
+        result
     }
 
     /// Authorizes a pod connection and resolves its target. Returns the name of the pod's node, and
@@ -148,10 +179,12 @@ impl Api {
     pub async fn connect(&self, caller: &Caller, connect: Connect) -> Result<(String, Connect), ApiError> {
         let request = Request::Connect(connect.clone());
         authorization::authorize(caller, &request, &Snapshot::default(), self.shared.settings.cluster)?;
-        let (node, container) =
-            self.shared.lookup(|snapshot| pod_location::locate_connection(&connect, snapshot)).await?;
+        let (_, audit) = self.shared.authorize(caller.clone(), &request).await?;
+        let location = self.shared.lookup(|snapshot| pod_location::locate_connection(&connect, snapshot)).await;
+        audit.complete(location.as_ref().err());
+        let (node, container) = location?;
         let requested_by = match caller {
-            Caller::User(name) => Some(name.clone()),
+            Caller::User(user) => Some(user.info.username.clone()),
             Caller::Node { .. } => connect.requested_by,
         };
         Ok((node, Connect { container, requested_by, ..connect }))
@@ -280,10 +313,9 @@ impl Shared {
                     Ok(responses.map(|response| response.map_or_else(Response::Error, Response::Image)).boxed())
                 }
                 Request::Certify { signing_request } => {
-                    let (leaf, authority) =
-                        self.cluster.certify(authorization::require_user(&caller)?, &signing_request)?;
-                    Ok(single_response(Response::Certified { leaf, authority }))
+                    Ok(single_response(Box::pin(self.renew_certificate(&caller, &signing_request)).await?))
                 }
+                Request::User(request) => Ok(single_response(Box::pin(self.manage_users(&caller, request)).await?)),
             }
         })
     }

@@ -7,6 +7,7 @@
 //! Invariant: every proposed write has been authorized, strictly decoded, defaulted, admitted and
 //! validated. Every transaction compares the state that it was planned on.
 
+mod access;
 mod authorization;
 mod backend;
 mod defaults;
@@ -25,9 +26,11 @@ mod validation;
 mod webhook;
 
 pub use self::{
+    access::{AccessControl, AuditSink},
+    authorization::rbac::is_allowed,
     backend::{
-        ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
-        WriteResult,
+        ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Credential, DeliveryStream, KeyValue,
+        ObjectStore, QueryError, User, UserInfo, WatchEnd, WriteResult,
     },
     egress::{Connection, Destination, Security},
     errors::{FieldError, StatusError},

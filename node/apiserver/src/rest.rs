@@ -2,11 +2,12 @@
 //!
 //! It translates HTTP into the API server's native requests. Parsing and encoding are plain
 //! functions. `handler` calls the backend, `server` speaks HTTP, and `streaming` handles upgraded
-//! pod connections. The user is authenticated beforehand and authorized behind [`Backend`].
+//! pod connections. `access` authenticates and authorizes each request before it is routed.
 //!
 //! Invariant: a request is allowed or rejected exactly like the equivalent `quorate` request. Only
 //! columns and subresources depend on the kind.
 
+pub(crate) mod access;
 mod conversion;
 mod discovery;
 mod handler;
@@ -21,4 +22,7 @@ mod status;
 mod streaming;
 mod verbs;
 
-pub use self::server::{Backend, serve};
+pub use self::{
+    access::Client,
+    server::{Backend, serve},
+};

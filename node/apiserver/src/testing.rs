@@ -307,7 +307,11 @@ impl MemoryStore {
 #[async_trait]
 impl ObjectStore for MemoryStore {
     async fn snapshot(&self, _read: ReadConsistency) -> Result<Arc<Snapshot>, ApiError> {
-        Ok(Arc::new(self.current()))
+        Ok(self.latest())
+    }
+
+    fn latest(&self) -> Arc<Snapshot> {
+        Arc::new(self.current())
     }
 
     async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError> {
@@ -452,8 +456,12 @@ impl ClusterBackend for StubBackend {
         Ok(())
     }
 
-    fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError> {
-        Ok((Bytes::from(user.to_owned()), Bytes::copy_from_slice(signing_request)))
+    fn certify(&self, user: &str, id: Option<&str>, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError> {
+        Ok((Bytes::from(format!("{user}{}", id.unwrap_or_default())), Bytes::copy_from_slice(signing_request)))
+    }
+
+    fn token_key(&self) -> Arc<dyn quorate_objects::identity::token::TokenKey> {
+        Arc::new(crate::access::tests::TestKey::generate())
     }
 }
 
@@ -470,7 +478,13 @@ pub(crate) fn api(memory: &Arc<MemoryStore>) -> Api {
 }
 
 pub(crate) fn user() -> Caller {
-    Caller::User("anna".to_owned())
+    Caller::local("anna")
+}
+
+/// Returns an HTTPS client with the certificate of the administrator `ada`.
+pub(crate) fn client() -> crate::rest::Client {
+    let access = Arc::clone(api(&MemoryStore::new(Snapshot::default())).access());
+    crate::rest::Client { access, certificate: Some(crate::Credential::Administrator("ada".to_owned())), address: None }
 }
 
 pub(crate) fn caller(id: u128) -> Caller {

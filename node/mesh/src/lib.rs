@@ -30,7 +30,7 @@ pub use listener::https::{Https, HttpsUser};
 pub use listener::{Caller, Handler, Handlers, PortInUse};
 pub use mesh::duplicate_check::find_duplicate;
 pub use mesh::{Config, Mesh, PeerState, Peers, WeakMesh};
-pub use pki::ca::ClusterAuthority;
+pub use pki::ca::{ClusterAuthority, TokenSigner, check_serving_name};
 pub use pki::certificate::{ANY_NODE, Subject};
 pub use pki::identity::{Credentials, Identity, IdentityError, PrivateKey, UserIdentity};
 pub use pki::seal::{ClusterKey, SealError};

@@ -142,6 +142,7 @@ pub(crate) fn admit(
 /// certificate renewal.
 pub(crate) struct TlsState {
     pub(crate) identity: Identity,
+    /// Presents the node certificate, until there is a serving certificate.
     pub(crate) https: TlsAcceptor,
     peer: quinn::ClientConfig,
     data: quinn::ClientConfig,
@@ -210,7 +211,7 @@ impl QuicListener {
         self.in_use.clone()
     }
 
-    /// Returns an acceptor for users' HTTPS connections that shares this listener's identity.
+    /// Returns a new acceptor for HTTPS connections that shares this listener's identity.
     pub(crate) fn https(&self) -> Https {
         Https::new(Arc::clone(&self.tls_state), Arc::clone(&self.clock))
     }

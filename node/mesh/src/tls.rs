@@ -121,14 +121,15 @@ pub(crate) fn server(
         .map_err(|error| IdentityError::Untrusted(rustls::Error::General(error.to_string())))
 }
 
-/// Builds the TLS acceptor for HTTP over TCP. A missing or expired certificate fails the handshake,
-/// because a TLS alert is the only explanation that an HTTP client understands.
+/// Builds the TLS acceptor for HTTP over TCP. A client may omit its certificate and send a bearer
+/// token. An expired certificate fails the handshake, which tells the client why.
 pub(crate) fn https(
     credentials: &Credentials,
     roots: Arc<RootCertStore>,
     clock: Arc<dyn Clock>,
 ) -> Result<TlsAcceptor, IdentityError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
+        .allow_unauthenticated()
         .build()
         .map_err(|error| IdentityError::Untrusted(rustls::Error::General(error.to_string())))?;
     Ok(TlsAcceptor::from(Arc::new(server_config(credentials, verifier, vec![HTTP.into()], clock)?)))

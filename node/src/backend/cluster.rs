@@ -14,6 +14,7 @@ use futures_util::{
 use quorate_agent::Agent;
 use quorate_apiserver::{ClusterBackend, Connection, Destination, ObjectStore as _};
 use quorate_objects::{
+    identity::token::TokenKey,
     kinds::{JOINTOKENS, NODES},
     snapshot::Snapshot,
 };
@@ -41,7 +42,7 @@ use crate::{
     backend::{cluster_status, images::ImageService, objects::RaftObjectStore},
     cache::Snapshots,
     leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
-    membership::{cluster_secrets::SecretSealer, join_tokens, registration},
+    membership::{cluster_secrets::SecretSealer, join_tokens, registration, token_key::ClusterTokenKey},
     metrics::MetricsReader,
     peer::{self, ConnectionClass, PeerTransport, StreamHeader},
 };
@@ -333,13 +334,26 @@ impl ClusterBackend for NodeClusterBackend {
         }
     }
 
-    fn certify(&self, user: &str, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError> {
+    fn certify(
+        &self,
+        user: &str,
+        credential_id: Option<&str>,
+        signing_request: &[u8],
+    ) -> Result<(Bytes, Bytes), ApiError> {
         // The local state is enough, even without a quorum, because the CA never changes.
         let authority = self.sealer.authority(&self.snapshots.borrow())?;
-        let leaf = authority.issue_user(signing_request, user, self.clock.wall(), &*self.random);
+        let (wall, random) = (self.clock.wall(), &*self.random);
+        let leaf = match credential_id {
+            Some(id) => authority.issue_registered_user(signing_request, (user, id), wall, random),
+            None => authority.issue_user(signing_request, user, wall, random),
+        };
         let leaf =
             leaf.map_err(|error| ApiError::new(Reason::Invalid, "failed to issue a certificate", chain(&error)))?;
         Ok((leaf, authority.certificate().clone()))
+    }
+
+    fn token_key(&self) -> Arc<dyn TokenKey> {
+        Arc::new(ClusterTokenKey::new(self.sealer.clone(), self.snapshots.clone()))
     }
 }
 
@@ -371,7 +385,7 @@ mod tests {
 
         let key = PrivateKey::generate().unwrap();
         let request = Request::Certify { signing_request: key.signing_request().unwrap() };
-        let mut responses = alone.node.services.api.handle(Caller::User("ada".to_owned()), request);
+        let mut responses = alone.node.services.api.handle(Caller::local("ada"), request);
         let Some(Response::Certified { leaf, authority: signed_by }) = within(responses.next()).await else { panic!() };
         assert_eq!(&signed_by, authority.certificate());
         let renewed = UserIdentity::assemble(key, leaf, vec![signed_by], wall).unwrap();
@@ -386,7 +400,7 @@ mod tests {
         alone.put(token).await;
         let revoke = async |request| {
             let request = Request::RevokeToken { request: RequestId(request), id: "lost".to_owned() };
-            within(alone.node.services.api.handle(Caller::User("ada".to_owned()), request).next()).await
+            within(alone.node.services.api.handle(Caller::local("ada"), request).next()).await
         };
         assert_eq!(revoke(1 << 64).await, Some(Response::Done));
         assert_eq!(revoke(1 << 64).await, Some(Response::Done));

@@ -65,6 +65,10 @@ impl ObjectStore for RaftObjectStore {
         }
     }
 
+    fn latest(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshots.borrow())
+    }
+
     async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError> {
         let proposed = self.store.propose(request, txn).await;
         proposed.map_err(|error| {

@@ -4,8 +4,8 @@
 //! provides TLS. This module admits connections and passes requests to the API, as the QUIC port
 //! does.
 //!
-//! Invariant: handshakes and connections stay within their limits, in total and per address. A
-//! client without a certificate gets no further than the handshake.
+//! Invariant: handshakes and connections stay within their limits, in total and per address.
+//! Clients without a certificate have a limit of their own, so they cannot lock out the others.
 
 use std::{
     io,
@@ -16,13 +16,16 @@ use std::{
 
 use futures_util::{
     FutureExt as _, StreamExt as _,
-    future::{BoxFuture, ready},
+    future::{BoxFuture, OptionFuture, ready},
     stream::{self, BoxStream},
 };
 use ipnet::Ipv4Net;
 use quorate_agent::InputStream;
-use quorate_apiserver::{Caller, StatusError, WriteResult, rest::Backend};
-use quorate_mesh::Https;
+use quorate_apiserver::{
+    Caller, StatusError, WriteResult,
+    rest::{Backend, Client},
+};
+use quorate_mesh::{Https, HttpsUser};
 use quorate_proto::{
     clock::Clock,
     error::chain,
@@ -38,7 +41,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::server::{pod_streams::PodStreams, watch_limit::WatchLimiter};
+use crate::server::{credential, pod_streams::PodStreams, watch_limit::WatchLimiter};
 
 /// Maximum number of concurrent handshakes.
 const MAX_HANDSHAKES: usize = 256;
@@ -95,7 +98,10 @@ pub(crate) struct HttpsServer {
     random: Arc<dyn Random>,
     /// Open watches per client address.
     watching: WatchLimiter,
+    /// Connections with a client certificate.
     connections: FairShareLimiter,
+    /// Connections of pods and anonymous clients.
+    uncertified: FairShareLimiter,
     /// The service range. Connections to these addresses are not meant for the API.
     services: Ipv4Net,
 }
@@ -108,8 +114,9 @@ impl HttpsServer {
         clock: Arc<dyn Clock>,
         random: Arc<dyn Random>,
     ) -> Self {
-        let connections = FairShareLimiter::new(MAX_CONNECTIONS).with_max_per_address(MAX_CONNECTIONS_PER_ADDRESS);
-        Self { https, pods, clock, random, watching: WatchLimiter::default(), connections, services }
+        let limiter = || FairShareLimiter::new(MAX_CONNECTIONS).with_max_per_address(MAX_CONNECTIONS_PER_ADDRESS);
+        let (connections, uncertified) = (limiter(), limiter());
+        Self { https, pods, clock, random, watching: WatchLimiter::default(), connections, uncertified, services }
     }
 
     /// Serves connections until the token is cancelled.
@@ -162,15 +169,18 @@ impl HttpsServer {
             Some(Err(_)) => return tracing::debug!(%from, "TLS handshake timed out"),
             None => return,
         };
-        let Some(_permit) = self.connections.try_acquire(from.ip()) else {
-            return tracing::debug!(%from, user = user.name, "rejected connection: connection limit reached");
+        let limiter = if user.is_some() { &self.connections } else { &self.uncertified };
+        let Some(_permit) = limiter.try_acquire(from.ip()) else {
+            return tracing::debug!(%from, "rejected connection: connection limit reached");
         };
         let client = SocketAddr::new(from.ip().to_canonical(), 0);
+        let certificate = user.as_ref().map(|user| credential(user.subject.clone()));
+        let peer = Client { access: Arc::clone(self.pods.api.access()), certificate, address: Some(client.ip()) };
         let requests = ConnectionBackend { pods: self.pods, watching: self.watching, client };
-        let name = Arc::from(user.name.as_str());
+        let expired = OptionFuture::from(user.as_ref().map(HttpsUser::expired));
         tokio::select! {
-            () = quorate_apiserver::rest::serve(stream, name, Arc::new(requests), self.clock, self.random, shutdown) => {}
-            () = user.expired() => tracing::debug!(%from, user = user.name, "closed connection: client certificate expired"),
+            () = quorate_apiserver::rest::serve(stream, peer, Arc::new(requests), self.clock, self.random, shutdown) => {}
+            Some(()) = expired => tracing::debug!(%from, "closed connection: client certificate expired"),
         }
     }
 }
@@ -196,12 +206,12 @@ impl Backend for ConnectionBackend {
         self.pods.api.registry()
     }
 
-    fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Response> {
+    fn handle(&self, user: &Caller, request: Request) -> BoxStream<'static, Response> {
         let counted = match self.watching.acquire(Some(self.client), &request) {
             Ok(counted) => counted,
             Err(error) => return stream::once(ready(Response::Error(error))).boxed(),
         };
-        let responses = self.pods.api.handle(Caller::User(user.to_owned()), request);
+        let responses = self.pods.api.handle(user.clone(), request);
         // A watch counts against the limit until its stream is dropped.
         let next = |(mut responses, counted): (BoxStream<'static, Response>, _)| async move {
             Some((responses.next().await?, (responses, counted)))
@@ -209,18 +219,22 @@ impl Backend for ConnectionBackend {
         stream::unfold((responses, counted), next).boxed()
     }
 
-    fn write<'a>(&'a self, user: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
-        async move { self.pods.api.write(&Caller::User(user.to_owned()), write).await }.boxed()
+    fn write<'a>(
+        &'a self,
+        user: &'a Caller,
+        write: &'a WriteRequest,
+    ) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
+        self.pods.api.write(user, write).boxed()
     }
 
     fn connect(
         &self,
-        user: &str,
+        user: &Caller,
         connect: Connect,
         input: InputStream,
         output: mpsc::Sender<Response>,
     ) -> BoxFuture<'static, ()> {
-        let (pods, user) = (self.pods.clone(), Caller::User(user.to_owned()));
+        let (pods, user) = (self.pods.clone(), user.clone());
         async move { pods.relay(&user, connect, input, output).await }.boxed()
     }
 }
@@ -228,7 +242,7 @@ impl Backend for ConnectionBackend {
 #[cfg(test)]
 mod tests {
 
-    use tokio::io::AsyncReadExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
     use crate::{
@@ -264,7 +278,10 @@ mod tests {
         let stream = within(socket.connect(here)).await.unwrap();
         let mut unauthenticated =
             within(quorate_mesh::connect_insecure(stream, "n1".to_owned(), served.clock)).await.unwrap();
-        assert!(within(unauthenticated.read_u8()).await.is_err(), "a client without a certificate must be rejected");
+        unauthenticated.write_all(b"GET /api/v1/pods HTTP/1.1\r\nHost: n1\r\n\r\n").await.unwrap();
+        let mut status = [0; 12];
+        within(unauthenticated.read_exact(&mut status)).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 401", "a client without credentials must be refused");
 
         let service = SocketAddr::from(([127, 213, 0, 7], port));
         let reset = within(async { TcpStream::connect(service).await?.read_u8().await }).await.unwrap_err();
@@ -283,8 +300,9 @@ mod tests {
             let client = ([10, 0, 0, 1], 0).into();
             ConnectionBackend { pods: pods.clone(), watching: watching.clone(), client }
         };
-        let mut watches: Vec<_> = (0..MAX_WATCHES).map(|_| connection().handle("ada", watch())).collect();
-        let first = async || within(connection().handle("ada", watch()).next()).await;
+        let mut watches: Vec<_> =
+            (0..MAX_WATCHES).map(|_| connection().handle(&Caller::local("ada"), watch())).collect();
+        let first = async || within(connection().handle(&Caller::local("ada"), watch()).next()).await;
         assert!(matches!(first().await, Some(Response::Error(_))));
         watches.pop();
         assert!(matches!(first().await, Some(Response::Table(_))));

@@ -89,7 +89,11 @@ impl PodStreams {
                 self.forward(caller, &node, connect, input, &output).await
             }
         };
-        if let Err(error) = relayed.await {
+        let result = tokio::select! {
+            error = self.api.access().revoked(caller) => Err(error),
+            result = relayed => result,
+        };
+        if let Err(error) = result {
             // The send fails only if the caller has disconnected.
             let _ = output.send(Response::Error(error)).await;
         }

@@ -15,7 +15,7 @@ use quorate_mesh::{Alpn, Handler, Stream, Subject};
 use quorate_proto::error::chain;
 use tokio::sync::SetOnce;
 
-use super::{Services, until_cancelled};
+use super::{Services, credential, reject, until_cancelled};
 use crate::peer::{ConnectionClass, Reader, Writer};
 
 /// Dispatches incoming mesh streams to the services.
@@ -48,16 +48,22 @@ impl Handler for StreamAcceptor {
             (Alpn::Peer | Alpn::Data, Some(Subject::Node(node))) => {
                 services.serve_peer(node, class, writer, reader, cancelled).await
             }
-            (Alpn::Client, Some(Subject::User(name))) => {
-                let served = services.serve_request(Caller::User(name), Some(caller.address), writer, reader);
-                until_cancelled(served, cancelled).await
-            }
             (Alpn::Client, Some(Subject::Node(node))) => {
                 until_cancelled(
                     services.serve_request(Caller::Node { id: node, name: None }, None, writer, reader),
                     cancelled,
                 )
                 .await
+            }
+            (Alpn::Client, Some(subject)) => {
+                let served = async {
+                    let source = Some(caller.address.ip());
+                    match services.api.access().authenticate(credential(subject), source).await {
+                        Ok(user) => services.serve_request(user, Some(caller.address), writer, reader).await,
+                        Err(error) => reject(writer, reader, error).await,
+                    }
+                };
+                until_cancelled(served, cancelled).await
             }
             _ => return,
         };

@@ -108,7 +108,7 @@ pub(crate) async fn serve(listener: UnixListener, services: Services, tasks: Tas
 async fn serve_connection(stream: UnixStream, services: Services) -> Result<(), LinkError> {
     let duplicate = duplicate_socket(&stream).map_err(LinkError::Broken)?;
     let (reader, writer) = stream.into_split();
-    let served = services.serve_request(Caller::User(ROOT_USER.to_owned()), None, Box::new(writer), Box::new(reader));
+    let served = services.serve_request(Caller::local(ROOT_USER), None, Box::new(writer), Box::new(reader));
     until_cancelled(served, wait_for_hangup(&duplicate)).await
 }
 

@@ -9,6 +9,7 @@ pub mod endpoints;
 pub mod env_file;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod identity;
 pub mod kinds;
 pub mod manifest;
 pub mod meta;

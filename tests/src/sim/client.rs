@@ -227,7 +227,7 @@ impl Sim {
 }
 
 fn user() -> Caller {
-    Caller::User("sim".to_owned())
+    Caller::local("sim")
 }
 
 /// Connects to a pod on a dedicated stream and collects all responses.

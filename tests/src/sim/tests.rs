@@ -25,7 +25,7 @@ use super::{CONVERGENCE_TIMEOUT, Sim, run};
 type Responses = BoxStream<'static, Response>;
 
 fn request_on(sim: &Sim, node: &str, request: Request) -> Responses {
-    sim.host(node).services().api.handle(Caller::User("sim".to_owned()), request)
+    sim.host(node).services().api.handle(Caller::local("sim"), request)
 }
 
 async fn next_response(responses: &mut Responses) -> Response {

@@ -81,7 +81,7 @@ fn deleted_dead_voter_is_removed_and_tolerance_restored() {
 /// Requests the cluster health report from a node.
 async fn cluster_health(sim: &Sim, node: &str) -> ClusterHealth {
     let api = sim.host(node).services().api.clone();
-    match api.handle(Caller::User("sim".to_owned()), Request::Overview { forwarded: false }).next().await {
+    match api.handle(Caller::local("sim"), Request::Overview { forwarded: false }).next().await {
         Some(Response::Overview(document)) => serde_json::from_slice(&document.0).unwrap(),
         other => panic!("{other:?}"),
     }

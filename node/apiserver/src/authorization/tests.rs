@@ -14,6 +14,7 @@ use quorate_proto::{
         Logs, OutputFormat, Propagation, Reference, Selection,
         kv::{KvRequest, MAX_LEASE},
         streaming::{Connect, StreamKind},
+        user::UserRequest,
         write::{WriteOperation, WriteRequest},
     },
 };
@@ -23,7 +24,7 @@ use super::*;
 use crate::testing::{CLUSTER, TestCluster, caller, document, node, pod, user};
 
 /// Returns one request of each variant. A new variant fails to compile until it is added here.
-fn requests() -> Vec<Request> {
+pub(crate) fn requests() -> Vec<Request> {
     let named = |request: &Request| match request {
         Request::Get { .. }
         | Request::List(_)
@@ -54,6 +55,7 @@ fn requests() -> Vec<Request> {
         | Request::Usage { .. }
         | Request::Reasons { .. }
         | Request::Image(_)
+        | Request::User(_)
         | Request::Certify { .. } => (),
     };
     let request = RequestId(1);
@@ -114,6 +116,7 @@ fn requests() -> Vec<Request> {
         Request::Image(ImageRequest::List),
         Request::Certify { signing_request: Bytes::new() },
         Request::Write(WriteRequest::new(request, WriteOperation::Leave("n1".into()), false)),
+        Request::User(UserRequest::List),
     ];
     all.iter().for_each(named);
     all
@@ -145,7 +148,7 @@ fn every_request_is_authorized_for_users_and_nodes() {
     assert_eq!(
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints Apply Create Replace Patch Delete Evict Scale Logs LogsSince Status \
-         CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify Write"
+         CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify Write User"
     );
     assert_eq!(
         allowed(&caller(1)),

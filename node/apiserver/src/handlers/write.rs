@@ -33,7 +33,7 @@ impl Shared {
     /// Authorizes and executes a write.
     pub(super) async fn write(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
         authorization::authorize_write(caller)?;
-        match self.plan_and_propose(write).await {
+        match self.plan_and_propose(caller, write).await {
             Err(failure) if idempotency::may_follow_success(write, failure.error.reason) => {
                 idempotency::earlier_result(&*self.objects, self.registry().kinds(), write).await?.ok_or(failure)
             }
@@ -42,7 +42,7 @@ impl Shared {
     }
 
     /// Plans and proposes a write, replanning on the latest state while the transaction conflicts.
-    async fn plan_and_propose(&self, write: &WriteRequest) -> Result<WriteResult, StatusError> {
+    async fn plan_and_propose(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
         let mut attempt = 0;
         loop {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await.map_err(as_write_error)?;
@@ -56,6 +56,7 @@ impl Shared {
             // Admission counts all objects that a quota covers.
             let has_quotas = snapshot.list(&RESOURCEQUOTAS).next().is_some();
             let plan = offload_if(has_quotas, || pipeline::plan(write, &snapshot, &context))?;
+            self.access.authorize_outcome(caller, plan.change, &plan.object, &snapshot)?;
             if write.dry_run || plan.txn.writes.is_empty() {
                 return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));
             }

@@ -72,17 +72,21 @@ impl Backend for ApiBackend {
         self.0.registry()
     }
 
-    fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Response> {
-        self.0.handle(Caller::User(user.to_owned()), request)
+    fn handle(&self, user: &Caller, request: Request) -> BoxStream<'static, Response> {
+        self.0.handle(user.clone(), request)
     }
 
-    fn write<'a>(&'a self, user: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
-        Box::pin(async move { self.0.write(&Caller::User(user.to_owned()), write).await })
+    fn write<'a>(
+        &'a self,
+        user: &'a Caller,
+        write: &'a WriteRequest,
+    ) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
+        Box::pin(async move { self.0.write(user, write).await })
     }
 
     fn connect(
         &self,
-        _: &str,
+        _: &Caller,
         connect: Connect,
         _: BoxStream<'static, Result<Input, ApiError>>,
         _: mpsc::Sender<Response>,
@@ -104,7 +108,7 @@ impl Server {
         let api = Api::new(store, stub.clone(), stub, clock.clone(), random.clone(), settings());
         let (client, server) = tokio::io::duplex(64 << 10);
         let (tasks, backend) = (TaskTracker::new(), Arc::new(ApiBackend(api.clone())));
-        tasks.spawn(serve(server, "ada".into(), backend, clock, random, CancellationToken::new()));
+        tasks.spawn(serve(server, crate::testing::client(), backend, clock, random, CancellationToken::new()));
         let (connection, driver) = http1::handshake(TokioIo::new(client)).await.unwrap();
         tasks.spawn(driver);
         Self { api, connection }

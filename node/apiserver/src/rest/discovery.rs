@@ -9,7 +9,7 @@ mod openapi;
 
 use hyper::StatusCode;
 use quorate_objects::{
-    kinds::{ALL, Access, Kind, NAMESPACES, PODS, Registry, SCALABLE},
+    kinds::{ALL, Access, Kind, NAMESPACES, PODS, Registry, SCALABLE, SERVICEACCOUNTS},
     schema::{self, MergeStrategy},
 };
 use serde_json::{Value, json};
@@ -30,14 +30,6 @@ struct SubresourceInfo<'a> {
     /// Group, version and kind.
     gvk: [&'a str; 3],
     verbs: &'static [&'static str],
-}
-
-/// The verbs that a resource or subresource supports.
-pub(crate) struct ResourceRule<'a> {
-    pub(crate) group: &'a str,
-    /// `pods`, `pods/log`
-    pub(crate) resource: String,
-    pub(crate) verbs: &'static [&'static str],
 }
 
 /// Serves a discovery document in the format that the client accepts.
@@ -127,23 +119,6 @@ fn verbs(kind: &Kind) -> &'static [&'static str] {
     }
 }
 
-/// Returns the verbs of all resources and subresources.
-pub(crate) fn rules(registry: &Registry) -> Vec<ResourceRule<'_>> {
-    let kinds = registry.served().flat_map(|kind| {
-        let (group, name) = (&*kind.group, &*kind.plural);
-        let parts = subresources(kind).into_iter();
-        let parts =
-            parts.map(move |part| ResourceRule { group, resource: format!("{name}/{}", part.name), verbs: part.verbs });
-        [ResourceRule { group, resource: name.to_owned(), verbs: verbs(kind) }].into_iter().chain(parts)
-    });
-    let virtual_resource = VIRTUAL_RESOURCES.iter().map(|virtual_resource| ResourceRule {
-        group: virtual_resource.version.group,
-        resource: virtual_resource.name.to_owned(),
-        verbs: virtual_resource.verbs,
-    });
-    kinds.chain(virtual_resource).collect()
-}
-
 fn categories(kind: &Kind) -> &'static [&'static str] {
     if ALL.contains(&kind) { &["all"] } else { &[] }
 }
@@ -157,6 +132,10 @@ fn subresources(kind: &Kind) -> Vec<SubresourceInfo<'_>> {
     if SCALABLE.contains(&kind) {
         let scale_gvk = ["autoscaling", "v1", "Scale"];
         found.push(SubresourceInfo { name: "scale", gvk: scale_gvk, verbs: &["get", "patch", "update"] });
+    }
+    if kind == &SERVICEACCOUNTS {
+        let gvk = ["authentication.k8s.io", "v1", "TokenRequest"];
+        found.push(SubresourceInfo { name: "token", gvk, verbs: &["create"] });
     }
     if kind == &PODS {
         found.push(SubresourceInfo { name: "log", gvk: own, verbs: &["get"] });

@@ -31,12 +31,13 @@ use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::backend::WriteResult;
+use crate::backend::{Caller, WriteResult};
 use crate::rest::{
+    access::Client,
     conversion, discovery,
     negotiation::{self, ResponseFormat},
     query::Query,
-    resources::{access_review, scale},
+    resources::scale,
     response::{self, JSON, Reply},
     route::{self, NonResourcePath, Route, Subresource, Target},
     server::{Backend, limits},
@@ -66,16 +67,19 @@ type RemainingResponses = BoxStream<'static, Response>;
 /// A streamed log.
 type LogChunks = BoxStream<'static, io::Result<Bytes>>;
 
-/// Handles the requests of one HTTP connection.
+/// Handles the requests of one HTTP connection. Each request gets a clone with its own user.
+#[derive(Clone)]
 pub(crate) struct RestHandler {
-    pub(crate) user: Arc<str>,
+    pub(crate) client: Client,
+    /// The user that the request is authorized for.
+    pub(crate) user: Caller,
     pub(crate) backend: Arc<dyn Backend>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) random: Arc<dyn Random>,
     /// Ends watches and log streams.
     pub(crate) shutdown: CancellationToken,
     /// The negotiated protocol upgrade, if any.
-    pub(crate) pending_upgrade: Mutex<Option<Upgrade>>,
+    pub(crate) pending_upgrade: Arc<Mutex<Option<Upgrade>>>,
 }
 
 /// A negotiated upgrade: the protocol and the pod connections that take over the connection.
@@ -86,7 +90,7 @@ pub(crate) struct Upgrade {
 }
 
 impl RestHandler {
-    /// Handles any request. Errors become `Status` responses.
+    /// Handles an authorized request. Errors become `Status` responses.
     pub(crate) async fn handle(&self, mut request: HttpRequest<Incoming>) -> Reply {
         let upgrade = upgrade::on(&mut request);
         let (head, body) = request.into_parts();
@@ -95,7 +99,7 @@ impl RestHandler {
             Err(failure) => response::error_status(&failure),
         };
         let code = reply.status().as_u16();
-        tracing::debug!(user = %self.user, method = %head.method, path = head.uri.path(), code, "served request");
+        tracing::debug!(user = self.user.user().username, method = %head.method, path = head.uri.path(), code, "served request");
         reply
     }
 
@@ -108,11 +112,8 @@ impl RestHandler {
         upgrade: OnUpgrade,
     ) -> Result<Reply, HttpError> {
         limits::check_head(uri, headers)?;
-        if headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
-            // Ignoring the header would run the request with more rights than the client intended.
-            let because = "impersonation is not supported";
-            let error = ApiError::new(Reason::Forbidden, "request failed", because);
-            return Err(error.hint("send the request as yourself: all users have the same permissions").into());
+        if let Some(document) = self.issuer_document(uri.path()).filter(|_| method == Method::GET) {
+            return document;
         }
         let query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
@@ -133,12 +134,7 @@ impl RestHandler {
                     .map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()));
             }
             Some(Route::Review(review_kind)) if method == Method::POST => {
-                return access_review::handle(
-                    review_kind,
-                    &self.user,
-                    &limits::read_body(body).await?,
-                    registry.kinds(),
-                );
+                return self.review(review_kind, &limits::read_body(body).await?).await;
             }
             Some(Route::Review(_)) => {
                 return Err(HttpError::new(
@@ -155,11 +151,17 @@ impl RestHandler {
         let done = match target.subresource {
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
                 streaming::negotiate(&target, uri.query(), headers).map(|(reply, protocol, pod)| {
-                    let pods = PodConnections::new(Arc::clone(&self.user), Arc::clone(&self.backend), pod);
+                    let pods = PodConnections::new(self.user.clone(), Arc::clone(&self.backend), pod);
                     let negotiated = Upgrade { upgrade, protocol, pods };
                     *self.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some(negotiated);
                     reply
                 })
+            }
+            Subresource::Token if method == Method::POST => {
+                self.request_token(&target, &query, &limits::read_body(body).await?).await
+            }
+            Subresource::Token => {
+                Err(HttpError::new(HttpErrorKind::MethodNotAllowed, "tokens can only be created", "use POST"))
             }
             _ if method == Method::GET => {
                 self.read(&target, &query, ResponseFormat::from_accept(header(ACCEPT), &query)).await

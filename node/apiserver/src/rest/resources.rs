@@ -2,9 +2,10 @@
 //!
 //! Invariant: `route` serves every resource listed here.
 
-pub(crate) mod access_review;
+mod access_review;
 mod metrics;
 pub(crate) mod scale;
+mod token;
 
 use std::{borrow::Cow, sync::LazyLock};
 
@@ -28,13 +29,19 @@ const METRICS: GroupVersion<'static> = GroupVersion { group: "metrics.k8s.io", v
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// All virtual resources. Within a group, the preferred version comes first.
-pub(crate) static VIRTUAL_RESOURCES: LazyLock<[VirtualResource; 6]> = LazyLock::new(|| {
+pub(crate) static VIRTUAL_RESOURCES: LazyLock<[VirtualResource; 9]> = LazyLock::new(|| {
     [
         review(AUTHENTICATION, "v1", "selfsubjectreviews", "SelfSubjectReview"),
         // kubectl 1.27 supports only this version.
         review(AUTHENTICATION, "v1beta1", "selfsubjectreviews", "SelfSubjectReview"),
         review("authorization.k8s.io", "v1", "selfsubjectaccessreviews", "SelfSubjectAccessReview"),
         review("authorization.k8s.io", "v1", "selfsubjectrulesreviews", "SelfSubjectRulesReview"),
+        review(AUTHENTICATION, "v1", "tokenreviews", "TokenReview"),
+        review("authorization.k8s.io", "v1", "subjectaccessreviews", "SubjectAccessReview"),
+        VirtualResource {
+            namespaced: true,
+            ..review("authorization.k8s.io", "v1", "localsubjectaccessreviews", "LocalSubjectAccessReview")
+        },
         metrics("nodes", "NodeMetrics", false),
         metrics("pods", "PodMetrics", true),
     ]
@@ -45,7 +52,7 @@ const fn metrics(name: &'static str, kind: &'static str, namespaced: bool) -> Vi
     VirtualResource { version: METRICS, name, kind, short: &[], namespaced, verbs: &["get", "list"] }
 }
 
-/// Describes a self-subject review resource.
+/// Describes a review resource.
 const fn review(group: &'static str, version: &'static str, name: &'static str, kind: &'static str) -> VirtualResource {
     VirtualResource {
         version: GroupVersion { group, version },

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SCALABLE};
+use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SCALABLE, SERVICEACCOUNTS};
 use quorate_proto::rpc::Reference;
 
 use crate::rest::resources::{VIRTUAL_RESOURCES, VirtualResource};
@@ -19,7 +19,7 @@ pub(crate) enum Route<'a> {
     Objects(Target),
     /// Resource metrics of pods or nodes.
     Metrics(Target),
-    /// A self-subject review.
+    /// An access review or a token review.
     Review(&'static VirtualResource),
 }
 
@@ -82,6 +82,8 @@ pub(crate) enum Subresource {
     Attach,
     /// Port forwarding to a pod.
     PortForward,
+    /// A new token for a service account.
+    Token,
 }
 
 impl<'a> GroupVersion<'a> {
@@ -155,9 +157,15 @@ fn find_served_version<'a>(group: &str, version: &str, registry: &'a Registry) -
 }
 
 fn review_route(group: &str, version: &str, path: &[&str]) -> Option<Route<'static>> {
+    let (namespaced, path) = match path {
+        ["namespaces", namespace, path @ ..] if !namespace.is_empty() => (true, path),
+        path => (false, path),
+    };
     let is_match = |derived: &&VirtualResource| {
         let GroupVersion { group: its_group, version: its_version } = derived.version;
-        (its_group, its_version, [derived.name].as_slice()) == (group, version, path) && derived.verbs == ["create"]
+        (its_group, its_version, [derived.name].as_slice()) == (group, version, path)
+            && derived.verbs == ["create"]
+            && derived.namespaced == namespaced
     };
     VIRTUAL_RESOURCES.iter().find(is_match).map(Route::Review)
 }
@@ -200,6 +208,7 @@ fn parse_subresource(kind: &Kind, name: &str) -> Option<Subresource> {
         "eviction" if kind == &PODS => Some(Subresource::Eviction),
         "exec" if kind == &PODS => Some(Subresource::Exec),
         "attach" if kind == &PODS => Some(Subresource::Attach),
+        "token" if kind == &SERVICEACCOUNTS => Some(Subresource::Token),
         "portforward" if kind == &PODS => Some(Subresource::PortForward),
         _ => None,
     }

@@ -12,7 +12,7 @@ mod write_timeout;
 use std::{
     convert::Infallible,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, PoisonError},
     time::Duration,
 };
 
@@ -37,10 +37,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::write_timeout::WriteTimeout;
 use crate::{
-    backend::WriteResult,
+    backend::{Caller, WriteResult},
     errors::StatusError,
     registry::ResourceRegistry,
     rest::{
+        access::Client,
         handler::{RestHandler, Upgrade},
         streaming::pump,
     },
@@ -65,10 +66,14 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns the responses to a user's request. The stream is lazy, and dropping it cancels the
     /// request.
-    fn handle(&self, user: &str, request: Request) -> BoxStream<'static, Response>;
+    fn handle(&self, user: &Caller, request: Request) -> BoxStream<'static, Response>;
 
     /// Executes a user's write, as [`crate::Api::write`] does.
-    fn write<'a>(&'a self, user: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>>;
+    fn write<'a>(
+        &'a self,
+        user: &'a Caller,
+        write: &'a WriteRequest,
+    ) -> BoxFuture<'a, Result<WriteResult, StatusError>>;
 
     /// Connects a user to a pod until either side disconnects.
     ///
@@ -77,18 +82,18 @@ pub trait Backend: Send + Sync + 'static {
     /// connection.
     fn connect(
         &self,
-        user: &str,
+        user: &Caller,
         connect: Connect,
         input: BoxStream<'static, Result<Input, ApiError>>,
         output: mpsc::Sender<Response>,
     ) -> BoxFuture<'static, ()>;
 }
 
-/// Serves one connection of an authenticated user until either side closes it or `shutdown` is
+/// Serves one connection until either side closes it or `shutdown` is
 /// cancelled.
 pub async fn serve<C>(
     connection: C,
-    user: Arc<str>,
+    client: Client,
     backend: Arc<dyn Backend>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
@@ -96,12 +101,13 @@ pub async fn serve<C>(
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let pending_upgrade = Mutex::default();
-    let handler = Arc::new(RestHandler { user, backend, clock, random, shutdown: shutdown.clone(), pending_upgrade });
+    let (user, pending_upgrade) = (Caller::anonymous(), Arc::default());
+    let handler =
+        Arc::new(RestHandler { client, user, backend, clock, random, shutdown: shutdown.clone(), pending_upgrade });
     let shared = Arc::clone(&handler);
     let service = service_fn(move |request: HttpRequest<Incoming>| {
         let handler = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(handler.handle(request).await) }
+        async move { Ok::<_, Infallible>(handler.authorize_and_handle(request).await) }
     });
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_BUFFER_SIZE);

@@ -66,7 +66,6 @@ impl HttpError {
         let hint = path.trim_end_matches('/').rsplit('/').take(2).find_map(|part| match part {
             "ephemeralcontainers" => Some("use `kubectl debug` to copy the pod or to debug its node"),
             "proxy" => Some("use `kubectl port-forward` to reach its ports"),
-            "token" => Some("authenticate with a client certificate instead: `quorate kubeconfig` prints one"),
             _ => None,
         });
         HttpError::from(ApiError::new(Reason::NotFound, "request failed", because))

@@ -1,25 +1,31 @@
-//! Mutual TLS over TCP, for clients such as `kubectl` that do not support QUIC.
+//! TLS over TCP, for clients such as `kubectl` that do not support QUIC.
 //!
-//! The node presents the same certificate as on its QUIC port. A renewed certificate applies to new
-//! connections.
+//! The node presents its serving certificate, or the certificate of its QUIC port until it has one.
+//! A new certificate applies to new connections.
 //!
-//! Invariant: only users of this cluster are accepted, as decided by
-//! `node/mesh/src/listener.rs`.
+//! Invariant: a client that presents a certificate is accepted only if it is a user of this
+//! cluster, as decided by `node/mesh/src/listener.rs`.
 
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     ids::NodeId,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
+use tokio_rustls::TlsAcceptor;
 
 use crate::{
     alpn::Alpn,
     error::HttpsError,
     listener::{ConnectionRole, TlsState, admit, wait_for_expiry},
-    pki::certificate::{Subject, read_leaf},
+    pki::{
+        certificate::{Subject, read_leaf},
+        identity::{Credentials, IdentityError},
+        verify,
+    },
+    tls,
 };
 
 /// Maximum number of bytes drained from a rejected client.
@@ -29,13 +35,14 @@ const MAX_DRAIN_BYTES: u64 = 64 << 10;
 #[derive(Clone)]
 pub struct Https {
     trust: Arc<ArcSwap<TlsState>>,
+    serving: Arc<ArcSwapOption<TlsAcceptor>>,
     clock: Arc<dyn Clock>,
 }
 
-/// An authenticated user.
+/// A user who has presented a client certificate.
 pub struct HttpsUser {
-    /// The user name.
-    pub name: String,
+    /// The subject of the certificate, which is never a node.
+    pub subject: Subject,
     not_after: Timestamp,
     clock: Arc<dyn Clock>,
 }
@@ -50,19 +57,32 @@ impl HttpsUser {
 
 impl Https {
     pub(crate) fn new(trust: Arc<ArcSwap<TlsState>>, clock: Arc<dyn Clock>) -> Self {
-        Self { trust, clock }
+        Self { trust, serving: Arc::default(), clock }
     }
 
-    /// Performs the TLS handshake and authenticates the client. The caller must apply a timeout.
+    /// Presents `credentials` on new connections of this acceptor and its clones.
     ///
     /// # Errors
-    /// Fails if the client is not a user of this cluster or the connection breaks.
+    /// Fails if the key does not match the certificate.
+    pub fn set_serving_certificate(&self, credentials: &Credentials) -> Result<(), IdentityError> {
+        let roots =
+            verify::roots(&self.trust.load().identity.credentials.authorities).map_err(IdentityError::Untrusted)?;
+        self.serving.store(Some(Arc::new(tls::https(credentials, roots, Arc::clone(&self.clock))?)));
+        Ok(())
+    }
+
+    /// Performs the TLS handshake and verifies the client certificate, if there is one. The caller
+    /// must apply a timeout.
+    ///
+    /// # Errors
+    /// Fails if the certificate is not a user's of this cluster or the connection breaks.
     pub async fn accept<S: AsyncRead + AsyncWrite + Send + Unpin>(
         self,
         stream: S,
-    ) -> Result<(HttpsUser, impl AsyncRead + AsyncWrite + Send + Unpin), HttpsError> {
+    ) -> Result<(Option<HttpsUser>, impl AsyncRead + AsyncWrite + Send + Unpin), HttpsError> {
         let trust = self.trust.load_full();
-        let stream = match trust.https.accept(stream).into_fallible().await {
+        let acceptor = self.serving.load().as_deref().unwrap_or(&trust.https).clone();
+        let stream = match acceptor.accept(stream).into_fallible().await {
             Ok(stream) => stream,
             Err((error, mut stream)) => {
                 // Drain the socket. Closing it with unread data would reset it and discard the TLS
@@ -73,13 +93,15 @@ impl Https {
                 return Err(HttpsError::Handshake(error));
             }
         };
-        let chain = stream.get_ref().1.peer_certificates();
-        let leaf = chain.and_then(|chain| read_leaf(chain.first()?).ok());
+        let Some(certificate) = stream.get_ref().1.peer_certificates().and_then(<[_]>::first) else {
+            return Ok((None, stream));
+        };
+        let leaf = read_leaf(certificate).ok();
         let any_node = |_: NodeId| true;
         let admitted = admit(Alpn::Client, leaf.as_ref(), &trust.identity, &any_node, self.clock.wall());
         match (admitted.map_err(|close| HttpsError::Rejected(close.reason()))?, leaf) {
-            (ConnectionRole::Serve(Some(Subject::User(name))), Some(leaf)) => {
-                Ok((HttpsUser { name, not_after: leaf.not_after, clock: self.clock }, stream))
+            (ConnectionRole::Serve(Some(subject @ (Subject::User(_) | Subject::Registered { .. }))), Some(leaf)) => {
+                Ok((Some(HttpsUser { subject, not_after: leaf.not_after, clock: self.clock }), stream))
             }
             _ => Err(HttpsError::Rejected("node certificates are not accepted over HTTPS")),
         }

@@ -1,4 +1,4 @@
-//! The cluster's certificate authority (CA), which issues node and user certificates.
+//! The cluster's certificate authority (CA), which issues node, user and serving certificates.
 //!
 //! The CA is self-signed, uses ECDSA P-256, has path length 0 and is valid for ten years. It takes
 //! only the public key from a signing request and sets the names, usages, CA flag and lifetime
@@ -18,12 +18,16 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
     SerialNumber,
 };
-use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
+use ring::{
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _},
+};
+use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, DnsName, PrivatePkcs8KeyDer};
 use time::{Duration, OffsetDateTime};
 
 use crate::pki::{
     certificate::{ANY_NODE, Subject, authority_uri, is_user_name, pin, read_authority, server_name, uri},
-    identity::{IdentityError, PrivateKey},
+    identity::{Credentials, IdentityError, PrivateKey},
 };
 
 /// Lifetime of the CA certificate.
@@ -124,7 +128,7 @@ impl ClusterAuthority {
         self.issue(request, names, usages, NODE_LIFETIME, wall, random)
     }
 
-    /// Signs a user's certificate (a year, client only) for the public key of a signing request. Returns the leaf, in DER.
+    /// Signs an administrator's certificate (a year, client only) for the public key of a signing request. Returns the leaf, in DER.
     ///
     /// # Errors
     /// As [`Self::issue_node`], and if the name is longer than 64 bytes or has other characters than letters, digits and `-._@`.
@@ -140,6 +144,52 @@ impl ClusterAuthority {
         }
         let names = vec![uri_name(uri(self.cluster, &Subject::User(name.to_owned())))?];
         self.issue(request, names, vec![ExtendedKeyUsagePurpose::ClientAuth], USER_LIFETIME, wall, random)
+    }
+
+    /// Signs a registered user's certificate, like [`Self::issue_user`]. `id` is the credential ID.
+    ///
+    /// # Errors
+    /// As [`Self::issue_user`].
+    pub fn issue_registered_user(
+        &self,
+        request: &[u8],
+        (name, id): (&str, &str),
+        wall: Timestamp,
+        random: &dyn Random,
+    ) -> Result<Bytes, IdentityError> {
+        if let Some(invalid) = [name, id].into_iter().find(|part| !is_user_name(part)) {
+            return Err(IdentityError::UserName(invalid.chars().take(64).collect()));
+        }
+        let subject = Subject::Registered { name: name.to_owned(), id: id.to_owned() };
+        let names = vec![uri_name(uri(self.cluster, &subject))?];
+        self.issue(request, names, vec![ExtendedKeyUsagePurpose::ClientAuth], USER_LIFETIME, wall, random)
+    }
+
+    /// Generates a key and an HTTPS serving certificate (30 days) for DNS names and IP addresses.
+    /// The certificate has no URI name, so it identifies neither a node nor a user.
+    ///
+    /// # Errors
+    /// Fails if a name is invalid.
+    pub fn issue_serving(
+        &self,
+        names: &[String],
+        wall: Timestamp,
+        random: &dyn Random,
+    ) -> Result<Credentials, IdentityError> {
+        let names = names.iter().map(String::as_str).chain([ANY_NODE]).map(serving_name).collect::<Result<_, _>>()?;
+        let (key, usages) = (PrivateKey::generate()?, vec![ExtendedKeyUsagePurpose::ServerAuth]);
+        let leaf = self.issue(&key.signing_request()?, names, usages, NODE_LIFETIME, wall, random)?;
+        let not_after = wall.checked_add(NODE_LIFETIME.unsigned_abs()).map_err(|_| IdentityError::Time)?;
+        Ok(Credentials { key, leaf, authorities: vec![self.certificate.clone()], not_after })
+    }
+
+    /// Returns the signer of service account tokens, which uses the CA's key.
+    ///
+    /// # Errors
+    /// Does not fail for a CA that was generated or loaded successfully.
+    pub fn token_signer(&self) -> Result<TokenSigner, IdentityError> {
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, self.key.der(), &SystemRandom::new());
+        key.map(TokenSigner).map_err(|_| IdentityError::Algorithm)
     }
 
     fn issue(
@@ -171,6 +221,50 @@ impl ClusterAuthority {
         let key =
             KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(self.key.der()), &PKCS_ECDSA_P256_SHA256)?;
         Ok(Issuer::from_ca_cert_der(&CertificateDer::from(self.certificate.as_ref()), key)?)
+    }
+}
+
+/// Signs JSON Web Tokens with ES256.
+#[derive(Debug)]
+pub struct TokenSigner(EcdsaKeyPair);
+
+impl TokenSigner {
+    /// Signs the encoded header and claims of a token.
+    ///
+    /// # Errors
+    /// Fails unless the message starts like a JSON Web Token. A certificate starts with a DER
+    /// sequence, so this function cannot be made to sign one.
+    pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, IdentityError> {
+        if !message.starts_with(b"eyJ") {
+            return Err(IdentityError::Malformed("token"));
+        }
+        let signature = self.0.sign(&SystemRandom::new(), message).map_err(|_| IdentityError::Signature)?;
+        Ok(signature.as_ref().to_vec())
+    }
+
+    /// Returns the public key as an uncompressed point.
+    #[must_use]
+    pub fn public_key(&self) -> &[u8] {
+        self.0.public_key().as_ref()
+    }
+}
+
+/// Checks that `name` can be in a serving certificate: an IP address, or a DNS name that may start
+/// with `*.`.
+///
+/// # Errors
+/// Fails for any other text.
+pub fn check_serving_name(name: &str) -> Result<(), IdentityError> {
+    serving_name(name).map(drop)
+}
+
+fn serving_name(name: &str) -> Result<SanType, IdentityError> {
+    if let Ok(address) = name.parse() {
+        return Ok(SanType::IpAddress(address));
+    }
+    match DnsName::try_from(name.strip_prefix("*.").unwrap_or(name)) {
+        Ok(_) => dns_name(name.to_owned()),
+        Err(_) => Err(IdentityError::ServingName(name.chars().take(253).collect())),
     }
 }
 

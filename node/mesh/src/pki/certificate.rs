@@ -1,5 +1,8 @@
-//! SPIFFE identities in certificates: `spiffe://<cluster>/node/<id>` and
-//! `spiffe://<cluster>/user/<name>`.
+//! SPIFFE identities in certificates: `spiffe://<cluster>/node/<id>`, `spiffe://<cluster>/user/<name>`
+//! for an administrator, and `spiffe://<cluster>/registered/<name>/<credential ID>` for any other user.
+//!
+//! Release 0.1 gives every `user` full access and rejects any other form, so a restricted user must
+//! never have the `user` form.
 //!
 //! Invariant: a certificate has exactly one URI SAN, which is matched exactly. The common name and
 //! other names are never used for identity.
@@ -26,8 +29,15 @@ pub(crate) const MAX_USER: usize = 64;
 pub enum Subject {
     /// A node.
     Node(NodeId),
-    /// A user.
+    /// An administrator.
     User(String),
+    /// A user whose permissions come from RBAC.
+    Registered {
+        /// The user name.
+        name: String,
+        /// Identifies the credential across renewals, so that it can be revoked.
+        id: String,
+    },
 }
 
 impl fmt::Display for Subject {
@@ -35,6 +45,7 @@ impl fmt::Display for Subject {
         match self {
             Self::Node(node) => write!(formatter, "node/{node}"),
             Self::User(name) => write!(formatter, "user/{name}"),
+            Self::Registered { name, id } => write!(formatter, "registered/{name}/{id}"),
         }
     }
 }
@@ -70,6 +81,10 @@ pub(crate) fn read_leaf(der: &[u8]) -> Result<Leaf, IdentityError> {
     let subject = match path.split_once('/') {
         Some(("node", id)) => id.parse().ok().map(Subject::Node),
         Some(("user", name)) if is_user_name(name) => Some(Subject::User(name.to_owned())),
+        Some(("registered", rest)) => rest
+            .split_once('/')
+            .filter(|(name, id)| is_user_name(name) && is_user_name(id))
+            .map(|(name, id)| Subject::Registered { name: name.to_owned(), id: id.to_owned() }),
         _ => None,
     };
     match (cluster.parse(), subject) {

@@ -79,6 +79,12 @@ pub enum IdentityError {
     /// The key uses an unsupported algorithm.
     #[error("the key is not ECDSA P-256")]
     Algorithm,
+    /// A name for the serving certificate is invalid.
+    #[error("`{0}` is neither a DNS name nor an IP address")]
+    ServingName(String),
+    /// The system failed to provide randomness for a signature.
+    #[error("failed to create a signature")]
+    Signature,
     /// The time is out of range for a certificate.
     #[error("the time is out of range for a certificate")]
     Time,
@@ -310,7 +316,7 @@ impl Identity {
     fn from_verified((credentials, leaf): (Credentials, Leaf)) -> Result<Self, IdentityError> {
         match leaf.subject {
             Subject::Node(node) => Ok(Self { cluster: leaf.cluster, node, credentials }),
-            user @ Subject::User(_) => {
+            user @ (Subject::User(_) | Subject::Registered { .. }) => {
                 Err(IdentityError::Subject { found: user.to_string(), expected: "a node".to_owned() })
             }
         }
@@ -380,7 +386,9 @@ impl UserIdentity {
 
     fn from_verified((credentials, leaf): (Credentials, Leaf)) -> Result<Self, IdentityError> {
         match leaf.subject {
-            Subject::User(name) => Ok(Self { cluster: leaf.cluster, name, credentials }),
+            Subject::User(name) | Subject::Registered { name, .. } => {
+                Ok(Self { cluster: leaf.cluster, name, credentials })
+            }
             node @ Subject::Node(_) => {
                 Err(IdentityError::Subject { found: node.to_string(), expected: "a user".to_owned() })
             }

@@ -57,7 +57,9 @@ pub(crate) fn check_leaf(credentials: &Credentials, wall: Timestamp) -> Result<(
             let verifier = server_verifier(roots)?;
             verifier.verify_server_cert(&der(&credentials.leaf), &[], &name, &[], now).map(drop)
         }
-        Subject::User(_) => client_verifier(roots)?.verify_client_cert(&der(&credentials.leaf), &[], now).map(drop),
+        Subject::User(_) | Subject::Registered { .. } => {
+            client_verifier(roots)?.verify_client_cert(&der(&credentials.leaf), &[], now).map(drop)
+        }
     }
 }
 

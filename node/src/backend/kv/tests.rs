@@ -37,7 +37,7 @@ fn put(name: &str, value: &'static str) -> KvRequest {
 }
 
 async fn call_streaming(alone: &SingleNode, request: KvRequest) -> futures_util::stream::BoxStream<'static, Response> {
-    alone.node.services.api.handle(Caller::User("ada".to_owned()), Request::Store(request))
+    alone.node.services.api.handle(Caller::local("ada"), Request::Store(request))
 }
 
 async fn call(alone: &SingleNode, request: KvRequest) -> KvResponse {

@@ -69,7 +69,7 @@ fn open_stream(
     let (near, far) = tokio::io::duplex(1 << 10);
     let (reader, writer) = tokio::io::split(far);
     let pods = pods.clone();
-    let user = Caller::User("ada".to_owned());
+    let user = Caller::local("ada");
     (near, async move { pods.serve(&user, connect, Box::new(writer), Box::new(reader)).await })
 }
 

@@ -445,6 +445,13 @@ builtin_kinds! {
         namespaced: false, access: Internal,
     }
 
+    /// Registered and revoked users: their groups and the ID in their certificates.
+    USERS {
+        group: "quorate.dev", version: "v1", kind: "User",
+        plural: "users", singular: "user", short: [],
+        namespaced: false, access: Internal,
+    }
+
     /// Address allocations: one object per Service IP and per node pod CIDR. They are created with a
     /// compare, so none is allocated twice.
     ADDRESSES {

@@ -319,6 +319,13 @@ impl FieldSelector {
         }
     }
 
+    /// Returns the value that the selector requires a field to have, if any.
+    #[must_use]
+    pub fn required_value(&self, path: &str) -> Option<&str> {
+        let mut requirements = self.requirements.iter();
+        Some(&requirements.find(|requirement| requirement.equal && requirement.path == path)?.value)
+    }
+
     /// Returns whether an object matches. A missing field has the zero value of its type.
     #[must_use]
     pub fn selects(&self, object: &Object) -> bool {

@@ -1,5 +1,7 @@
 //! One value of every request variant and write operation, for the golden tests.
 
+use quorate_proto::rpc::user::{NewUser, UserRequest};
+
 use super::*;
 
 pub(super) fn requests() -> Vec<(&'static str, Request)> {
@@ -66,6 +68,19 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
                 dry_run,
             }),
         ),
+        (
+            "user-add",
+            Request::User(UserRequest::Add(NewUser {
+                request,
+                name: "ada".into(),
+                groups: vec!["dev".into()],
+                role: Some("view".into()),
+                namespace: Some("shop".into()),
+                signing_request: Bytes::from_static(b"request"),
+            })),
+        ),
+        ("user-list", Request::User(UserRequest::List)),
+        ("user-revoke", Request::User(UserRequest::Revoke { request, name: "ada".into() })),
     ]
 }
 

@@ -1,157 +1,137 @@
-//! Self-subject reviews: `kubectl auth can-i` and `kubectl auth whoami`.
+//! The review resources of `authentication.k8s.io` and `authorization.k8s.io`.
 //!
-//! Dashboards send these before they show a button. Every user may perform every supported
-//! operation, so only unsupported operations are denied.
-//!
-//! Invariant: every permission granted here is also listed in discovery.
-
-use std::collections::BTreeSet;
+//! Invariant: a review calls the same authenticator and authorizer as a request does.
 
 use hyper::StatusCode;
-use quorate_objects::kinds::Registry;
+use quorate_proto::error::{ApiError, Reason};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::rest::{
-    discovery::rules,
-    resources::VirtualResource,
-    response::{self, Reply},
-    route::{self, Route},
-    status::{HttpError, truncate},
-    verbs::mutate::parse_body,
+use crate::{
+    authorization::rbac,
+    backend::{Attributes, UserInfo},
+    rest::{
+        handler::RestHandler,
+        resources::VirtualResource,
+        response::{self, Reply},
+        status::HttpError,
+        verbs::mutate::parse_body,
+    },
 };
 
-/// The non-resource URLs that are served.
-const NON_RESOURCE_URLS: [&str; 9] =
-    ["/api", "/api/*", "/apis", "/apis/*", "/healthz", "/livez", "/openapi/*", "/readyz", "/version"];
-
-/// Handles a self-subject review.
-pub(crate) fn handle(
-    review: &VirtualResource,
-    user: &str,
-    body: &[u8],
-    registry: &Registry,
-) -> Result<Reply, HttpError> {
-    let (spec, status) = match review.kind {
-        "SelfSubjectAccessReview" => {
-            let spec = parse_body(body)?.get_mut("spec").map(Value::take).unwrap_or_default();
-            let reason = denial_reason(&spec, registry);
-            let status = json!({"allowed": reason.is_none(), "reason": reason.unwrap_or_default()});
-            (spec, status)
-        }
-        "SelfSubjectRulesReview" => {
-            let rule = json!({"verbs": ["get"], "nonResourceURLs": NON_RESOURCE_URLS});
-            (
-                json!({}),
-                json!({"resourceRules": resource_rules(registry), "nonResourceRules": [rule], "incomplete": false}),
-            )
-        }
-        _ => {
-            // In Kubernetes, `system:masters` is the group with unrestricted access.
-            let groups = ["system:masters", "system:authenticated"];
-            (Value::Null, json!({"userInfo": {"username": user, "groups": groups}}))
-        }
-    };
-    let version = format!("{}/{}", review.version.group, review.version.version);
-    let response = json!({"kind": review.kind, "apiVersion": version, "metadata": {}, "spec": spec, "status": status});
-    Ok(response::json(StatusCode::CREATED, &response))
+/// The `spec` of the three access reviews.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct AccessSpec {
+    resource_attributes: Option<Attributes>,
+    non_resource_attributes: Option<NonResourceAttributes>,
+    user: String,
+    groups: Vec<String>,
 }
 
-fn resource_rules(registry: &Registry) -> Vec<Value> {
-    let rules = rules(registry).into_iter();
-    rules.map(|rule| json!({"verbs": rule.verbs, "apiGroups": [rule.group], "resources": [rule.resource]})).collect()
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NonResourceAttributes {
+    verb: String,
+    path: String,
 }
 
-/// Returns why the reviewed operation is unsupported, or `None` if every user may perform it.
-fn denial_reason(spec: &Value, registry: &Registry) -> Option<String> {
-    let text = |path: &str| spec.pointer(path).and_then(Value::as_str).unwrap_or_default();
-    if spec.get("nonResourceAttributes").is_some_and(Value::is_object) {
-        let (verb, path) = (text("/nonResourceAttributes/verb"), text("/nonResourceAttributes/path"));
-        let is_served =
-            ["get", "*"].contains(&verb) && matches!(route::find(path, registry), Some(Route::NonResource(_)));
-        return (!is_served).then(|| truncate(&format!("this cluster does not support {verb} on {path}")));
-    }
-    let [verb, group, resource] =
-        ["verb", "group", "resource"].map(|field| text(&format!("/resourceAttributes/{field}")));
-    let name = match text("/resourceAttributes/subresource") {
-        "" => resource.to_owned(),
-        part => format!("{resource}/{part}"),
-    };
-    let is_match = |group_of: &str, found: &str| resource == "*" || found == name && [group_of, "*"].contains(&group);
-    let rules = rules(registry).into_iter().filter(|rule| is_match(rule.group, &rule.resource));
-    let verbs: BTreeSet<&str> = rules.flat_map(|rule| rule.verbs).copied().collect();
-    if verbs.is_empty() {
-        let group_suffix = if group.is_empty() { String::new() } else { format!(" in {group}") };
-        return Some(truncate(&format!("this cluster does not serve {name}{group_suffix}")));
-    }
-    let is_served = verb == "*" || verbs.contains(verb);
-    (!is_served).then(|| {
-        let verbs: Vec<_> = verbs.into_iter().collect();
-        truncate(&format!("{verb} is not supported on {name} (supported verbs: {})", verbs.join(", ")))
-    })
+/// The `spec` of a TokenReview.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TokenSpec {
+    token: String,
+    audiences: Vec<String>,
 }
 
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-    use http_body_util::BodyExt as _;
-
-    use super::*;
-    use crate::rest::resources::VIRTUAL_RESOURCES;
-
-    /// Returns the response body for a review of the given kind.
-    fn post_review(kind: &str, body: &[u8]) -> Value {
-        let review = VIRTUAL_RESOURCES.iter().find(|derived| derived.kind == kind).unwrap();
-        let reply = handle(review, "ada", body, Registry::builtin()).unwrap();
-        assert_eq!(reply.status(), StatusCode::CREATED);
-        serde_json::from_slice(&reply.into_body().collect().now_or_never().unwrap().unwrap().to_bytes()).unwrap()
-    }
-
-    fn can_i(verb: &str, group: &str, resource: &str, subresource: &str) -> String {
-        let attributes = json!({"verb": verb, "group": group, "resource": resource, "subresource": subresource});
-        let status = post_review(
-            "SelfSubjectAccessReview",
-            json!({"spec": {"resourceAttributes": attributes}}).to_string().as_bytes(),
-        );
-        let reason = status["status"]["reason"].as_str().unwrap();
-        if status["status"]["allowed"] == true { "yes".to_owned() } else { format!("no - {reason}") }
-    }
-
-    #[test]
-    fn can_i_denies_unsupported_operations() {
-        assert_eq!(can_i("create", "apps", "deployments", ""), "yes");
-        assert_eq!(can_i("create", "", "pods", "exec"), "yes");
-        assert_eq!(can_i("*", "", "*", ""), "yes");
-        assert_eq!(
-            can_i("delete", "", "events", ""),
-            "no - delete is not supported on events (supported verbs: get, list, watch)"
-        );
-        assert_eq!(can_i("get", "example.com", "gizmos", ""), "no - this cluster does not serve gizmos in example.com");
-        assert_eq!(can_i("list", "", "deployments", ""), "no - this cluster does not serve deployments");
-        let page = |path: &str| {
-            let spec = json!({"nonResourceAttributes": {"verb": "get", "path": path}});
-            post_review("SelfSubjectAccessReview", json!({"spec": spec}).to_string().as_bytes())["status"]["allowed"]
-                .clone()
+impl RestHandler {
+    /// Evaluates a review.
+    pub(crate) async fn review(&self, review: &VirtualResource, body: &[u8]) -> Result<Reply, HttpError> {
+        let spec = parse_body(body)?.get_mut("spec").map(Value::take).unwrap_or_default();
+        let status = match review.kind {
+            "SelfSubjectReview" => json!({"userInfo": *self.user.user()}),
+            "SelfSubjectRulesReview" => self.review_rules(spec["namespace"].as_str().unwrap_or_default())?,
+            "TokenReview" => self.review_token(parse_spec(&spec)?).await?,
+            kind => self.review_access(kind, parse_spec(&spec)?).await?,
         };
-        assert_eq!((page("/version"), page("/logs")), (json!(true), json!(false)));
+        let version = format!("{}/{}", review.version.group, review.version.version);
+        let mut result = json!({"kind": review.kind, "apiVersion": version, "metadata": {}, "status": status});
+        if !spec.is_null() {
+            result["spec"] = spec;
+        }
+        Ok(response::json(StatusCode::CREATED, &result))
     }
 
-    #[test]
-    fn access_review_accepts_protobuf() {
-        // Sent by `kubectl auth can-i get pods/log`, which treats `log` as a pod name.
-        let body = b"k8s\0\n2\n\x17authorization.k8s.io/v1\x12\x17SelfSubjectAccessReview\x12?\n\
-            \x10\n\0\x12\0\x1a\0\"\0*\x002\x008\0B\0\x12!\n\x1f\n\x07default\x12\x03get\x1a\0\"\0*\x04pods2\0:\x03log\
-            \x1a\x08\x08\0\x12\0\x1a\0 \0\x1a\0\"\0";
-        let review = post_review("SelfSubjectAccessReview", body);
-        assert_eq!(review["spec"]["resourceAttributes"]["name"], "log");
-        assert_eq!(review["status"], json!({"allowed": true, "reason": ""}));
+    async fn review_access(&self, kind: &str, spec: AccessSpec) -> Result<Value, HttpError> {
+        let invalid =
+            |because: &str| Err(ApiError::new(Reason::Invalid, format!("the {kind} is invalid"), because).into());
+        let mut attributes = match (spec.resource_attributes, spec.non_resource_attributes) {
+            (Some(attributes), None) => attributes,
+            (None, Some(NonResourceAttributes { verb, path })) => Attributes::non_resource(&verb, &path),
+            _ => {
+                return invalid(
+                    "exactly one of `spec.resourceAttributes` and `spec.nonResourceAttributes` must be set",
+                );
+            }
+        };
+        if kind == "LocalSubjectAccessReview" {
+            let namespace = self.user.authorized().map(|request| request.namespace.as_str()).unwrap_or_default();
+            if attributes.path.is_some() || !["", namespace].contains(&attributes.namespace.as_str()) {
+                return invalid("`spec.resourceAttributes` must refer to the namespace of the review");
+            }
+            namespace.clone_into(&mut attributes.namespace);
+        }
+        let subject = UserInfo { username: spec.user, groups: spec.groups, ..UserInfo::default() };
+        let user = match kind {
+            "SelfSubjectAccessReview" => self.user.user(),
+            _ if subject == UserInfo::default() => return invalid("`spec.user` or `spec.groups` must be set"),
+            _ => subject.into(),
+        };
+        let access = &self.client.access;
+        if access.authorize(&user, &attributes).await.is_err() {
+            return Ok(json!({"allowed": false}));
+        }
+        let snapshot = access.snapshot();
+        let Some(binding) = rbac::allowing_binding(&user, &attributes, &snapshot) else {
+            return Ok(json!({"allowed": true}));
+        };
+        let [role_kind, role] = ["kind", "name"].map(|field| binding.text(&["roleRef", field]).unwrap_or_default());
+        let reason = format!("RBAC: allowed by {} {:?} of {role_kind} {role:?}", binding.kind(), binding.name());
+        Ok(json!({"allowed": true, "reason": reason}))
     }
 
-    #[test]
-    fn whoami_returns_user_and_rules_list_served_resources() {
-        assert_eq!(post_review("SelfSubjectReview", b"")["status"]["userInfo"]["username"], "ada");
-        let rules = post_review("SelfSubjectRulesReview", b"");
-        let rules = rules["status"]["resourceRules"].as_array().unwrap();
-        let logs = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods/log"]});
-        assert!(rules.contains(&logs), "{rules:?}");
+    fn review_rules(&self, namespace: &str) -> Result<Value, HttpError> {
+        if namespace.is_empty() {
+            return Err(HttpError::bad_request("`spec.namespace` must be set"));
+        }
+        let snapshot = self.client.access.snapshot();
+        let rules = rbac::rules(&self.user.user(), namespace, &snapshot);
+        let (non_resource, resource): (Vec<_>, Vec<_>) =
+            rules.into_iter().partition(|rule| rbac::strings(rule, "nonResourceURLs").next().is_some());
+        Ok(json!({"resourceRules": resource, "nonResourceRules": non_resource, "incomplete": false}))
     }
+
+    async fn review_token(&self, TokenSpec { token, audiences }: TokenSpec) -> Result<Value, HttpError> {
+        if token.is_empty() {
+            return Err(HttpError::bad_request("`spec.token` must be set"));
+        }
+        let access = &self.client.access;
+        let authenticated = async {
+            let (credential, audiences) = access.verify_token(&token, &audiences)?;
+            let user = access.identify(&credential).await?;
+            Ok::<_, ApiError>(json!({"authenticated": true, "user": user, "audiences": audiences}))
+        };
+        Ok(authenticated
+            .await
+            .unwrap_or_else(|error| json!({"authenticated": false, "user": {}, "error": error.because})))
+    }
+}
+
+/// Deserializes the `spec` of a request body. An absent `spec` is empty.
+pub(super) fn parse_spec<T: DeserializeOwned + Default>(spec: &Value) -> Result<T, HttpError> {
+    if spec.is_array() {
+        return Err(HttpError::bad_request("`spec` must be an object"));
+    }
+    let spec = Option::<T>::deserialize(&quorate_objects::patch::without_nulls(spec));
+    spec.map(Option::unwrap_or_default).map_err(|error| HttpError::bad_request(format!("`spec` is invalid: {error}")))
 }

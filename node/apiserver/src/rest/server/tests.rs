@@ -61,15 +61,19 @@ impl Backend for FakeBackend {
         Arc::clone(crate::ResourceRegistry::builtin())
     }
 
-    fn handle(&self, user: &str, request: Request) -> Responses {
-        assert_eq!(user, "ada");
+    fn handle(&self, user: &Caller, request: Request) -> Responses {
+        assert_eq!(user.user().username, "ada");
         let mut requests = self.requests.lock().unwrap();
         let responses = (self.responder)(requests.len(), &request);
         requests.push(request);
         responses
     }
 
-    fn write<'a>(&'a self, user: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
+    fn write<'a>(
+        &'a self,
+        user: &'a Caller,
+        write: &'a WriteRequest,
+    ) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
         let mut scripted = self.handle(user, Request::Write(write.clone()));
         async move {
             match scripted.next().await {
@@ -84,7 +88,7 @@ impl Backend for FakeBackend {
 
     fn connect(
         &self,
-        _: &str,
+        _: &Caller,
         connect: Connect,
         _: BoxStream<'static, Result<Input, ApiError>>,
         _: mpsc::Sender<Response>,
@@ -98,7 +102,7 @@ fn connect(node: &Arc<FakeBackend>) -> (tokio::io::DuplexStream, CancellationTok
     let (client, server) = tokio::io::duplex(64 << 10);
     let (backend, shutdown): (Arc<dyn Backend>, _) = (Arc::clone(node) as _, CancellationToken::new());
     let (clock, random) = (Arc::new(FakeClock::new("2027-01-15T12:00:00Z".parse().unwrap())), Arc::clone(&node.random));
-    TaskTracker::new().spawn(serve(server, "ada".into(), backend, clock, random, shutdown.clone()));
+    TaskTracker::new().spawn(serve(server, crate::testing::client(), backend, clock, random, shutdown.clone()));
     (client, shutdown)
 }
 
@@ -175,14 +179,6 @@ async fn get_missing_pod_as_table_returns_not_found() {
         send(&node, "GET", "/api/v1/namespaces/shop/pods/web", &[("accept", TABLE)], &Value::Null).await;
     assert_eq!((code, &status["reason"], &status["details"]["name"]), (404, &json!("NotFound"), &json!("web")));
     assert_eq!(status["message"], "failed to read pod/web: pod `web` not found in namespace `shop`");
-}
-
-#[tokio::test]
-async fn impersonation_is_forbidden() {
-    let node = FakeBackend::new(|_, request| panic!("{request:?}"));
-    let bob = [("impersonate-user", "bob")];
-    let (code, _, status) = send(&node, "DELETE", "/api/v1/namespaces/shop/pods/web", &bob, &Value::Null).await;
-    assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")));
 }
 
 #[tokio::test(start_paused = true)]

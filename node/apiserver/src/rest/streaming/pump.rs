@@ -30,7 +30,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{ClientMessage, PodTarget, StreamProtocol};
-use crate::rest::server::Backend;
+use crate::{backend::Caller, rest::server::Backend};
 
 /// Maximum number of concurrent pod connections per client connection.
 const MAX_CONNECTIONS: usize = 128;
@@ -55,7 +55,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One client's pod connections.
 pub(crate) struct PodConnections {
-    user: Arc<str>,
+    user: Caller,
     backend: Arc<dyn Backend>,
     pod: PodTarget,
     /// Input channels, keyed by the client's connection numbers.
@@ -65,7 +65,7 @@ pub(crate) struct PodConnections {
 }
 
 impl PodConnections {
-    pub(crate) fn new(user: Arc<str>, backend: Arc<dyn Backend>, pod: PodTarget) -> Self {
+    pub(crate) fn new(user: Caller, backend: Arc<dyn Backend>, pod: PodTarget) -> Self {
         let (responses, relays) = (SelectAll::new(), FuturesUnordered::new());
         Self { user, backend, pod, inputs: BTreeMap::new(), responses, relays }
     }
@@ -125,7 +125,11 @@ pub(crate) async fn pump(
                 Ok(Some(ClientMessage::Disconnect)) => break 'speaking false,
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::debug!(user = %pods.user, because = error.because, "closing pod connection after protocol error");
+                    tracing::debug!(
+                        user = pods.user.user().username,
+                        because = error.because,
+                        "closing pod connection after protocol error"
+                    );
                     protocol.abort(error, &mut to);
                 }
             }

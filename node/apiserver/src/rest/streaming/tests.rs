@@ -36,22 +36,29 @@ impl Backend for EchoBackend {
         Arc::clone(crate::ResourceRegistry::builtin())
     }
 
-    fn handle(&self, _: &str, _: Request) -> BoxStream<'static, Response> {
+    fn handle(&self, _: &crate::Caller, _: Request) -> BoxStream<'static, Response> {
         stream::empty().boxed()
     }
 
-    fn write<'a>(&'a self, _: &'a str, write: &'a WriteRequest) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
+    fn write<'a>(
+        &'a self,
+        _: &'a crate::Caller,
+        write: &'a WriteRequest,
+    ) -> BoxFuture<'a, Result<WriteResult, StatusError>> {
         panic!("{write:?}")
     }
 
     fn connect(
         &self,
-        user: &str,
+        user: &crate::Caller,
         connect: Connect,
         mut input: BoxStream<'static, Result<Input, ApiError>>,
         output: mpsc::Sender<Response>,
     ) -> BoxFuture<'static, ()> {
-        assert_eq!((user, connect.namespace.as_str(), connect.pod.as_str()), ("ada", "shop", "web"));
+        assert_eq!(
+            (user.user().username.as_str(), connect.namespace.as_str(), connect.pod.as_str()),
+            ("ada", "shop", "web")
+        );
         let received = Arc::clone(&self.received);
         let relay = async move {
             let mut last = match &connect.purpose {
@@ -89,7 +96,7 @@ async fn upgrade_request(node: EchoBackend, what: &str, headers: &str) -> (Strin
     let (random, shutdown) = (Arc::new(ConstantRandom(0)), CancellationToken::new());
     let served = TaskTracker::new().spawn(serve(
         server,
-        "ada".into(),
+        crate::testing::client(),
         Arc::new(node),
         Arc::new(FakeClock::default()),
         random,

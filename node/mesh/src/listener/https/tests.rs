@@ -44,7 +44,7 @@ async fn call(to: &TestNode, who: Option<&Credentials>) -> (String, String) {
             Ok((user, mut stream)) => {
                 stream.write_all(b"hello").await.unwrap();
                 stream.shutdown().await.unwrap();
-                user.name
+                user.map_or_else(|| "anonymous".to_owned(), |user| user.subject.to_string())
             }
             Err(error) => chain(&error),
         }
@@ -64,14 +64,11 @@ async fn call(to: &TestNode, who: Option<&Credentials>) -> (String, String) {
 async fn user_is_accepted_and_others_get_tls_alert() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    assert_eq!(call(&n1, Some(&ada(&ca, 0))).await, ("ada".to_owned(), "hello".to_owned()));
+    assert_eq!(call(&n1, Some(&ada(&ca, 0))).await, ("user/ada".to_owned(), "hello".to_owned()));
+    assert_eq!(call(&n1, None).await, ("anonymous".to_owned(), "hello".to_owned()));
     let node = identity(&ca, 2).credentials;
     assert_eq!(call(&n1, Some(&node)).await.0, "node certificates are not accepted over HTTPS");
-    for (who, alert) in [
-        (Some(ada(&authority(2), 0)), "UnknownCA"),
-        (Some(ada(&ca, -400)), "CertificateExpired"),
-        (None, "CertificateRequired"),
-    ] {
+    for (who, alert) in [(Some(ada(&authority(2), 0)), "UnknownCA"), (Some(ada(&ca, -400)), "CertificateExpired")] {
         let (served, received) = call(&n1, who.as_ref()).await;
         assert!(served.starts_with("TLS handshake failed: "), "{served}");
         assert!(received.contains(alert), "{received}");
@@ -91,7 +88,11 @@ async fn renewed_certificate_applies_to_new_connections() {
 
 #[tokio::test]
 async fn expired_resolves_only_at_certificate_expiry() {
-    let user = HttpsUser { name: "ada".to_owned(), not_after: wall(), clock: Arc::new(FakeClock::default()) };
+    let user = HttpsUser {
+        subject: Subject::User("ada".to_owned()),
+        not_after: wall(),
+        clock: Arc::new(FakeClock::default()),
+    };
     with_timeout(user.expired()).await;
     let user = HttpsUser { not_after: days(1), ..user };
     assert_eq!(user.expired().now_or_never(), None);

@@ -94,3 +94,29 @@ fn ca_loads_from_parts_only_with_matching_key() {
     let mixed = ClusterAuthority::from_parts(ours.certificate().clone(), theirs.key().clone());
     assert!(matches!(mixed, Err(IdentityError::KeyMismatch)));
 }
+
+#[test]
+fn registered_user_never_has_the_administrator_form() {
+    let (ca, request) = (authority(1), PrivateKey::generate().unwrap().signing_request().unwrap());
+    let issue = |name, id| ca.issue_registered_user(&request, (name, id), wall(), &SeededRandom::new(1));
+    let subject = read_leaf(&issue("ada", "0f").unwrap()).unwrap().subject;
+    assert_eq!(subject.to_string(), "registered/ada/0f", "release 0.1 accepts only `node/` and `user/`");
+    assert!(issue("../user/ada", "0f").is_err() && issue("ada", "").is_err());
+}
+
+#[test]
+fn serving_certificate_identifies_no_caller() {
+    let issue = |name: &str| authority(1).issue_serving(&[name.to_owned()], wall(), &SeededRandom::new(1));
+    for name in ["10.0.0.1", "fd00::1", "api.example.org", "*.example.org"] {
+        assert!(read_leaf(&issue(name).unwrap().leaf).is_err(), "{name}");
+    }
+    assert_eq!(issue("a b").unwrap_err().to_string(), "`a b` is neither a DNS name nor an IP address");
+}
+
+#[test]
+fn token_signer_refuses_to_sign_a_certificate() {
+    let ca = authority(1);
+    let signer = ca.token_signer().unwrap();
+    assert_eq!(signer.sign(b"eyJhbGciOiJFUzI1NiJ9.e30").unwrap().len(), 64);
+    assert!(signer.sign(ca.certificate()).is_err());
+}

@@ -1,0 +1,202 @@
+//! Access control: authenticates, authorizes and audits user requests for both REST and QUIC.
+//!
+//! Decisions use this node's latest snapshot, so they need no quorum. Before it refuses a request,
+//! the node catches up with the leader, so that a new user or binding works on any node at once.
+//!
+//! Invariant: a user's request is authorized once, with the attributes that the user gave it,
+//! before it is turned into reads and writes.
+
+mod audit;
+pub(crate) mod authentication;
+pub(crate) mod request_attributes;
+mod revocation;
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use quorate_objects::{
+    identity::token::{Claims, TokenKey},
+    object::Object,
+    snapshot::Snapshot,
+};
+use quorate_proto::{
+    clock::Clock,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
+    random::Random,
+    rpc::ChangeKind,
+};
+
+pub(crate) use self::audit::AuditRecord;
+pub use self::audit::AuditSink;
+use self::{authentication::TokenCache, revocation::OpenStreams};
+use crate::{
+    authorization::{escalation, rbac},
+    backend::{Attributes, Caller, Credential, ObjectStore, User, UserInfo},
+};
+
+/// Time that a refused request waits for this node to catch up with the leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One node's authenticator, authorizer and auditor.
+pub struct AccessControl {
+    objects: Arc<dyn ObjectStore>,
+    key: Arc<dyn TokenKey>,
+    clock: Arc<dyn Clock>,
+    random: Arc<dyn Random>,
+    tokens: TokenCache,
+    streams: OpenStreams,
+    audit_sink: OnceLock<Arc<dyn AuditSink>>,
+}
+
+impl AccessControl {
+    pub(crate) fn new(
+        objects: Arc<dyn ObjectStore>,
+        key: Arc<dyn TokenKey>,
+        clock: Arc<dyn Clock>,
+        random: Arc<dyn Random>,
+    ) -> Self {
+        let (tokens, streams) = (TokenCache::default(), OpenStreams::default());
+        Self { objects, key, clock, random, tokens, streams, audit_sink: OnceLock::new() }
+    }
+
+    /// Sends audit events to `sink`. Only the first call has an effect.
+    pub fn enable_audit(&self, sink: Arc<dyn AuditSink>) {
+        self.audit_sink.get_or_init(|| sink);
+    }
+
+    /// Resolves a credential to the caller of one request.
+    ///
+    /// # Errors
+    /// Returns `Unauthorized` if the credential has been revoked.
+    pub async fn authenticate(&self, credential: Credential, source: Option<IpAddr>) -> Result<Caller, ApiError> {
+        self.authenticate_user(credential, source).await.map(Caller::from)
+    }
+
+    pub(crate) async fn authenticate_user(
+        &self,
+        credential: Credential,
+        source: Option<IpAddr>,
+    ) -> Result<User, ApiError> {
+        match self.identify(&credential).await {
+            Ok(info) => Ok(User::new(info, credential, source)),
+            Err(error) => {
+                let info =
+                    UserInfo { username: authentication::username(&credential).to_owned(), ..UserInfo::default() };
+                let user = Arc::new(User::new(info, credential, source));
+                self.audit(&user, &Attributes::default(), None).complete(Some(&error));
+                Err(error)
+            }
+        }
+    }
+
+    /// Returns the identity that a credential proves.
+    pub(crate) async fn identify(&self, credential: &Credential) -> Result<UserInfo, ApiError> {
+        self.decide(|snapshot| authentication::identify(credential, snapshot, self.clock.wall())).await
+    }
+
+    /// Checks the signature, expiry and audience of a token. Returns its credential and those of
+    /// `audiences` that it is valid for. Empty `audiences` select the API server.
+    pub(crate) fn verify_token(
+        &self,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<(Credential, Vec<String>), ApiError> {
+        let claims = self.tokens.verify(token, &*self.key)?;
+        let audiences = authentication::check_claims(&claims, audiences, &self.objects.latest(), self.clock.wall())?;
+        Ok((Credential::Token(claims), audiences))
+    }
+
+    /// Signs a token that is valid from now on.
+    pub(crate) fn issue_token(&self, claims: Claims, lifetime: Duration) -> Result<String, ApiError> {
+        claims.sign(&*self.key, self.random.uid(), self.clock.wall(), lifetime)
+    }
+
+    /// Returns the public key that verifies tokens.
+    pub(crate) fn public_key(&self) -> Result<Vec<u8>, ApiError> {
+        self.key.public_key()
+    }
+
+    /// Checks that RBAC allows a request.
+    pub(crate) async fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Result<(), ApiError> {
+        if user.is_administrator() {
+            return Ok(());
+        }
+        self.decide(|snapshot| rbac::check(user, attributes, snapshot)).await
+    }
+
+    /// Evaluates `decision` on the local snapshot. If it fails, evaluates it again on the state of
+    /// the leader, provided that the leader responds in time.
+    pub(crate) async fn decide<T>(&self, decision: impl Fn(&Snapshot) -> Result<T, ApiError>) -> Result<T, ApiError> {
+        let refusal = match decision(&self.objects.latest()) {
+            Ok(accepted) => return Ok(accepted),
+            Err(refusal) => refusal,
+        };
+        match tokio::time::timeout(CATCH_UP_TIMEOUT, self.objects.snapshot(ReadConsistency::Linearizable)).await {
+            Ok(Ok(snapshot)) => decision(&snapshot),
+            _ => Err(refusal),
+        }
+    }
+
+    /// Returns this node's latest snapshot.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        self.objects.latest()
+    }
+
+    /// Starts the audit record of a request. `uri` is that of a REST request.
+    pub(crate) fn audit(&self, user: &Arc<User>, attributes: &Attributes, uri: Option<&str>) -> AuditRecord {
+        AuditRecord::new(self.audit_sink.get(), user, attributes, uri, &self.clock, &self.random)
+    }
+
+    /// Completes when the caller's credential is revoked. Long-running requests end then.
+    pub fn revoked(&self, caller: &Caller) -> impl Future<Output = ApiError> + Send + use<> {
+        let credential = match caller {
+            Caller::User(user) => Some(&user.credential),
+            Caller::Node { .. } => None,
+        };
+        revocation::wait(self.streams.register(credential, |credential| self.check_current(credential)))
+    }
+
+    /// Ends the long-running requests whose credential is revoked in the latest snapshot. The node
+    /// calls this after the snapshot has changed.
+    pub fn end_revoked_streams(&self) {
+        self.streams.end_revoked(|credential| self.check_current(credential));
+    }
+
+    fn check_current(&self, credential: &Credential) -> Result<(), ApiError> {
+        authentication::identify(credential, &self.objects.latest(), self.clock.wall()).map(drop)
+    }
+
+    /// Applies the checks that depend on the outcome of a write, which was planned on `snapshot`:
+    /// an update that creates its object needs `create`, and roles and bindings must not escalate.
+    pub(crate) fn authorize_outcome(
+        &self,
+        caller: &Caller,
+        change: ChangeKind,
+        object: &Object,
+        snapshot: &Snapshot,
+    ) -> Result<(), ApiError> {
+        let Caller::User(user) = caller else { return Ok(()) };
+        // This snapshot is linearizable, so no write follows the revocation of its credential.
+        authentication::identify(&user.credential, snapshot, self.clock.wall())?;
+        if change == ChangeKind::Created {
+            user.created.get_or_init(|| object.name().to_owned());
+        }
+        if user.info.is_administrator() {
+            return Ok(());
+        }
+        let unauthorized = || ApiError::new(Reason::Internal, "failed to apply the write", "it was not authorized");
+        let attributes = user.authorized.as_ref().ok_or_else(unauthorized)?;
+        if change == ChangeKind::Created && attributes.verb != "create" {
+            rbac::check(&user.info, &Attributes { verb: "create".to_owned(), ..attributes.clone() }, snapshot)?;
+        }
+        let is_policy = escalation::policy_kind(object).is_some();
+        quorate_offload::offload_if(is_policy, || escalation::check(&user.info, object, snapshot))
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,164 @@
+//! Audit events, in the `audit.k8s.io/v1` format at the `Metadata` level.
+//!
+//! The policy is fixed. It records every refusal, every change, and every read that exposes
+//! secrets. It omits other reads and routine high-volume writes, which would rotate the rest away.
+//!
+//! Invariant: an event never contains a request body, a response body or a token.
+
+use std::sync::Arc;
+
+use quorate_proto::{
+    clock::{Clock, Timestamp},
+    error::{ApiError, Reason},
+    random::Random,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    backend::{Attributes, User},
+    errors::truncate,
+};
+
+/// Maximum number of characters of a request URI in an event.
+const MAX_URI_CHARS: usize = 1024;
+
+/// Maximum number of characters of a name in an event, which is that of a valid object name.
+const MAX_NAME_CHARS: usize = 253;
+
+/// The API groups and resources whose requests are recorded only if they are refused.
+const ROUTINE: [(&str, &str); 4] =
+    [("", "events"), ("events.k8s.io", "events"), ("coordination.k8s.io", "leases"), ("quorate.dev", "keys")];
+
+/// The destination of audit events.
+pub trait AuditSink: Send + Sync + 'static {
+    /// Accepts one event, a JSON object without line breaks. Must not block.
+    fn record(&self, event: String);
+}
+
+/// The audit record of a request in progress. It emits its event when it is dropped, so that a
+/// request is recorded even if its client disconnects before the outcome is known.
+#[derive(Default)]
+pub(crate) struct AuditRecord(Option<Box<Pending>>);
+
+struct Pending {
+    sink: Arc<dyn AuditSink>,
+    clock: Arc<dyn Clock>,
+    random: Arc<dyn Random>,
+    user: Arc<User>,
+    attributes: Attributes,
+    uri: Option<String>,
+    received: Timestamp,
+    code: Option<u16>,
+}
+
+impl AuditRecord {
+    pub(super) fn new(
+        sink: Option<&Arc<dyn AuditSink>>,
+        user: &Arc<User>,
+        attributes: &Attributes,
+        uri: Option<&str>,
+        clock: &Arc<dyn Clock>,
+        random: &Arc<dyn Random>,
+    ) -> Self {
+        let is_routine = user.authorized.is_some() && is_routine(attributes);
+        Self(sink.filter(|_| !is_routine).map(|sink| {
+            Box::new(Pending {
+                sink: Arc::clone(sink),
+                clock: Arc::clone(clock),
+                random: Arc::clone(random),
+                user: Arc::clone(user),
+                attributes: attributes.clone(),
+                uri: uri.map(|uri| uri.chars().take(MAX_URI_CHARS).collect()),
+                received: clock.wall(),
+                code: None,
+            })
+        }))
+    }
+
+    /// Records the outcome as an HTTP status code.
+    pub(crate) fn finish(mut self, code: u16) {
+        if let Some(pending) = &mut self.0 {
+            pending.code = Some(code);
+        }
+    }
+
+    /// Records the outcome as an error, or as success if there is none.
+    pub(crate) fn complete(self, error: Option<&ApiError>) {
+        self.finish(error.map_or(200, |error| status_code(error.reason)));
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.sink.record(self.event().to_string());
+    }
+}
+
+impl Pending {
+    fn event(&self) -> Value {
+        let User { info, impersonator, source, authorized, created, .. } = &*self.user;
+        let Attributes { verb, group, resource, subresource, namespace, name, path } = &self.attributes;
+        let decision = if authorized.is_some() { "allow" } else { "forbid" };
+        let mut event = json!({
+            "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": self.random.uid(),
+            "stage": if self.code.is_some() { "ResponseComplete" } else { "RequestReceived" },
+            "verb": truncate(verb), "user": **impersonator.as_ref().unwrap_or(info),
+            "requestReceivedTimestamp": format!("{:.6}", self.received),
+            "stageTimestamp": format!("{:.6}", self.clock.wall()),
+            "annotations": {"authorization.k8s.io/decision": decision},
+        });
+        let name = created.get().filter(|_| name.is_empty()).unwrap_or(name);
+        let fields = [
+            ("apiGroup", group),
+            ("resource", resource),
+            ("subresource", subresource),
+            ("namespace", namespace),
+            ("name", name),
+        ];
+        let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+        let object: Value =
+            fields.map(|(field, value)| (field, value.chars().take(MAX_NAME_CHARS).collect::<String>())).collect();
+        let optional = [
+            ("requestURI", self.uri.as_deref().map(Value::from)),
+            ("impersonatedUser", impersonator.as_ref().map(|_| json!(**info))),
+            ("sourceIPs", source.map(|address| json!([address]))),
+            ("objectRef", (path.is_none() && !resource.is_empty()).then_some(object)),
+            ("responseStatus", self.code.map(|code| json!({"code": code}))),
+        ];
+        for (field, value) in optional {
+            if let Some(value) = value {
+                event[field] = value;
+            }
+        }
+        event
+    }
+}
+
+/// Returns whether an allowed request is left out of the log.
+fn is_routine(Attributes { verb, group, resource, subresource, path, .. }: &Attributes) -> bool {
+    let is_read = matches!(verb.as_str(), "get" | "list" | "watch");
+    let is_sensitive = group.is_empty() && (resource == "secrets" || subresource == "proxy");
+    let is_review = matches!(group.as_str(), "authentication.k8s.io" | "authorization.k8s.io");
+    // The request that imports an uploaded image is recorded, but not each chunk.
+    let is_upload = group == "quorate.dev" && subresource == "upload";
+    path.is_some() || is_read && !is_sensitive || is_review || is_upload || ROUTINE.contains(&(group, resource))
+}
+
+/// Returns the HTTP status code that corresponds to an error of a QUIC request.
+const fn status_code(reason: Reason) -> u16 {
+    match reason {
+        Reason::BadRequest => 400,
+        Reason::Unauthorized => 401,
+        Reason::Forbidden => 403,
+        Reason::NotFound => 404,
+        Reason::AlreadyExists | Reason::Conflict => 409,
+        Reason::Expired => 410,
+        Reason::TooLarge => 413,
+        Reason::Invalid => 422,
+        Reason::TooManyRequests => 429,
+        Reason::Internal => 500,
+        Reason::Unavailable => 503,
+        Reason::Timeout => 504,
+        Reason::StorageFull => 507,
+    }
+}

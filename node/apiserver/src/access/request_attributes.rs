@@ -1,0 +1,177 @@
+//! Maps QUIC requests to the attributes of the equivalent REST requests.
+//!
+//! Requests without a Kubernetes equivalent are resources in the API group `quorate.dev`.
+//!
+//! Invariant: the matches here have no wildcard arm, so a new request does not compile until it
+//! has attributes.
+
+use quorate_objects::{
+    kinds::{Kind, NAMESPACES, NODES, PODS, Registry},
+    meta::selector::FieldSelector,
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::txn::{Command, Document},
+    rpc::{
+        Logs, Reference, Request, Selection,
+        image::ImageRequest,
+        kv::KvRequest,
+        streaming::{Connect, StreamKind},
+        user::UserRequest,
+        write::{WriteOperation, WriteRequest},
+    },
+};
+use serde::Deserialize;
+
+use crate::{
+    backend::Attributes,
+    errors::{ErrorSubject, Verb, unknown_kind},
+    pipeline::decode,
+};
+
+/// The API group of Quorate's own resources.
+pub(crate) const GROUP: &str = "quorate.dev";
+
+/// Returns the attributes of a request, or `None` if it needs no permission. Requests that only
+/// nodes may send are refused elsewhere.
+pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<Attributes>, ApiError> {
+    let own = |verb, resource| Attributes::new(verb, GROUP, resource);
+    Ok(Some(match request {
+        // Every user may find the nodes and renew the certificate that the user presents.
+        Request::Endpoints | Request::Certify { .. } | Request::Heartbeat { .. } | Request::Report { .. } => {
+            return Ok(None);
+        }
+        Request::Get { object, .. } => referenced("get", "", object, kinds)?,
+        Request::List(selection) => {
+            // The CLI gets the table row of one object with a list.
+            let list = selected("list", selection, kinds)?;
+            if list.name.is_empty() { list } else { Attributes { verb: "get".to_owned(), ..list } }
+        }
+        Request::Watch(selection) | Request::WatchFrom { selection, .. } => selected("watch", selection, kinds)?,
+        Request::Write(WriteRequest { operation, request: _, field_manager: _, dry_run: _ }) => {
+            written(operation, kinds)?
+        }
+        Request::Apply { object, .. } => submitted("patch", object, kinds)?,
+        Request::Create { object, .. } => submitted("create", object, kinds)?,
+        Request::Replace { object, .. } => submitted("update", object, kinds)?,
+        Request::Patch { object, .. } => referenced("patch", "", object, kinds)?,
+        Request::Delete { object, .. } => referenced("delete", "", object, kinds)?,
+        Request::Evict { object, .. } => referenced("create", "eviction", object, kinds)?,
+        Request::Scale { object, .. } => referenced("patch", "scale", object, kinds)?,
+        Request::Leave { node, .. } => on_object("delete", &NODES, "", "", node),
+        Request::Logs(Logs { namespace, pod, .. }) | Request::LogsSince { logs: Logs { namespace, pod, .. }, .. } => {
+            on_object("get", &PODS, "log", namespace, pod)
+        }
+        Request::Connect(Connect { namespace, pod, purpose, .. }) => {
+            let subresource = match purpose {
+                StreamKind::Exec { .. } | StreamKind::Read { .. } | StreamKind::Write { .. } => "exec",
+                StreamKind::Attach { .. } => "attach",
+                StreamKind::Port(_) => "portforward",
+            };
+            on_object("create", &PODS, subresource, namespace, pod)
+        }
+        Request::Reasons { object, .. } => Attributes::new("get", object.group(), object.resource())
+            .on(object.namespace().unwrap_or_default(), object.name()),
+        Request::Usage { .. } => Attributes::new("list", "metrics.k8s.io", "pods"),
+        Request::Status | Request::Overview { .. } => own("get", "clusters/status"),
+        Request::CreateToken { .. } => own("create", "jointokens"),
+        Request::ListTokens => own("list", "jointokens"),
+        Request::RevokeToken { id, .. } => own("delete", "jointokens").on("", id),
+        // Not `get`, so that a role that may read everything cannot copy the store.
+        Request::Backup { .. } => own("create", "backups"),
+        Request::Store(request) => match request {
+            KvRequest::Query { .. } | KvRequest::TimeToLive(_) | KvRequest::Leases => own("get", "keys"),
+            KvRequest::Watch(_) => own("watch", "keys"),
+            // Compaction also discards the history of objects.
+            KvRequest::Execute(Command::Compact { .. }) => own("create", "compactions"),
+            KvRequest::Execute(
+                Command::Apply { .. } | Command::Conditional { .. } | Command::Grant { .. } | Command::Revoke { .. },
+            )
+            | KvRequest::KeepAlive(_) => own("update", "keys"),
+        },
+        Request::Image(request) => match request {
+            ImageRequest::List => own("list", "images"),
+            ImageRequest::Upload { .. } => own("create", "images/upload"),
+            ImageRequest::Load { .. } | ImageRequest::Fetch { .. } => own("create", "images"),
+            ImageRequest::Remove { name, .. } => own("delete", "images").on("", name),
+        },
+        Request::User(request) => match request {
+            UserRequest::Add(user) => own("create", "users").on("", &user.name),
+            UserRequest::List => own("list", "users"),
+            UserRequest::Revoke { name, .. } => own("delete", "users").on("", name),
+        },
+    }))
+}
+
+/// Returns the name that a field selector restricts a list or watch to, or an empty string.
+pub(crate) fn selected_name(field_selector: &str) -> String {
+    let selector = FieldSelector::parse(field_selector).unwrap_or_default();
+    selector.required_value("metadata.name").unwrap_or_default().to_owned()
+}
+
+fn written(operation: &WriteOperation, kinds: &Registry) -> Result<Attributes, ApiError> {
+    match operation {
+        WriteOperation::Create(object) => submitted("create", object, kinds),
+        WriteOperation::Replace(object) => submitted("update", object, kinds),
+        WriteOperation::Apply(object) => submitted("patch", object, kinds),
+        WriteOperation::Patch(object, _) => referenced("patch", "", object, kinds),
+        WriteOperation::Delete(object, _) => referenced("delete", "", object, kinds),
+        WriteOperation::Evict(object, _) => referenced("create", "eviction", object, kinds),
+        WriteOperation::Scale(object, _) => referenced("patch", "scale", object, kinds),
+        WriteOperation::Leave(node) => Ok(on_object("delete", &NODES, "", "", node)),
+    }
+}
+
+fn selected(verb: &str, selection: &Selection, kinds: &Registry) -> Result<Attributes, ApiError> {
+    let kind = decode::resolve_kind(Verb::Read, &selection.kind, kinds)?;
+    let namespace = selection.namespace.as_deref().unwrap_or_default();
+    Ok(on_object(verb, kind, "", namespace, &selected_name(&selection.fields)))
+}
+
+fn referenced(verb: &str, subresource: &str, object: &Reference, kinds: &Registry) -> Result<Attributes, ApiError> {
+    let kind = decode::resolve_kind(Verb::Read, &object.kind, kinds)?;
+    Ok(on_object(verb, kind, subresource, object.namespace.as_deref().unwrap_or("default"), &object.name))
+}
+
+/// The fields of a document that identify its object. A duplicate or mistyped field is an error, so
+/// the write pipeline cannot read another identity from the same document.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Identity {
+    api_version: String,
+    kind: String,
+    metadata: Names,
+}
+
+#[derive(Deserialize)]
+struct Names {
+    name: Option<String>,
+    namespace: Option<String>,
+}
+
+fn submitted(verb: &str, document: &Document, kinds: &Registry) -> Result<Attributes, ApiError> {
+    let subject = ErrorSubject::unknown(Verb::Apply);
+    let Identity { api_version, kind, metadata } = serde_json::from_slice(&document.0)
+        .map_err(|error| subject.error(Reason::BadRequest, format!("failed to identify the object: {error}")))?;
+    let older = || kinds.served_versions().find(|served| served.kind == kind && served.api_version() == api_version);
+    let kind =
+        kinds.by_type_meta(&api_version, &kind).or_else(older).ok_or_else(|| unknown_kind(&subject, &kind, kinds))?;
+    let namespace = metadata.namespace.filter(|namespace| !namespace.is_empty());
+    // As in REST, where the path of a create has no name, `resourceNames` cannot allow a create.
+    let name = metadata.name.filter(|_| verb != "create").unwrap_or_default();
+    Ok(on_object(verb, kind, "", namespace.as_deref().unwrap_or("default"), &name))
+}
+
+/// Returns the attributes of a request for objects of a kind. As in Kubernetes, a Namespace counts
+/// as being in itself.
+fn on_object(verb: &str, kind: &Kind, subresource: &str, namespace: &str, name: &str) -> Attributes {
+    let namespace = match kind.namespaced {
+        true => namespace,
+        false if kind == &NAMESPACES && verb != "watch" => name,
+        false => "",
+    };
+    Attributes {
+        subresource: subresource.to_owned(),
+        ..Attributes::new(verb, &kind.group, &kind.plural).on(namespace, name)
+    }
+}

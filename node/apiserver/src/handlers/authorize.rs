@@ -1,0 +1,83 @@
+//! Applies access control to the requests that the REST layer has not authorized.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, stream};
+use quorate_proto::{
+    error::ApiError,
+    rpc::{Request, Response, kv::KvRequest},
+};
+
+use crate::{
+    access::{AuditRecord, request_attributes::attributes},
+    backend::{Attributes, Caller, User},
+    handlers::{ResponseStream, Shared},
+};
+
+impl Shared {
+    /// Authorizes, executes and audits a request.
+    pub(super) async fn serve(self: Arc<Self>, caller: Caller, request: Request) -> Result<ResponseStream, ApiError> {
+        let revoked =
+            (caller.authorized().is_none() && is_long_running(&request)).then(|| self.access.revoked(&caller));
+        let (caller, audit) = self.authorize(caller, &request).await?;
+        let responses = self.dispatch_idempotent(caller, request).await;
+        audit.complete(responses.as_ref().err());
+        let responses = responses?;
+        Ok(match revoked {
+            Some(revoked) => end_with_error(responses, revoked),
+            None => responses,
+        })
+    }
+
+    /// Authorizes a user's request. Returns the caller to execute it as, and its audit record.
+    pub(super) async fn authorize(&self, caller: Caller, request: &Request) -> Result<(Caller, AuditRecord), ApiError> {
+        let user = match &caller {
+            Caller::User(user) if user.authorized.is_none() => user,
+            _ => return Ok((caller, AuditRecord::default())),
+        };
+        let resolve = || attributes(request, self.registry().kinds());
+        let attributes = match resolve() {
+            // The handler has the better message for a request that names no valid object.
+            Err(_) if user.info.is_administrator() => Some(Attributes::default()),
+            // This node may not know a new kind yet.
+            Err(_) => self.access.decide(|_| resolve()).await?,
+            Ok(attributes) => attributes,
+        };
+        let Some(attributes) = attributes else { return Ok((caller, AuditRecord::default())) };
+        if let Err(error) = self.access.authorize(&user.info, &attributes).await {
+            self.access.audit(user, &attributes, None).complete(Some(&error));
+            return Err(error);
+        }
+        let user = Arc::new(User { authorized: Some(attributes), ..User::clone(user) });
+        let audit = user.authorized.as_ref().map(|attributes| self.access.audit(&user, attributes, None));
+        Ok((Caller::User(user), audit.unwrap_or_default()))
+    }
+}
+
+const fn is_long_running(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Watch(_)
+            | Request::WatchFrom { .. }
+            | Request::Logs(_)
+            | Request::LogsSince { .. }
+            | Request::Backup { .. }
+            | Request::Store(KvRequest::Watch(_))
+    )
+}
+
+/// Ends a stream early with the error that `failure` completes with.
+fn end_with_error(
+    responses: ResponseStream,
+    failure: impl Future<Output = ApiError> + Send + 'static,
+) -> ResponseStream {
+    stream::unfold(Some((responses, Box::pin(failure))), |state| async move {
+        let (mut responses, mut failure) = state?;
+        tokio::select! {
+            biased;
+            error = &mut failure => Some((Response::Error(error), None)),
+            response = responses.next() => Some((response?, Some((responses, failure)))),
+        }
+    })
+    .boxed()
+}

@@ -1,0 +1,269 @@
+//! User management: registration, revocation and certificate renewal.
+//!
+//! A User object holds a user's groups and the credential ID of the user's certificates. Revocation
+//! removes the ID and keeps the object, because an administrator's certificate is valid while no
+//! object has its name.
+//!
+//! Invariant: a user and the binding of the user's role are created and removed in one transaction.
+
+use std::collections::BTreeMap;
+
+use quorate_objects::{
+    identity::{self, MASTERS, default_policy::reference},
+    kinds::{CLUSTERROLEBINDINGS, CLUSTERROLES, Kind, NAMESPACES, ROLEBINDINGS, USERS},
+    object::Object,
+    snapshot::Snapshot,
+};
+use quorate_proto::{
+    clock::rfc3339,
+    error::{ApiError, Reason},
+    ids::RequestId,
+    kv::{
+        key::Key,
+        query::ReadConsistency,
+        txn::{Outcome, Txn},
+    },
+    rpc::{
+        Response, Table, TableColumn, TableRow,
+        user::{NewUser, UserRequest},
+    },
+};
+use serde_json::{Value, json};
+
+use crate::{
+    access::authentication::{credential_id, registered_user, unauthorized},
+    authorization::{escalation, rbac},
+    backend::{Attributes, Caller, Credential, UserInfo},
+    errors::{contention_error, truncate},
+    handlers::{Shared, idempotency::attempt_id},
+};
+
+/// The name in the certificates that a node's local socket issues.
+const ROOT: &str = "root";
+
+/// The names of the administrators that exist without a User object. `quorate init` issues the
+/// certificate of `admin`.
+const BUILT_IN: [&str; 2] = ["admin", ROOT];
+
+/// Maximum number of attempts of a transaction that conflicts with concurrent writes.
+const MAX_ATTEMPTS: u32 = 16;
+
+/// Maximum length of a group name in bytes.
+const MAX_GROUP_LENGTH: usize = 253;
+
+impl Shared {
+    /// Handles an authorized user management request.
+    pub(super) async fn manage_users(&self, caller: &Caller, request: UserRequest) -> Result<Response, ApiError> {
+        match request {
+            UserRequest::Add(user) => {
+                let what = format!("failed to add user `{}`", truncate(&user.name));
+                let id = credential_id_of(user.request);
+                // Issuing validates the name. The certificate is useless until the object is stored.
+                let (leaf, authority) = self.cluster.certify(&user.name, Some(&id), &user.signing_request)?;
+                let plan = |snapshot: &Snapshot| self.plan_add(&what, &caller.user(), &user, snapshot);
+                self.commit(&what, user.request, plan).await?;
+                Ok(Response::Certified { leaf, authority })
+            }
+            UserRequest::List => {
+                Ok(Response::Table(list(&*self.objects.snapshot(ReadConsistency::Linearizable).await?)))
+            }
+            UserRequest::Revoke { request, name } => {
+                let what = format!("failed to revoke user `{}`", truncate(&name));
+                self.commit(&what, request, |snapshot| self.plan_revoke(&what, &name, snapshot)).await?;
+                Ok(Response::Done)
+            }
+        }
+    }
+
+    /// Issues a certificate that is equivalent to the caller's credential, and is revoked with it.
+    pub(super) async fn renew_certificate(
+        &self,
+        caller: &Caller,
+        signing_request: &[u8],
+    ) -> Result<Response, ApiError> {
+        let credential = match caller {
+            Caller::User(user) => &user.credential,
+            Caller::Node { .. } => &Credential::Anonymous,
+        };
+        let (name, id) = match credential {
+            Credential::Administrator(name) => (name, None),
+            Credential::Registered { name, id } => (name, Some(id.clone())),
+            Credential::Local(name) => (name, self.local_credential_id(name).await?),
+            Credential::Anonymous | Credential::Token(_) => {
+                return Err(unauthorized("only a client certificate can be renewed"));
+            }
+        };
+        let (leaf, authority) = self.cluster.certify(name, id.as_deref(), signing_request)?;
+        Ok(Response::Certified { leaf, authority })
+    }
+
+    /// Returns the credential ID for a certificate that the local socket issues. If such
+    /// certificates have been revoked, registers a new ID, so that root on a node is never locked out.
+    async fn local_credential_id(&self, name: &str) -> Result<Option<String>, ApiError> {
+        let snapshot = self.objects.latest();
+        let Some(stored) = snapshot.find(&USERS, None, name) else { return Ok(None) };
+        if let Some(id) = credential_id(&stored.object) {
+            return Ok(Some(id.to_owned()));
+        }
+        let (what, request) = ("failed to issue a certificate", self.random.request_id());
+        let id = credential_id_of(request);
+        let spec = json!({"credentialID": id, "groups": [MASTERS]});
+        self.commit(what, request, |snapshot| self.put_user(what, name, &spec, snapshot)).await?;
+        Ok(Some(id))
+    }
+
+    fn plan_add(&self, what: &str, caller: &UserInfo, user: &NewUser, snapshot: &Snapshot) -> Result<Txn, ApiError> {
+        let NewUser { request, name, groups, role, namespace, .. } = user;
+        let refuse = |reason, because: String| Err(ApiError::new(reason, what, because));
+        if groups.iter().any(|group| group.is_empty() || group.len() > MAX_GROUP_LENGTH) {
+            return refuse(Reason::Invalid, format!("a group name must have 1 to {MAX_GROUP_LENGTH} bytes"));
+        }
+        if name == ROOT {
+            return refuse(Reason::Invalid, "the name is reserved for certificates from a node's socket".to_owned());
+        }
+        // The certificate carries all permissions that are bound to this name and these groups.
+        for (resource, subject) in groups.iter().map(|group| ("groups", group)).chain([("users", name)]) {
+            rbac::check(caller, &Attributes::new("impersonate", "", resource).on("", subject), snapshot)?;
+        }
+        let id = credential_id_of(*request);
+        let stored = snapshot.find(&USERS, None, name);
+        match stored.map(|stored| credential_id(&stored.object)) {
+            Some(Some(current)) if current == id => return Ok(Txn::new()),
+            Some(None) => {}
+            None if !BUILT_IN.contains(&name.as_str()) => {}
+            _ => {
+                return refuse(Reason::AlreadyExists, "the user already exists".to_owned()).map_err(|error| {
+                    error.hint(format!("to replace the user's certificate, run `quorate user revoke {name}` first"))
+                });
+            }
+        }
+        let mut spec = json!({"credentialID": id, "groups": groups});
+        let Some(role) = role else { return self.put_user(what, name, &spec, snapshot) };
+        let kind = if namespace.is_some() { &ROLEBINDINGS } else { &CLUSTERROLEBINDINGS };
+        spec["binding"] = json!(kind.key(namespace.as_deref(), &binding_name(name)).ok());
+        let mut txn = self.put_user(what, name, &spec, snapshot)?;
+        if snapshot.find(&CLUSTERROLES, None, role).is_none() {
+            return refuse(Reason::NotFound, format!("clusterrole `{}` not found", truncate(role)))
+                .map_err(|error| error.hint("`quorate get clusterroles` lists the roles"));
+        }
+        let mut binding = self.new_object(what, kind, &binding_name(name))?;
+        if let Some(namespace) = namespace {
+            let found = snapshot.find(&NAMESPACES, None, namespace).filter(|found| !found.object.is_terminating());
+            let Some(found) = found else {
+                return refuse(Reason::NotFound, format!("namespace `{}` not found", truncate(namespace)));
+            };
+            txn = txn.expect(found.key.clone(), Some(found.modified));
+            binding.set(&["metadata", "namespace"], namespace.as_str());
+        }
+        binding.set(&["roleRef"], reference(&CLUSTERROLES.kind, role));
+        binding.set(&["subjects"], vec![reference("User", name)]);
+        let create =
+            Attributes::new("create", &kind.group, &kind.plural).on(namespace.as_deref().unwrap_or_default(), "");
+        rbac::check(caller, &create, snapshot)?;
+        escalation::check(caller, &binding, snapshot)?;
+        put(what, kind, &binding, snapshot, txn)
+    }
+
+    fn plan_revoke(&self, what: &str, name: &str, snapshot: &Snapshot) -> Result<Txn, ApiError> {
+        match snapshot.find(&USERS, None, name) {
+            Some(stored) if credential_id(&stored.object).is_none() => return Ok(Txn::new()),
+            None if !BUILT_IN.contains(&name) => {
+                return Err(
+                    ApiError::new(Reason::NotFound, what, "user not found").hint("`quorate user list` lists the users")
+                );
+            }
+            _ => {}
+        }
+        let txn = self.put_user(what, name, &json!({}), snapshot)?;
+        let binding = snapshot.find(&USERS, None, name).and_then(|user| user.object.text(&["spec", "binding"]));
+        // Deleted without a compare, so that a user who may edit the binding cannot delay the revocation.
+        Ok(binding.and_then(|key| Key::parse(key).ok()).into_iter().fold(txn, Txn::delete))
+    }
+
+    /// Plans the creation or replacement of a User object.
+    fn put_user(&self, what: &str, name: &str, spec: &Value, snapshot: &Snapshot) -> Result<Txn, ApiError> {
+        if let Some(node) = identity::node_without_rbac(snapshot) {
+            let because = format!("node `{node}` runs release 0.1, which enforces neither roles nor revocations");
+            return Err(ApiError::new(Reason::Invalid, what, because).hint("upgrade all nodes first"));
+        }
+        let mut user = self.new_object(what, &USERS, name)?;
+        user.set(&["spec"], spec.clone());
+        put(what, &USERS, &user, snapshot, Txn::new())
+    }
+
+    fn new_object(&self, what: &str, kind: &Kind, name: &str) -> Result<Object, ApiError> {
+        let metadata = json!({"name": name, "uid": self.random.uid(), "creationTimestamp": rfc3339(self.clock.wall())});
+        Object::from_value(json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata}))
+            .map_err(|error| ApiError::new(Reason::Invalid, what, error.to_string()))
+    }
+
+    /// Plans and proposes a transaction, replanning while it conflicts. Returns once this node's
+    /// snapshot contains it.
+    async fn commit(
+        &self,
+        what: &str,
+        request: RequestId,
+        plan: impl Fn(&Snapshot) -> Result<Txn, ApiError>,
+    ) -> Result<(), ApiError> {
+        let mut attempt = 0;
+        loop {
+            let txn = plan(&*self.objects.snapshot(ReadConsistency::Linearizable).await?)?;
+            if txn.writes.is_empty() {
+                return Ok(());
+            }
+            match self.objects.propose(attempt_id(request, attempt), txn).await? {
+                Outcome::Applied(revision) => {
+                    return self.objects.snapshot(ReadConsistency::AtLeast(revision)).await.map(drop);
+                }
+                Outcome::Stale(_) if attempt + 1 < MAX_ATTEMPTS => attempt += 1,
+                Outcome::Stale(key) => return Err(contention_error(what, &key, MAX_ATTEMPTS)),
+            }
+        }
+    }
+}
+
+/// Adds the creation or replacement of an object to a transaction.
+fn put(what: &str, kind: &Kind, object: &Object, snapshot: &Snapshot, txn: Txn) -> Result<Txn, ApiError> {
+    let key = kind.key(object.namespace(), object.name());
+    let key = key.map_err(|error| ApiError::new(Reason::Invalid, what, error.to_string()))?;
+    Ok(match snapshot.get(&key) {
+        Some(stored) => txn.update(key, stored.modified, object.to_document()),
+        None => txn.create(key, object.to_document()),
+    })
+}
+
+/// Derives a credential ID from the request ID, so that a retry issues an equivalent certificate.
+fn credential_id_of(request: RequestId) -> String {
+    format!("{:032x}", request.0)
+}
+
+fn binding_name(user: &str) -> String {
+    format!("quorate:user:{user}")
+}
+
+/// Lists the users with their groups, and the roles that are bound to their names.
+fn list(snapshot: &Snapshot) -> Table {
+    let mut users: BTreeMap<&str, _> = BUILT_IN.map(|name| (name, Some(UserInfo::administrator(name)))).into();
+    for user in snapshot.list(&USERS).map(|stored| &stored.object) {
+        users.insert(user.name(), credential_id(user).map(|_| registered_user(user)));
+    }
+    let row = |(name, user): (&str, Option<UserInfo>)| {
+        let by_name = UserInfo { username: name.to_owned(), ..UserInfo::default() };
+        let bindings = snapshot.list(&CLUSTERROLEBINDINGS).chain(snapshot.list(&ROLEBINDINGS));
+        let roles = bindings.map(|stored| &stored.object).filter(|binding| rbac::binds(binding, &by_name));
+        let roles = roles.map(|binding| {
+            let role = binding.text(&["roleRef", "name"]).unwrap_or_default();
+            binding.namespace().map_or_else(|| role.to_owned(), |namespace| format!("{namespace}/{role}"))
+        });
+        let status = if user.is_some() { "Active" } else { "Revoked" };
+        let groups = user.into_iter().flat_map(|user| user.groups).filter(|group| group != identity::AUTHENTICATED);
+        let cells = vec![name.to_owned(), status.to_owned(), join(groups), join(roles)];
+        TableRow { namespace: String::new(), name: name.to_owned(), cells }
+    };
+    let columns = ["NAME", "STATUS", "GROUPS", "ROLES"].map(|name| TableColumn { name: name.to_owned(), wide: false });
+    Table { columns: columns.into(), rows: users.into_iter().map(row).collect() }
+}
+
+fn join(items: impl Iterator<Item = String>) -> String {
+    Some(items.collect::<Vec<_>>().join(",")).filter(|text| !text.is_empty()).unwrap_or_else(|| "<none>".to_owned())
+}

@@ -1,0 +1,257 @@
+//! The access control filter of the REST layer: authentication, impersonation, authorization and
+//! audit.
+//!
+//! Invariant: a request is authorized from its method, path and query before it is routed, so a
+//! route cannot be served without authorization, and a refusal does not reveal whether it exists.
+
+use std::{net::IpAddr, sync::Arc};
+
+use data_encoding::BASE64URL_NOPAD;
+use futures_util::StreamExt as _;
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use hyper::{
+    HeaderMap, Method, Request as HttpRequest, Uri,
+    body::Incoming,
+    header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL},
+};
+use quorate_objects::identity::{AUTHENTICATED, UNAUTHENTICATED, parse_service_account_user};
+use quorate_proto::error::ApiError;
+use url::form_urlencoded;
+
+use crate::{
+    access::{
+        AccessControl,
+        authentication::{ANONYMOUS, service_account_groups, unauthorized},
+        request_attributes::selected_name,
+    },
+    backend::{Attributes, Caller, Credential, User, UserInfo},
+    rest::{
+        handler::RestHandler,
+        query::Query,
+        response::{self, Reply},
+        status::HttpError,
+    },
+};
+
+/// The paths that need no credentials.
+const PUBLIC_PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
+
+/// The prefix of the WebSocket subprotocol in which a browser sends its bearer token.
+const TOKEN_SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
+
+/// The client of one HTTPS connection.
+#[derive(Clone)]
+pub struct Client {
+    /// Authenticates and authorizes the client's requests.
+    pub access: Arc<AccessControl>,
+    /// The client certificate. It takes precedence over a bearer token.
+    pub certificate: Option<Credential>,
+    /// The client's address.
+    pub address: Option<IpAddr>,
+}
+
+impl RestHandler {
+    /// Authenticates and authorizes a request, and handles it as its user.
+    pub(crate) async fn authorize_and_handle(&self, request: HttpRequest<Incoming>) -> Reply {
+        let access = &self.client.access;
+        let (user, attributes) = match self.client.admit(request.method(), request.uri(), request.headers()).await {
+            Ok(admitted) => admitted,
+            Err(failure) => return response::error_status(&failure),
+        };
+        let audit = access.audit(&user, &attributes, Some(path_and_query(request.uri())));
+        let handler = Self { user: Caller::User(user), ..self.clone() };
+        let is_long_running = attributes.verb == "watch" || matches!(&*attributes.subresource, "log" | "proxy");
+        let revoked = is_long_running.then(|| access.revoked(&handler.user));
+        let reply = handler.handle(request).await;
+        audit.finish(reply.status().as_u16());
+        match revoked {
+            Some(revoked) => {
+                reply.map(|body| StreamBody::new(BodyStream::new(body).take_until(revoked)).boxed_unsync())
+            }
+            None => reply,
+        }
+    }
+}
+
+impl Client {
+    /// Returns the user that a request is authorized for, and the request's attributes.
+    async fn admit(
+        &self,
+        method: &Method,
+        uri: &Uri,
+        headers: &HeaderMap,
+    ) -> Result<(Arc<User>, Attributes), HttpError> {
+        let credential = match (&self.certificate, bearer_token(headers)) {
+            (Some(certificate), _) => certificate.clone(),
+            (None, Some(token)) => self.access.verify_token(&token, &[])?.0,
+            (None, None) => Credential::Anonymous,
+        };
+        let mut user = self.access.authenticate_user(credential, self.address).await?;
+        let attributes = attributes(method, uri)?;
+        let is_public = attributes.verb == "get" && PUBLIC_PATHS.contains(&uri.path().trim_end_matches('/'));
+        if user.credential == Credential::Anonymous {
+            if !is_public {
+                let error = unauthorized("the request has neither a client certificate nor a bearer token");
+                return Err(error.hint("`quorate kubeconfig` prints credentials for `kubectl`").into());
+            }
+        } else {
+            let impersonation = impersonation(headers)?;
+            if let Err(error) = self.authorize(&mut user, impersonation, &attributes, is_public).await {
+                self.access.audit(&Arc::new(user), &attributes, Some(path_and_query(uri))).complete(Some(&error));
+                return Err(error.into());
+            }
+        }
+        Ok((Arc::new(User { authorized: Some(attributes.clone()), ..user }), attributes))
+    }
+
+    /// Switches `user` to the impersonated identity, if any, and authorizes the request for it.
+    async fn authorize(
+        &self,
+        user: &mut User,
+        impersonation: Option<(UserInfo, Vec<Attributes>)>,
+        attributes: &Attributes,
+        is_public: bool,
+    ) -> Result<(), ApiError> {
+        if let Some((impersonated, permissions)) = impersonation {
+            for permission in &permissions {
+                self.access.authorize(&user.info, permission).await?;
+            }
+            user.impersonator = Some(std::mem::replace(&mut user.info, Arc::new(impersonated)));
+        }
+        if is_public { Ok(()) } else { self.access.authorize(&user.info, attributes).await }
+    }
+}
+
+fn path_and_query(uri: &Uri) -> &str {
+    uri.path_and_query().map_or("", |target| target.as_str())
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<String> {
+    if let Some(header) = headers.get(AUTHORIZATION) {
+        let (scheme, token) = header.to_str().ok()?.trim().split_once(' ')?;
+        return scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned());
+    }
+    let protocols = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|header| header.to_str().ok());
+    let encoded =
+        protocols.flat_map(|list| list.split(',')).find_map(|name| name.trim().strip_prefix(TOKEN_SUBPROTOCOL))?;
+    String::from_utf8(BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?).ok()
+}
+
+/// Parses the `Impersonate-*` headers. Returns the identity and the permissions needed to assume it.
+fn impersonation(headers: &HeaderMap) -> Result<Option<(UserInfo, Vec<Attributes>)>, HttpError> {
+    let (mut user, mut permissions) = (UserInfo::default(), Vec::new());
+    let impersonate = |group, resource: &str| Attributes::new("impersonate", group, resource);
+    for (header, value) in headers {
+        let Some(field) = header.as_str().strip_prefix("impersonate-") else { continue };
+        let value = header_text(value)?;
+        permissions.push(match (field, field.strip_prefix("extra-")) {
+            ("user", _) => {
+                value.clone_into(&mut user.username);
+                match parse_service_account_user(value) {
+                    Some((namespace, name)) => impersonate("", "serviceaccounts").on(namespace, name),
+                    None => impersonate("", "users").on("", value),
+                }
+            }
+            ("group", _) => {
+                user.groups.push(value.to_owned());
+                impersonate("", "groups").on("", value)
+            }
+            ("uid", _) => {
+                value.clone_into(&mut user.uid);
+                impersonate("authentication.k8s.io", "uids").on("", value)
+            }
+            (_, Some(key)) => {
+                let key = percent_decode(key);
+                let permission = impersonate("authentication.k8s.io", &format!("userextras/{key}")).on("", value);
+                user.extra.entry(key).or_default().push(value.to_owned());
+                permission
+            }
+            _ => return Err(HttpError::bad_request(format!("unknown impersonation header `{header}`"))),
+        });
+    }
+    if permissions.is_empty() {
+        return Ok(None);
+    }
+    if user.username.is_empty() {
+        return Err(HttpError::bad_request("impersonation requires the `Impersonate-User` header"));
+    }
+    if let Some((namespace, _)) = parse_service_account_user(&user.username).filter(|_| user.groups.is_empty()) {
+        user.groups = service_account_groups(namespace).into();
+    }
+    if !user.is_in(AUTHENTICATED) && !user.is_in(UNAUTHENTICATED) {
+        user.groups.push(if user.username == ANONYMOUS { UNAUTHENTICATED } else { AUTHENTICATED }.to_owned());
+    }
+    Ok(Some((user, permissions)))
+}
+
+fn header_text(value: &HeaderValue) -> Result<&str, HttpError> {
+    str::from_utf8(value.as_bytes()).map_err(|_| HttpError::bad_request("an impersonation header is not UTF-8"))
+}
+
+/// Derives the attributes of a request as Kubernetes does (`RequestInfoFactory`).
+pub(crate) fn attributes(method: &Method, uri: &Uri) -> Result<Attributes, HttpError> {
+    let segments: Vec<String> = uri.path().trim_matches('/').split('/').map(percent_decode).collect();
+    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let (group, path) = match segments.as_slice() {
+        ["api", _, path @ ..] if !path.is_empty() => ("", path),
+        ["apis", group, _, path @ ..] if !path.is_empty() => (*group, path),
+        _ => return Ok(Attributes::non_resource(&method.as_str().to_ascii_lowercase(), uri.path())),
+    };
+    let (is_watch_path, path) = match path {
+        ["watch", path @ ..] if !path.is_empty() => (true, path),
+        _ => (false, path),
+    };
+    let (namespace, path) = match path {
+        ["namespaces", name] | ["namespaces", name, "status" | "finalize"] => {
+            // In another group, this is a custom resource that is not in a namespace.
+            (if group.is_empty() { *name } else { "" }, path)
+        }
+        ["namespaces", namespace, path @ ..] => (*namespace, path),
+        _ => ("", path),
+    };
+    let [resource, name, subresource] = [0, 1, 2].map(|index| path.get(index).copied().unwrap_or_default());
+    if [group, namespace, resource, name, subresource].iter().any(|segment| segment.contains('/')) {
+        return Err(HttpError::bad_request("a segment of the path contains an encoded `/`"));
+    }
+    let query = Query::parse(uri.query());
+    let verb = match (method.as_str(), name.is_empty()) {
+        // A WebSocket upgrade is a GET, but it must not be allowed by a role that only reads.
+        _ if group.is_empty() && resource == "pods" && matches!(subresource, "exec" | "attach" | "portforward") => {
+            "create"
+        }
+        ("GET" | "HEAD", _)
+            if is_watch_path || query.flag("watch") && matches!(subresource, "" | "status" | "scale") =>
+        {
+            "watch"
+        }
+        ("GET" | "HEAD", true) => "list",
+        ("GET" | "HEAD", false) => "get",
+        ("POST", _) => "create",
+        ("PUT", _) => "update",
+        ("PATCH", _) => "patch",
+        ("DELETE", true) => "deletecollection",
+        ("DELETE", false) => "delete",
+        _ => "",
+    };
+    let name = match (name, verb) {
+        ("", "list" | "watch") => selected_name(query.text("fieldSelector")),
+        _ => name.to_owned(),
+    };
+    Ok(Attributes {
+        subresource: subresource.to_owned(),
+        ..Attributes::new(verb, group, resource).on(namespace, &name)
+    })
+}
+
+/// Decodes `%XX` escapes.
+fn percent_decode(text: &str) -> String {
+    if !text.contains('%') {
+        return text.to_owned();
+    }
+    // These characters are special in a form but not in a path.
+    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
+    form_urlencoded::parse(escaped.as_bytes()).map(|(decoded, _)| decoded).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,113 @@
+//! The parts of identity and RBAC that the API server, the controllers and the agent share.
+
+pub mod default_policy;
+pub mod token;
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use crate::{
+    kinds::{CLUSTERS, NODES},
+    snapshot::Snapshot,
+};
+
+/// The group whose members bypass RBAC.
+pub const MASTERS: &str = "system:masters";
+
+/// The group of all authenticated users.
+pub const AUTHENTICATED: &str = "system:authenticated";
+
+/// The group of anonymous clients.
+pub const UNAUTHENTICATED: &str = "system:unauthenticated";
+
+/// The group of all service accounts.
+pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
+
+/// The service account of pods that do not specify one.
+pub const DEFAULT_SERVICE_ACCOUNT: &str = "default";
+
+/// The ConfigMap that publishes the cluster's CA certificate in every namespace.
+pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
+
+/// The Service in the namespace `default` through which pods reach the API server.
+pub const API_SERVICE: &str = "kubernetes";
+
+/// The prefix of a service account's user name.
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
+
+/// Line length of PEM (RFC 7468).
+const PEM_LINE: usize = 64;
+
+/// Returns the service account that a pod's `spec.serviceAccountName` selects.
+#[must_use]
+pub fn pod_service_account(name: Option<&str>) -> &str {
+    name.filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SERVICE_ACCOUNT)
+}
+
+/// Returns the user name of a service account.
+#[must_use]
+pub fn service_account_user(namespace: &str, name: &str) -> String {
+    format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}")
+}
+
+/// Returns the namespace and name of the service account that a user name refers to.
+#[must_use]
+pub fn parse_service_account_user(username: &str) -> Option<(&str, &str)> {
+    let (namespace, name) = username.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
+    (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
+}
+
+/// Returns the address of [`API_SERVICE`], which is the first one of the service range.
+#[must_use]
+pub const fn api_service_address(service_network: Ipv4Addr) -> SocketAddrV4 {
+    SocketAddrV4::new(Ipv4Addr::from_bits(service_network.to_bits().saturating_add(1)), 443)
+}
+
+/// Returns the network address of the cluster's service range.
+#[must_use]
+pub fn service_network(snapshot: &Snapshot) -> Option<Ipv4Addr> {
+    cluster_setting(snapshot, &["spec", "serviceRange"])?.split('/').next()?.parse().ok()
+}
+
+/// Returns the issuer of service account tokens, which is also the API server's audience.
+#[must_use]
+pub fn issuer(snapshot: &Snapshot) -> String {
+    let zone = cluster_setting(snapshot, &["spec", "zone"]).unwrap_or("cluster.local");
+    format!("https://{API_SERVICE}.default.svc.{zone}")
+}
+
+/// Returns the cluster's CA certificate in PEM.
+#[must_use]
+pub fn root_ca(snapshot: &Snapshot) -> Option<String> {
+    let mut rest = encoded_root_ca(snapshot)?;
+    let mut pem = "-----BEGIN CERTIFICATE-----\n".to_owned();
+    while !rest.is_empty() {
+        let (line, tail) = rest.split_at_checked(PEM_LINE.min(rest.len()))?;
+        pem.extend([line, "\n"]);
+        rest = tail;
+    }
+    Some(pem + "-----END CERTIFICATE-----\n")
+}
+
+/// Returns the name of a node that runs release 0.1, which has neither RBAC nor service account
+/// tokens.
+#[must_use]
+pub fn node_without_rbac(snapshot: &Snapshot) -> Option<&str> {
+    let mut nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+    let is_old = |version: &str| version.starts_with("v0.1.");
+    Some(nodes.find(|node| node.text(&["status", "nodeInfo", "kubeletVersion"]).is_some_and(is_old))?.name())
+}
+
+/// Returns whether pods can be given API credentials: the cluster has a CA, and all of its nodes
+/// can issue and verify tokens.
+#[must_use]
+pub fn is_supported(snapshot: &Snapshot) -> bool {
+    encoded_root_ca(snapshot).is_some() && node_without_rbac(snapshot).is_none()
+}
+
+fn encoded_root_ca(snapshot: &Snapshot) -> Option<&str> {
+    cluster_setting(snapshot, &["spec", "authority", "certificate"])
+}
+
+fn cluster_setting<'a>(snapshot: &'a Snapshot, path: &[&str]) -> Option<&'a str> {
+    snapshot.find(&CLUSTERS, None, "cluster")?.object.text(path)
+}
