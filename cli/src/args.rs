@@ -30,6 +30,7 @@ use std::{
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ipnet::Ipv4Net;
 use quorate_node::cluster_config::MAX_VOTERS;
+use quorate_objects::meta::jsonpath::JsonPath;
 use quorate_proto::clock::Timestamp;
 
 pub(crate) use self::backup::{Backup, Cut, Recover, Restore};
@@ -49,7 +50,6 @@ pub(crate) use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward}
 pub(crate) use self::top::{SortResource, Top, TopNodes, TopPods};
 use self::values::{dry_run, duration, endpoint, field, host_port, output, time, voters};
 pub(crate) use self::wait::{Wait, WaitCondition};
-use crate::output::jsonpath::JsonPath;
 
 /// The default service CIDR.
 pub(crate) const SERVICES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 213, 0, 0), 16);

@@ -2,7 +2,6 @@
 //!
 //! Results go to stdout and diagnostics to stderr. No information is conveyed by color alone.
 
-pub(crate) mod jsonpath;
 pub(crate) mod progress;
 
 use std::{

@@ -233,7 +233,6 @@ impl LeaderTasks {
         let stuck = stuck.filter_map(|node| registration::name_of(snapshot, node)).filter(has_had_time).collect();
         let state = ClusterState {
             objects: snapshot,
-            registry: quorate_objects::kinds::Registry::builtin(),
             last_heartbeat: &last_heartbeat,
             reconnected_at: &returned,
             stuck: &stuck,

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use quorate_node::cluster_config::check_voters;
+use quorate_objects::meta::jsonpath::JsonPath;
 use quorate_proto::{
     clock::Timestamp,
     kv::lease::{LeaseId, check_ttl},
@@ -12,7 +13,7 @@ use quorate_proto::{
 };
 
 use super::Output;
-use crate::{output::jsonpath::JsonPath, socket_url};
+use crate::socket_url;
 
 /// The maximum duration. A longer one is assumed to be a mistake.
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);

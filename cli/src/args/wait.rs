@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::values::duration;
-use crate::output::jsonpath::JsonPath;
+use quorate_objects::meta::jsonpath::JsonPath;
 
 #[derive(Debug, Args)]
 pub(crate) struct Wait {

@@ -10,6 +10,7 @@ use std::io;
 
 use quorate_objects::{
     kinds::{KINDS, Kind},
+    meta::jsonpath::JsonPath,
     object::Object,
     patch::MANAGED_FIELDS,
 };
@@ -23,7 +24,7 @@ use self::sort::ListOptions;
 use crate::{
     args::{Get, Output},
     error::CliError,
-    output::{self, TableStyle, TableWriter, jsonpath::JsonPath},
+    output::{self, TableStyle, TableWriter},
     resource::targets::{self, Target},
     session::{Filter, Session},
 };

@@ -24,10 +24,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use quorate_objects::{
-    kinds::{Kind, RegistryError},
-    snapshot::Snapshot,
-};
+use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::{Clock, Timestamp},
     error::{ApiError, Reason},
@@ -54,7 +51,6 @@ use crate::{
     errors::{StatusError, Verb, contention_error},
     pipeline,
     registry::ResourceRegistry,
-    strategy::Strategy,
 };
 
 /// Maximum number of retries of a status report whose transaction conflicts with concurrent writes.
@@ -124,24 +120,6 @@ impl Api {
     #[must_use]
     pub fn registry(&self) -> Arc<ResourceRegistry> {
         self.shared.registry()
-    }
-
-    /// Serves a new kind on this node, starting with the next request.
-    ///
-    /// # Errors
-    /// Fails if the kind's group is reserved, or its names are invalid or already used.
-    pub fn register(&self, kind: Kind, strategy: Arc<dyn Strategy>) -> Result<(), RegistryError> {
-        let mut registry = self.shared.registry.write().unwrap_or_else(PoisonError::into_inner);
-        Arc::make_mut(&mut registry).register(kind, strategy)
-    }
-
-    /// Stops serving a registered kind. Its objects stay in the store, and open watches continue.
-    ///
-    /// # Errors
-    /// Fails if the kind is built in or not registered.
-    pub fn unregister(&self, kind: &Kind) -> Result<(), RegistryError> {
-        let mut registry = self.shared.registry.write().unwrap_or_else(PoisonError::into_inner);
-        Arc::make_mut(&mut registry).unregister(kind)
     }
 
     /// Handles a request. Nothing happens until the stream is polled. Dropping the stream cancels

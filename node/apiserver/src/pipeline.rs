@@ -287,7 +287,7 @@ fn plan_create(
     strategy.set_defaults(&mut object);
     defaults::canonicalize_quantities(kind, &mut object, None);
     strategy.prepare_for_create(&mut object);
-    let mut txn = admission::create(kind, &subject, &mut object, snapshot, kinds)?;
+    let mut txn = admission::create(kind, &subject, &mut object, snapshot)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;
     admission::check_single_default_class(kind, &subject, &object, snapshot)?;
     let problems = strategy.create_errors(&object, kinds);

@@ -1,8 +1,5 @@
 //! The resource registry: the served kinds, each with its strategy.
 //!
-//! The API server holds the current registry and replaces it when a kind is registered or
-//! unregistered. A request keeps using the registry that it read.
-//!
 //! Invariant: every served kind has a strategy.
 
 use std::{
@@ -10,7 +7,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use quorate_objects::kinds::{Kind, Registry, RegistryError};
+use quorate_objects::kinds::{Kind, Registry};
 
 use crate::{
     printers::Column,
@@ -56,20 +53,6 @@ impl ResourceRegistry {
             None => &InternalStrategy,
         }
     }
-
-    /// Adds a kind with its strategy.
-    pub(crate) fn register(&mut self, kind: Kind, strategy: Arc<dyn Strategy>) -> Result<(), RegistryError> {
-        self.kinds.register(kind.clone())?;
-        self.strategies.push((kind, strategy));
-        Ok(())
-    }
-
-    /// Removes a registered kind and drops its strategy.
-    pub(crate) fn unregister(&mut self, kind: &Kind) -> Result<(), RegistryError> {
-        self.kinds.unregister(kind)?;
-        self.strategies.retain(|(served, _)| !served.is_same_resource(kind));
-        Ok(())
-    }
 }
 
 impl fmt::Debug for ResourceRegistry {
@@ -77,6 +60,3 @@ impl fmt::Debug for ResourceRegistry {
         formatter.debug_struct("ResourceRegistry").field("kinds", &self.kinds).finish_non_exhaustive()
     }
 }
-
-#[cfg(test)]
-mod tests;

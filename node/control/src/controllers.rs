@@ -6,6 +6,7 @@
 
 pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
+pub(crate) mod custom_resource_definition;
 pub(crate) mod daemonset;
 pub(crate) mod deployment;
 pub(crate) mod disruption;
@@ -25,9 +26,9 @@ pub(crate) mod ttl;
 
 use quorate_objects::{
     kinds::{
-        CRONJOBS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS, JOBS, JOINTOKENS, Kind, NAMESPACES,
-        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS, RESOURCEQUOTAS, SERVICES,
-        STATEFULSETS,
+        CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS, JOBS, JOINTOKENS,
+        Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS,
+        RESOURCEQUOTAS, SERVICES, STATEFULSETS,
     },
     snapshot::Stored,
 };
@@ -81,6 +82,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&NAMESPACES), namespace::reconcile),
     Controller::Each(Scope::Matching(garbage_collector::awaits_dependents), garbage_collector::propagate_deletion),
     Controller::Each(Scope::Matching(garbage_collector::is_collectable), garbage_collector::reconcile),
+    Controller::Each(Scope::Kind(&CUSTOMRESOURCEDEFINITIONS), custom_resource_definition::reconcile),
     Controller::Observer(node_lifecycle::reconcile),
     Controller::Observer(taint_eviction::reconcile),
     Controller::Cluster(pod_gc::reconcile),

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::{kinds::Registry, snapshot::Snapshot};
+use quorate_objects::snapshot::Snapshot;
 use quorate_proto::clock::{Instant, Timestamp};
 
 use self::{readiness::ReadinessTracker, recommendations::Recommendations};
@@ -22,8 +22,6 @@ use crate::decision::ReconcileContext;
 pub struct ClusterState<'a> {
     /// The store, at one revision.
     pub objects: &'a Snapshot,
-    /// The kinds that exist, for the controllers that handle objects of any kind.
-    pub registry: &'a Registry,
     /// Time of each node's last heartbeat, by node name, on the clock of [`ReconcileContext::now`].
     pub last_heartbeat: &'a BTreeMap<String, Instant>,
     /// Time at which each node resumed heartbeats after a gap.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_objects::{
-    kinds::{DEPLOYMENTS, JOBS, Kind, NODES, PODS, Registry},
+    kinds::{DEPLOYMENTS, JOBS, Kind, NODES, PODS},
     object::Object,
     snapshot::{Snapshot, Stored},
     workload::job::generate_selector,
@@ -39,7 +39,6 @@ use crate::{
 
 pub(crate) struct Cluster {
     pub(crate) objects: Snapshot,
-    pub(crate) registry: Registry,
     pub(crate) last_heartbeat: BTreeMap<String, Instant>,
     reconnected_at: BTreeMap<String, Instant>,
     /// Nodes that no longer apply log entries, so their status reports have no effect.
@@ -65,7 +64,6 @@ impl Cluster {
     pub(crate) fn with_nodes(count: usize) -> Self {
         let mut cluster = Self {
             objects: Snapshot::default(),
-            registry: Registry::builtin().clone(),
             last_heartbeat: BTreeMap::new(),
             reconnected_at: BTreeMap::new(),
             stuck: BTreeSet::new(),
@@ -111,7 +109,6 @@ impl Cluster {
     pub(crate) fn state(&self) -> ClusterState<'_> {
         ClusterState {
             objects: &self.objects,
-            registry: &self.registry,
             last_heartbeat: &self.last_heartbeat,
             reconnected_at: &self.reconnected_at,
             stuck: &self.stuck,
@@ -154,7 +151,7 @@ impl Cluster {
     /// Creates or replaces an object, as the API would.
     pub(crate) fn apply(&mut self, value: Value) -> Key {
         let mut object = Object::from_value(value).unwrap();
-        let kind = self.registry.by_type_meta(object.api_version(), object.kind()).unwrap();
+        let kind = self.objects.kinds().by_type_meta(object.api_version(), object.kind()).unwrap();
         if kind.namespaced && object.namespace().is_none() {
             object.set(&["metadata", "namespace"], "default");
         }

@@ -17,7 +17,7 @@ use thiserror::Error;
 
 use crate::{
     accessors::Container,
-    kinds::{Kind, LIMITRANGES, NAMESPACES, PODS, RESOURCEQUOTAS, Registry},
+    kinds::{Kind, LIMITRANGES, NAMESPACES, PODS, RESOURCEQUOTAS},
     object::Object,
     snapshot::Snapshot,
 };
@@ -57,16 +57,13 @@ pub struct Admission<'a> {
 }
 
 impl<'a> Admission<'a> {
-    /// Loads the admission state of `namespace` from `snapshot`. Quotas count the objects of the
-    /// kinds in `registry`.
+    /// Loads the admission state of `namespace` from `snapshot`.
     #[must_use]
-    pub fn for_namespace(namespace: &str, snapshot: &'a Snapshot, registry: &Registry) -> Self {
+    pub fn for_namespace(namespace: &str, snapshot: &'a Snapshot) -> Self {
         let level = snapshot.find(&NAMESPACES, None, namespace).map(|stored| SecurityLevel::enforced(&stored.object));
         let ranges = snapshot.list_in(&LIMITRANGES, namespace).map(|stored| &stored.object).collect();
-        let quotas = snapshot
-            .list_in(&RESOURCEQUOTAS, namespace)
-            .map(|stored| QuotaUsage::new(stored, snapshot, registry))
-            .collect();
+        let quotas =
+            snapshot.list_in(&RESOURCEQUOTAS, namespace).map(|stored| QuotaUsage::new(stored, snapshot)).collect();
         Self { snapshot, level: level.unwrap_or(SecurityLevel::Privileged), ranges, quotas }
     }
 

@@ -1,11 +1,13 @@
 //! Kinds: their names, scope and access, and the [`Registry`] that lists them.
 //!
 //! The built-in kinds are declared once, in `kinds/builtin.rs`. Their constants, such as [`PODS`],
-//! are for code that is about one kind. Code that handles any kind is given a [`Registry`].
+//! are for code that is about one kind. Code that handles any kind uses the [`Registry`] of a
+//! snapshot, which also has the kinds of its CustomResourceDefinitions.
 //!
 //! Invariant: the names, plurals and short names of the built-in kinds are unique.
 
 mod builtin;
+mod definition;
 mod registry;
 
 use std::borrow::Cow;
@@ -14,7 +16,8 @@ use quorate_proto::kv::key::{Key, KeyError};
 
 pub use self::{
     builtin::*,
-    registry::{Registry, RegistryError},
+    definition::{CLEANUP_FINALIZER, CustomVersion, Definition, ScalePaths, is_reserved_group, version_priority},
+    registry::Registry,
 };
 
 /// The names, scope and access of one kind. A built-in kind borrows its names, so cloning it does
@@ -64,6 +67,13 @@ impl Kind {
     #[must_use]
     pub fn qualified(&self) -> String {
         if self.group.is_empty() { self.singular.to_string() } else { format!("{}.{}", self.singular, self.group) }
+    }
+
+    /// Returns the name that identifies this kind in a request. That of a custom kind includes the
+    /// version, as in `widgets.example.com/v1`.
+    #[must_use]
+    pub fn request_name(&self) -> String {
+        if self.is_builtin() { self.qualified() } else { format!("{}.{}", self.plural, self.api_version()) }
     }
 
     /// Returns the key of one object. The namespace defaults to `default`, and is ignored for a

@@ -3,6 +3,7 @@
 pub mod age;
 pub mod finalizers;
 pub mod int_or_percent;
+pub mod jsonpath;
 pub mod quantity;
 pub mod resource_list;
 pub mod selector;

@@ -19,6 +19,7 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 
 use self::field_cache::{FieldCache, LazyFieldCache};
+use crate::kinds::{CLEANUP_FINALIZER, CUSTOMRESOURCEDEFINITIONS};
 
 pub(crate) mod field_cache;
 
@@ -329,6 +330,20 @@ impl Object {
             let all = self.items(&FINALIZERS).iter().cloned().chain([finalizer.into()]);
             self.set(&FINALIZERS, all.collect::<Vec<_>>());
         }
+    }
+
+    /// Adds the finalizer that a CustomResourceDefinition gets when its deletion is first requested.
+    /// Leaves other objects unchanged.
+    pub fn add_cleanup_finalizer(&mut self) {
+        if self.is_definition() && !self.is_terminating() {
+            self.add_finalizer(CLEANUP_FINALIZER);
+        }
+    }
+
+    /// Returns whether this is a CustomResourceDefinition.
+    #[must_use]
+    pub fn is_definition(&self) -> bool {
+        self.kind() == CUSTOMRESOURCEDEFINITIONS.kind && self.api_version() == CUSTOMRESOURCEDEFINITIONS.api_version()
     }
 
     /// Removes a finalizer, if it is there.

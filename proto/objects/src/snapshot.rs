@@ -20,8 +20,8 @@ use thiserror::Error;
 pub use self::{dependencies::DependencyTracker, index::Flag};
 use self::{dependencies::ReadLog, index::Index, term::Term};
 use crate::{
-    kinds::Kind,
-    object::{Object, ObjectError},
+    kinds::{CUSTOMRESOURCEDEFINITIONS, Definition, Kind, Registry},
+    object::{Object, ObjectError, Owner},
 };
 
 mod dependencies;
@@ -61,6 +61,8 @@ pub struct Snapshot {
     revision: Revision,
     objects: OrdMap<Key, Arc<Stored>>,
     index: Index,
+    /// Replaced whenever a CustomResourceDefinition changes.
+    kinds: Arc<Registry>,
     /// Set in the snapshots that a [`DependencyTracker`] passes to its tasks.
     log: Option<ReadLog>,
 }
@@ -100,6 +102,21 @@ impl Snapshot {
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// Returns the built-in kinds and those of the established CustomResourceDefinitions. Snapshots
+    /// share the allocation until a definition changes.
+    #[must_use]
+    pub fn kinds(&self) -> &Arc<Registry> {
+        self.record(|| Term::prefix(&CUSTOMRESOURCEDEFINITIONS.prefix(None)));
+        &self.kinds
+    }
+
+    /// Returns the kind that an owner reference names, in any version. A tracked task depends on
+    /// the CustomResourceDefinitions only if the kind is not built in.
+    #[must_use]
+    pub fn owner_kind(&self, Owner { api_version, kind, .. }: &Owner) -> Option<&Kind> {
+        Registry::builtin().by_group_kind(api_version, kind).or_else(|| self.kinds().by_group_kind(api_version, kind))
     }
 
     /// The object under a key.
@@ -199,13 +216,25 @@ impl Snapshot {
     }
 
     fn set(&mut self, key: &Key, value: Option<&Versioned>) -> Result<(), SnapshotError> {
-        let after = value.map(|versioned| Stored::new(key.clone(), versioned)).transpose()?.map(Arc::new);
+        self.replace(key, value.map(|versioned| Stored::new(key.clone(), versioned)).transpose()?);
+        Ok(())
+    }
+
+    /// Replaces or removes the object under a key without advancing the revision. The API server
+    /// uses it on private copies, to present objects in another API version.
+    pub fn replace(&mut self, key: &Key, after: Option<Stored>) {
+        let after = after.map(Arc::new);
         let before = match &after {
             Some(stored) => self.objects.insert(key.clone(), Arc::clone(stored)),
             None => self.objects.remove(key),
         };
         self.index.update(key, before.as_deref(), after.as_deref());
-        Ok(())
+        if CUSTOMRESOURCEDEFINITIONS.matches_key(key) {
+            let definition = after.and_then(|crd| Definition::established(crd.object.as_map()));
+            let mut kinds = Registry::clone(&self.kinds);
+            kinds.set(key.name(), definition);
+            self.kinds = Arc::new(kinds);
+        }
     }
 
     /// Advances to `revision` without changing any object. An older revision is ignored.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_objects::{
     kinds::Kind,
+    meta::jsonpath::JsonPath,
     meta::{quantity::Quantity, selector::Selector},
     object::Object,
 };
@@ -16,10 +17,7 @@ use quorate_proto::{
 };
 use serde_json::Value;
 
-use crate::{
-    output::jsonpath::JsonPath,
-    session::{Filter, Session},
-};
+use crate::session::{Filter, Session};
 
 /// Sorting and label options.
 #[derive(Debug)]

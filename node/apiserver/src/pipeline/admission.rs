@@ -14,7 +14,7 @@ use quorate_objects::{
         Admission, AdmissionError,
         pod_security::{self, ENFORCE},
     },
-    kinds::{Kind, NAMESPACES, PODS, PRIORITYCLASSES, Registry},
+    kinds::{Kind, NAMESPACES, PODS, PRIORITYCLASSES},
     object::Object,
     pod::priority,
     snapshot::Snapshot,
@@ -37,7 +37,6 @@ pub(crate) fn create(
     subject: &ErrorSubject,
     object: &mut Object,
     snapshot: &Snapshot,
-    registry: &Registry,
 ) -> Result<Txn, ApiError> {
     let Some(name) = object.namespace().filter(|_| kind.namespaced).map(str::to_owned) else { return Ok(Txn::new()) };
     let Some(namespace) = snapshot.find(&NAMESPACES, None, &name) else {
@@ -50,7 +49,7 @@ pub(crate) fn create(
             .error(Reason::Forbidden, format!("namespace `{}` is being terminated", truncate(&name)))
             .hint("wait until the namespace is deleted, then create it again"));
     }
-    let mut admission = Admission::for_namespace(&name, snapshot, registry);
+    let mut admission = Admission::for_namespace(&name, snapshot);
     admission.admit_create(kind, object).map_err(|because| denied(subject, &name, &because))?;
     Ok(admission.add_quota_updates(Txn::new().expect(namespace.key.clone(), Some(namespace.modified))))
 }
@@ -61,10 +60,9 @@ pub(crate) fn update(
     subject: &ErrorSubject,
     (before, after): (&Object, &Object),
     snapshot: &Snapshot,
-    registry: &Registry,
 ) -> Result<Txn, ApiError> {
     let Some(name) = after.namespace().filter(|_| kind.namespaced) else { return Ok(Txn::new()) };
-    let mut admission = Admission::for_namespace(name, snapshot, registry);
+    let mut admission = Admission::for_namespace(name, snapshot);
     admission.admit_update(kind, before, after).map_err(|because| denied(subject, name, &because))?;
     Ok(admission.add_quota_updates(Txn::new()))
 }

@@ -327,8 +327,8 @@ impl Strategy for ServiceAccountStrategy {
 pub(super) struct ResourceQuotaStrategy;
 
 impl Strategy for ResourceQuotaStrategy {
-    fn validate(&self, object: &Object, registry: &Registry, errors: &mut Vec<FieldError>) {
-        typed(object, errors, |quota, errors| validation::quota::quota(quota, registry, errors));
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        typed(object, errors, validation::quota::quota);
     }
 
     fn delete_returns_object(&self) -> bool {

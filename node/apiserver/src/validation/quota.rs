@@ -8,7 +8,6 @@ use quorate_objects::{
         api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota},
         apimachinery::pkg::api::resource::Quantity as Written,
     },
-    kinds::Registry,
     meta::quantity::Quantity,
 };
 
@@ -16,11 +15,11 @@ use crate::errors::{FieldError, truncate};
 
 type Amounts = Option<BTreeMap<String, Written>>;
 
-pub(crate) fn quota(quota: &ResourceQuota, registry: &Registry, errors: &mut Vec<FieldError>) {
+pub(crate) fn quota(quota: &ResourceQuota, errors: &mut Vec<FieldError>) {
     let spec = quota.spec.as_ref();
     let scopes = spec.and_then(|spec| spec.scopes.as_deref()).unwrap_or_default();
     for (name, amount) in spec.and_then(|spec| spec.hard.as_ref()).into_iter().flatten() {
-        if !is_quota_resource(name, registry) {
+        if !is_quota_resource(name) {
             let problem = FieldError::new(
                 "spec.hard",
                 format!("has `{}`, which is not a supported quota resource", truncate(name)),

@@ -9,7 +9,7 @@
 //! absence.
 
 use quorate_objects::{
-    kinds::{ADDRESSES, NAMESPACES, NODES, PODS, Registry, range_name},
+    kinds::{ADDRESSES, Kind, NAMESPACES, NODES, PODS, range_name},
     object::{Object, Owner},
     snapshot::{Snapshot, Stored},
 };
@@ -42,7 +42,7 @@ pub(crate) fn reconcile(
     let is_pod = PODS.matches_key(&stored.key);
     if let Some(without_node) = is_pod.then(|| node_absent(state.objects, &stored.object)).flatten() {
         decision.propose(force_delete(without_node, stored, context.wall));
-    } else if let Some(absences) = owners_absent(state.objects, state.registry, stored) {
+    } else if let Some(absences) = owners_absent(state.objects, stored) {
         let remove = if is_pod { delete_pod } else { delete };
         decision.propose(remove(absences, stored, context.wall));
     } else if !is_pod
@@ -56,21 +56,21 @@ pub(crate) fn reconcile(
 
 /// Returns compares that assert the absence of all owners of an object. Returns `None` if it has no
 /// owners or one of them exists.
-fn owners_absent(objects: &Snapshot, registry: &Registry, Stored { key, object, .. }: &Stored) -> Option<Txn> {
+pub(crate) fn owners_absent(objects: &Snapshot, Stored { key, object, .. }: &Stored) -> Option<Txn> {
     if ADDRESSES.matches_key(key) {
-        return match address_owner(object, registry) {
-            Some((namespace, owner)) => all_absent(objects, registry, namespace, &[owner]),
+        return match address_owner(object) {
+            Some((namespace, owner)) => all_absent(objects, namespace, &[owner]),
             None => pod_cidr_unused(objects, object),
         };
     }
-    object.is_owned().then(|| all_absent(objects, registry, object.namespace(), &object.owners()))?
+    object.is_owned().then(|| all_absent(objects, object.namespace(), &object.owners()))?
 }
 
 /// Returns compares that assert the absence of all `owners`, or `None` if one exists.
-fn all_absent(objects: &Snapshot, registry: &Registry, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
+fn all_absent(objects: &Snapshot, namespace: Option<&str>, owners: &[Owner]) -> Option<Txn> {
     let mut absences = Txn::new();
     for owner in owners {
-        let kind = registry.by_type_meta(&owner.api_version, &owner.kind)?;
+        let kind = objects.owner_kind(owner)?;
         let key = kind.key(namespace, &owner.name).ok()?;
         if objects.uid(&key) == Some(&owner.uid) {
             return None;
@@ -82,9 +82,9 @@ fn all_absent(objects: &Snapshot, registry: &Registry, namespace: Option<&str>, 
 }
 
 /// Returns the owner of an address allocation, from its `spec.owner`.
-fn address_owner<'a>(address: &'a Object, registry: &Registry) -> Option<(Option<&'a str>, Owner)> {
+fn address_owner(address: &Object) -> Option<(Option<&str>, Owner)> {
     let text = |field: &str| address.text(&["spec", "owner", field]);
-    let kind = registry.by_name(text("kind")?)?;
+    let kind = Kind::from_name(text("kind")?)?;
     let owner = Owner {
         api_version: kind.api_version(),
         kind: kind.kind.to_string(),

@@ -28,7 +28,7 @@ pub(crate) fn reconcile(
     }
     let mut left = Vec::new();
     let has_pods = state.objects.list_in(&PODS, namespace.object.name()).next().is_some();
-    for kind in state.registry.namespaced().filter(|kind| !has_pods || *kind == &PODS) {
+    for kind in state.objects.kinds().namespaced().filter(|kind| !has_pods || *kind == &PODS) {
         let contents: Vec<_> = state.objects.list_in(kind, namespace.object.name()).collect();
         let remove = if kind == &PODS { delete_pod } else { delete };
         decision.propose_each(contents.iter().map(|stored| remove(Txn::new(), stored, context.wall)));

@@ -14,7 +14,7 @@ use crate::{
 
 /// Reconciles the status of a ResourceQuota.
 pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>, quota: &Stored, decision: &mut Decision) {
-    decision.propose(update(Txn::new(), quota, &with_quota_status(quota, state.objects, state.registry)));
+    decision.propose(update(Txn::new(), quota, &with_quota_status(quota, state.objects)));
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! Invariant: an edit that changes nothing leaves the object equal, so callers can detect changes
 //! by comparison.
 
-use quorate_objects::{object::Object, snapshot::Stored};
+use quorate_objects::{kinds::CUSTOMRESOURCEDEFINITIONS, object::Object, snapshot::Stored};
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
     kv::txn::Txn,
@@ -120,7 +120,8 @@ pub(crate) fn set_spec(object: &mut Object, field: &str, value: impl Into<Value>
 /// Does nothing if the object is already terminating, except that a remaining grace period is set
 /// to zero.
 pub(crate) fn delete(txn: Txn, stored: &Stored, wall: Timestamp) -> Txn {
-    if stored.object.finalizers().is_empty() {
+    let needs_cleanup = CUSTOMRESOURCEDEFINITIONS.matches_key(&stored.key) && !stored.object.is_terminating();
+    if stored.object.finalizers().is_empty() && !needs_cleanup {
         return txn.remove(stored.key.clone(), stored.modified);
     }
     let grace_period = number(&stored.object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or_default();
@@ -134,6 +135,7 @@ pub(crate) fn delete(txn: Txn, stored: &Stored, wall: Timestamp) -> Txn {
 
 /// Marks an object for deletion once its finalizers are removed.
 pub(crate) fn mark_deleted(object: &mut Object, wall: Timestamp) {
+    object.add_cleanup_finalizer();
     object.merge(&json!({"metadata": {"deletionTimestamp": rfc3339(wall), "deletionGracePeriodSeconds": 0}}));
 }
 

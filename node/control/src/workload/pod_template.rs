@@ -6,7 +6,7 @@
 
 use quorate_objects::{
     admission::Admission,
-    kinds::{Kind, PODS, Registry},
+    kinds::{Kind, PODS},
     object::Object,
     snapshot::Snapshot,
 };
@@ -96,7 +96,6 @@ fn pin_to_node(pod: &mut Object, node: &str) {
 pub(crate) struct TxnBudget<'a> {
     owner: &'a Object,
     objects: &'a Snapshot,
-    registry: &'a Registry,
     /// Maximum number of transaction bytes for pods.
     bytes: Option<usize>,
     /// The namespace's admission checks.
@@ -106,7 +105,7 @@ pub(crate) struct TxnBudget<'a> {
 impl<'a> TxnBudget<'a> {
     /// Creates the budget for a transaction that also writes `owner`.
     pub(crate) const fn for_owner(owner: &'a Object, state: &ClusterState<'a>) -> Self {
-        Self { owner, objects: state.objects, registry: state.registry, bytes: None, admission: None }
+        Self { owner, objects: state.objects, bytes: None, admission: None }
     }
 
     fn bytes(&mut self) -> usize {
@@ -151,8 +150,7 @@ impl<'a> TxnBudget<'a> {
     /// Returns the reason if admission rejects it.
     pub(crate) fn admit(&mut self, kind: &Kind, object: &mut Object) -> Result<(), String> {
         let namespace = self.owner.namespace().unwrap_or_default();
-        let admission =
-            self.admission.get_or_insert_with(|| Admission::for_namespace(namespace, self.objects, self.registry));
+        let admission = self.admission.get_or_insert_with(|| Admission::for_namespace(namespace, self.objects));
         admission.admit_create(kind, object).map_err(|denied| denied.to_string())
     }
 

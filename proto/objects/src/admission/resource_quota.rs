@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     endpoints::has_node_ports,
-    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry, SERVICES},
+    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry, SERVICES, is_reserved_group},
     meta::resource_list::{ResourceList, format_amount},
     object::Object,
     pod::resources::is_best_effort,
@@ -36,11 +36,11 @@ pub(super) struct QuotaUsage<'a> {
 }
 
 impl<'a> QuotaUsage<'a> {
-    pub(super) fn new(stored: &'a Stored, snapshot: &Snapshot, registry: &Registry) -> Self {
+    pub(super) fn new(stored: &'a Stored, snapshot: &Snapshot) -> Self {
         let hard = ResourceList::from_quantities(stored.object.at(&["spec", "hard"]));
         let mut used = ResourceList(hard.0.keys().map(|name| (name.clone(), 0)).collect());
         let namespace = stored.object.namespace().unwrap_or_default();
-        for kind in registry.namespaced().filter(|kind| applies_to(&hard, kind)) {
+        for kind in snapshot.kinds().namespaced().filter(|kind| applies_to(&hard, kind)) {
             for other in snapshot.list_in(kind, namespace).filter(|other| in_scope(&stored.object, kind, &other.object))
             {
                 used.add_all(&object_usage(&hard, kind, &other.object));
@@ -68,8 +68,8 @@ impl<'a> QuotaUsage<'a> {
 
 /// Returns the quota with its status recomputed.
 #[must_use]
-pub fn with_quota_status(stored: &Stored, snapshot: &Snapshot, registry: &Registry) -> Object {
-    QuotaUsage::new(stored, snapshot, registry).with_status()
+pub fn with_quota_status(stored: &Stored, snapshot: &Snapshot) -> Object {
+    QuotaUsage::new(stored, snapshot).with_status()
 }
 
 /// Charges a new object, or the increase caused by an update, to all quotas atomically.
@@ -179,11 +179,13 @@ fn base_resource(name: &str) -> &str {
 
 /// Returns whether quotas support the resource `name`.
 #[must_use]
-pub fn is_quota_resource(name: &str, registry: &Registry) -> bool {
+pub fn is_quota_resource(name: &str) -> bool {
     is_compute(name)
         || ["pods", "requests.storage"].contains(&name)
         || LEGACY_COUNT_NAMES.contains(&name)
-        || registry.namespaced().any(|kind| count_resource_name(kind) == name)
+        || Registry::builtin().namespaced().any(|kind| count_resource_name(kind) == name)
+        // A quota may be created before the CustomResourceDefinition whose objects it counts.
+        || name.strip_prefix("count/").and_then(|name| name.split_once('.')).is_some_and(|(_, group)| !is_reserved_group(group))
 }
 
 /// Returns whether the resource `name` is valid for a quota scope. Scopes match only pods.

@@ -37,7 +37,7 @@ fn pod(name: &str, resources: &Value) -> Value {
 fn admit(snapshot: &Snapshot, value: &Value) -> Result<Object, String> {
     let mut object = object(value.clone());
     let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
-    let admitted = Admission::for_namespace("default", snapshot, Registry::builtin()).admit_create(kind, &mut object);
+    let admitted = Admission::for_namespace("default", snapshot).admit_create(kind, &mut object);
     admitted.map(|()| object).map_err(|denied| denied.to_string())
 }
 
@@ -78,7 +78,7 @@ fn quota_admits_up_to_remaining_capacity() {
 fn concurrent_pods_cannot_both_use_remaining_quota() {
     let mut state = snapshot(&[quota(&json!({"pods": "1"}))]);
     let create = |name: &str, state: &Snapshot| {
-        let mut admission = Admission::for_namespace("default", state, Registry::builtin());
+        let mut admission = Admission::for_namespace("default", state);
         let mut made = object(pod(name, &json!({})));
         admission.admit_create(&PODS, &mut made).unwrap();
         let second = admission.admit_create(&PODS, &mut object(pod("more", &json!({})))).unwrap_err();
@@ -91,11 +91,7 @@ fn concurrent_pods_cannot_both_use_remaining_quota() {
     assert!(state.commit(&other).is_err(), "the second transaction must conflict on the quota");
     let stored = state.find(&RESOURCEQUOTAS, Some("default"), "shop").unwrap();
     assert_eq!(stored.object.at(&["status"]), Some(&json!({"hard": {"pods": "1"}, "used": {"pods": "1"}})));
-    assert_eq!(
-        with_quota_status(stored, &state, Registry::builtin()),
-        stored.object,
-        "the charged usage must match the recomputed usage"
-    );
+    assert_eq!(with_quota_status(stored, &state), stored.object, "the charged usage must match the recomputed usage");
 }
 
 #[test]
@@ -107,7 +103,7 @@ fn update_is_charged_only_for_increase() {
     let state = snapshot(&[quota(&json!({"services": "1", "services.nodeports": "0"})), service("ClusterIP")]);
     let change = |to: &str| {
         let (before, after) = (object(service("ClusterIP")), object(service(to)));
-        Admission::for_namespace("default", &state, Registry::builtin())
+        Admission::for_namespace("default", &state)
             .admit_update(&SERVICES, &before, &after)
             .map_err(|denied| denied.to_string())
     };
@@ -218,7 +214,7 @@ fn pod_violating_security_level_is_denied() {
         let mut after = spy.clone();
         after["spec"]["containers"][0][field] = json!("other");
         let (before, after) = (object(spy.clone()), object(after));
-        Admission::for_namespace("default", &strict, Registry::builtin())
+        Admission::for_namespace("default", &strict)
             .admit_update(&PODS, &before, &after)
             .map_err(|denied| denied.to_string())
     };
@@ -230,10 +226,10 @@ fn recognises_supported_quota_resources() {
     for name in
         ["pods", "cpu", "limits.memory", "requests.nvidia.com/gpu", "count/deployments.apps", "services.loadbalancers"]
     {
-        assert!(is_quota_resource(name, Registry::builtin()), "{name}");
+        assert!(is_quota_resource(name), "{name}");
     }
     let of_class = "gold.storageclass.storage.k8s.io/requests.storage";
     for name in ["pod", "count/nodes", "limits", "memroy", of_class] {
-        assert!(!is_quota_resource(name, Registry::builtin()), "{name}");
+        assert!(!is_quota_resource(name), "{name}");
     }
 }

@@ -1,90 +1,92 @@
-//! The kind registry: the set of kinds that exist, which can change at run time.
+//! The kind registry: the built-in kinds and the kinds of all established CRDs.
+//!
+//! Every snapshot maintains the registry of its own revision.
 //!
 //! Invariant: the built-in kinds are always present and come first, so they win an ambiguous name.
-//! No two kinds of a group share a name, and so no two kinds share a key prefix.
+//! No two kinds share a key prefix.
 
-use std::{iter, sync::LazyLock};
+use std::{iter, sync::Arc};
 
-use quorate_proto::{
-    kv::key::{Key, KeyError},
-    rpc::kv,
-};
-use thiserror::Error;
+use quorate_proto::kv::key::Key;
 
-use super::{KINDS, Kind, OLDER_VERSIONS};
+use super::{ALL, CustomVersion, Definition, KINDS, Kind, OLDER_VERSIONS, SCALABLE};
 
-/// The built-in kinds, followed by the registered kinds in the order of their registration.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The built-in kinds, followed by the custom kinds in the order of their CRDs' names.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Registry {
-    kinds: Vec<Kind>,
-}
-
-/// The reason why a kind cannot be registered or unregistered.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum RegistryError {
-    /// The group is empty, has no dot, or belongs to Quorate.
-    #[error("API group `{0}` is reserved: use a domain name such as `example.com`")]
-    ReservedGroup(String),
-    /// The group and plural do not form a storage key.
-    #[error("the kind's group and plural do not form a valid storage key")]
-    InvalidKey(#[source] KeyError),
-    /// Another kind of the same group has one of the names.
-    #[error("the name `{name}` is already used by {existing}")]
-    NameConflict {
-        /// The conflicting name.
-        name: String,
-        /// The qualified name of the kind that has it.
-        existing: String,
-    },
-    /// The kind is built in, or was never registered.
-    #[error("{0} was not registered at run time")]
-    NotRegistered(String),
+    definitions: Vec<Arc<Definition>>,
 }
 
 impl Registry {
-    /// Returns the registry that has only the built-in kinds. Clone it to register more.
+    /// Returns the registry that has only the built-in kinds.
     #[must_use]
     pub fn builtin() -> &'static Self {
-        static BUILTIN: LazyLock<Registry> =
-            LazyLock::new(|| Registry { kinds: KINDS.iter().copied().cloned().collect() });
+        static BUILTIN: Registry = Registry { definitions: Vec::new() };
         &BUILTIN
     }
 
-    /// Adds a kind.
-    ///
-    /// # Errors
-    /// Fails if its group is reserved, or its names are invalid or already used in its group.
-    pub fn register(&mut self, kind: Kind) -> Result<(), RegistryError> {
-        let is_internal = |other: &Kind| !other.is_served() && other.group == kind.group;
-        if !kind.group.contains('.') || kind.group == kv::GROUP || self.iter().any(is_internal) {
-            return Err(RegistryError::ReservedGroup(kind.group.into_owned()));
+    /// Adds, replaces or removes the kinds of the CRD called `name`. A definition with another name
+    /// counts as a removal, because it would share its keys with another CRD.
+    pub fn set(&mut self, name: &str, definition: Option<Definition>) {
+        let (plural, group) = name.split_once('.').unwrap_or_default();
+        let position = self.position(group, plural);
+        if let Ok(index) = position {
+            self.definitions.remove(index);
         }
-        kind.key(None, "name").map_err(RegistryError::InvalidKey)?;
-        for other in self.iter().filter(|other| other.group == kind.group) {
-            if let Some(name) = names(&kind).find(|name| has_name(other, name)) {
-                return Err(RegistryError::NameConflict { name: name.to_owned(), existing: other.qualified() });
-            }
+        if let Some(definition) = definition.filter(|definition| definition.name() == name) {
+            self.definitions.insert(position.unwrap_or_else(|index| index), Arc::new(definition));
         }
-        self.kinds.push(kind);
-        Ok(())
     }
 
-    /// Removes a registered kind. Its objects stay in the store, so delete them first.
-    ///
-    /// # Errors
-    /// Fails if the kind is built in or not registered.
-    pub fn unregister(&mut self, kind: &Kind) -> Result<(), RegistryError> {
-        let index = self.iter().position(|other| other.is_same_resource(kind)).filter(|_| !kind.is_builtin());
-        self.kinds.remove(index.ok_or_else(|| RegistryError::NotRegistered(kind.qualified()))?);
-        Ok(())
+    fn position(&self, group: &str, plural: &str) -> Result<usize, usize> {
+        self.definitions.binary_search_by(|found| (&*found.kind.plural, &*found.kind.group).cmp(&(plural, group)))
     }
 
-    /// Iterates over all kinds, including the internal ones.
+    /// Returns the established CRDs. An entry keeps its allocation until its CRD changes.
+    #[must_use]
+    pub fn definitions(&self) -> &[Arc<Definition>] {
+        &self.definitions
+    }
+
+    /// Returns the CRD of a custom kind.
+    #[must_use]
+    pub fn definition(&self, kind: &Kind) -> Option<&Arc<Definition>> {
+        self.definitions.get(self.position(&kind.group, &kind.plural).ok()?)
+    }
+
+    /// Returns the version of a CRD that declares a custom kind.
+    #[must_use]
+    pub fn custom_version(&self, kind: &Kind) -> Option<&CustomVersion> {
+        self.definition(kind)?.versions.iter().find(|version| version.kind.version == kind.version)
+    }
+
+    /// Returns whether a kind has the `scale` subresource.
+    #[must_use]
+    pub fn is_scalable(&self, kind: &Kind) -> bool {
+        SCALABLE.contains(&kind) || self.custom_version(kind).is_some_and(|version| version.scale.is_some())
+    }
+
+    /// Returns the kind name of a list of objects, such as `PodList`.
+    #[must_use]
+    pub fn list_kind(&self, kind: &Kind) -> String {
+        self.definition(kind).map_or_else(|| format!("{}List", kind.kind), |definition| definition.list_kind.clone())
+    }
+
+    /// Returns the categories of a kind, such as `all`.
+    #[must_use]
+    pub fn categories(&self, kind: &Kind) -> Vec<&str> {
+        match self.definition(kind) {
+            Some(definition) => definition.categories.iter().map(String::as_str).collect(),
+            None => ALL.contains(&kind).then_some("all").into_iter().collect(),
+        }
+    }
+
+    /// Iterates over all kinds in their preferred versions, including the internal ones.
     pub fn iter(&self) -> impl Iterator<Item = &Kind> {
-        self.kinds.iter()
+        KINDS.iter().copied().chain(self.definitions.iter().map(|definition| &definition.kind))
     }
 
-    /// Iterates over the served kinds, in their storage versions.
+    /// Iterates over the served kinds, in their preferred versions.
     pub fn served(&self) -> impl Iterator<Item = &Kind> {
         self.iter().filter(|kind| kind.is_served())
     }
@@ -95,9 +97,14 @@ impl Registry {
         self.served().map(name).collect::<Vec<_>>().join(", ")
     }
 
-    /// Iterates over all served versions of all kinds, storage versions first.
+    /// Iterates over all served versions of all kinds, preferred versions first.
     pub fn served_versions(&self) -> impl Iterator<Item = &Kind> {
-        self.served().chain(OLDER_VERSIONS.iter())
+        self.served().chain(OLDER_VERSIONS.iter()).chain(self.other_custom_versions())
+    }
+
+    /// Iterates over the served versions of the custom kinds, except for the preferred ones.
+    fn other_custom_versions(&self) -> impl Iterator<Item = &Kind> {
+        self.definitions.iter().flat_map(|definition| definition.served().skip(1))
     }
 
     /// Iterates over the kinds whose objects live in a namespace.
@@ -106,12 +113,18 @@ impl Registry {
     }
 
     /// Looks up a kind by plural, singular, short name or kind name, optionally with the group
-    /// (`deployments.apps`) or with version and group (`deployments.v1.apps`).
+    /// (`deployments.apps`) or with version and group (`deployments.v1.apps`). Also accepts
+    /// [`Kind::request_name`].
     #[must_use]
     pub fn by_name(&self, text: &str) -> Option<&Kind> {
+        if let Some((name, version)) = text.split_once('/') {
+            let (plural, group) = name.split_once('.')?;
+            let definition = self.definitions.get(self.position(group, plural).ok()?)?;
+            return definition.served().find(|kind| kind.version == version);
+        }
         let text = text.to_ascii_lowercase();
         let (name, group) = text.split_once('.').map_or((text.as_str(), None), |(name, group)| (name, Some(group)));
-        self.iter().find(|kind| {
+        self.iter().chain(self.other_custom_versions()).find(|kind| {
             has_name(kind, name)
                 && group.is_none_or(|group| {
                     group == kind.group || group.split_once('.') == Some((&*kind.version, &*kind.group))
@@ -122,7 +135,16 @@ impl Registry {
     /// Looks up a kind by the `apiVersion` and `kind` of an object.
     #[must_use]
     pub fn by_type_meta(&self, api_version: &str, kind: &str) -> Option<&Kind> {
-        self.iter().find(|candidate| candidate.kind == kind && candidate.api_version() == api_version)
+        let mut candidates = self.iter().chain(self.other_custom_versions());
+        candidates.find(|candidate| candidate.kind == kind && candidate.api_version() == api_version)
+    }
+
+    /// Like [`Self::by_type_meta`], but ignores the version, as for an owner reference that was
+    /// written before its version was retired.
+    #[must_use]
+    pub fn by_group_kind(&self, api_version: &str, kind: &str) -> Option<&Kind> {
+        let group = api_version.split_once('/').map_or("", |(group, _)| group);
+        self.iter().find(|candidate| candidate.kind == kind && candidate.group == group)
     }
 
     /// Returns the kind of the object stored under `key`.
@@ -132,48 +154,69 @@ impl Registry {
     }
 }
 
-/// Iterates over all names of a kind.
-fn names(kind: &Kind) -> impl Iterator<Item = &str> {
-    let long = [&kind.plural, &kind.singular].into_iter();
-    long.chain(kind.short.iter()).chain(iter::once(&kind.kind)).map(|name| &**name)
-}
-
 fn has_name(kind: &Kind, name: &str) -> bool {
-    names(kind).any(|own| own.eq_ignore_ascii_case(name))
+    let long = [&kind.plural, &kind.singular].into_iter();
+    long.chain(kind.short.iter()).chain(iter::once(&kind.kind)).any(|own| own.eq_ignore_ascii_case(name))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
-    use crate::kinds::{SERVICES, STORAGECLASSES};
+    use crate::kinds::SERVICES;
 
-    fn service_in(group: &str) -> Kind {
-        Kind { group: group.to_owned().into(), ..SERVICES }
+    fn services_in(group: &str) -> Option<Definition> {
+        let names = json!({
+            "plural": "services", "singular": "service", "shortNames": ["svc"], "kind": "Service", "listKind": "Services",
+        });
+        let versions = json!([
+            {"name": "v1beta1", "served": true, "storage": true},
+            {"name": "v1", "served": true},
+            {"name": "v2", "served": false},
+        ]);
+        Definition::new(&json!({"group": group, "names": names, "scope": "Cluster", "versions": versions}), &names)
     }
 
     #[test]
-    fn registered_kind_is_found_until_it_is_unregistered() {
-        let (mut registry, kind) = (Registry::builtin().clone(), service_in("example.com"));
-        registry.register(kind.clone()).unwrap();
+    fn custom_kind_is_found_in_its_served_versions() {
+        let mut registry = Registry::default();
+        registry.set("services.example.com", services_in("example.com"));
+        let version = |kind: Option<&Kind>| kind.map(Kind::api_version).unwrap_or_default();
         assert_eq!(registry.by_name("svc"), Some(&SERVICES), "built-in kinds win an ambiguous name");
-        assert_eq!(registry.by_name("svc.example.com"), Some(&kind));
-        assert_eq!(registry.by_name("services.v1.example.com"), Some(&kind));
-        assert_eq!(registry.by_type_meta("example.com/v1", "Service"), Some(&kind));
-        assert_eq!(registry.by_key(&kind.key(None, "web").unwrap()), Some(&kind));
-        registry.unregister(&kind).unwrap();
+        for (name, expected) in [
+            ("svc.example.com", "example.com/v1"),
+            ("services.v1beta1.example.com", "example.com/v1beta1"),
+            ("services.example.com/v1beta1", "example.com/v1beta1"),
+            ("services.example.com/v2", ""),
+        ] {
+            assert_eq!(version(registry.by_name(name)), expected, "{name}");
+        }
+        assert_eq!(version(registry.by_type_meta("example.com/v1beta1", "Service")), "example.com/v1beta1");
+        assert_eq!(registry.by_type_meta("example.com/v2", "Service"), None);
+        assert_eq!(version(registry.by_group_kind("example.com/v2", "Service")), "example.com/v1");
+        registry.set("services.example.com", None);
         assert_eq!(&registry, Registry::builtin());
-        assert!(matches!(registry.unregister(&kind), Err(RegistryError::NotRegistered(_))));
     }
 
     #[test]
-    fn builtin_kinds_and_reserved_groups_are_protected() {
-        let mut registry = Registry::builtin().clone();
-        for group in ["", "core", "apps", "quorate.dev", kv::GROUP] {
-            assert!(matches!(registry.register(service_in(group)), Err(RegistryError::ReservedGroup(_))), "{group}");
+    fn request_name_is_not_confused_with_a_version() {
+        let mut registry = Registry::default();
+        for group in ["example.com", "v1.example.com"] {
+            registry.set(&format!("services.{group}"), services_in(group));
         }
-        assert!(matches!(registry.register(service_in("example.com/x")), Err(RegistryError::InvalidKey(_))));
-        assert!(matches!(registry.register(STORAGECLASSES), Err(RegistryError::NameConflict { .. })));
-        assert!(matches!(registry.unregister(&SERVICES), Err(RegistryError::NotRegistered(_))));
+        for kind in registry.served_versions().filter(|kind| !kind.is_builtin()) {
+            assert_eq!(registry.by_name(&kind.request_name()), Some(kind));
+        }
+    }
+
+    #[test]
+    fn definition_cannot_claim_the_keys_of_other_kinds() {
+        for group in ["core", "quorate.dev", quorate_proto::rpc::kv::GROUP, "example.com/x"] {
+            assert_eq!(services_in(group), None, "{group}");
+        }
+        let mut registry = Registry::default();
+        registry.set("others.example.com", services_in("example.com"));
         assert_eq!(&registry, Registry::builtin());
     }
 }

@@ -5,7 +5,7 @@
 //! dependent that is created later is garbage collected with the owner.
 
 use quorate_objects::{
-    kinds::{PODS, Registry},
+    kinds::PODS,
     meta::finalizers::{FOREGROUND, ORPHAN},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -40,7 +40,7 @@ pub(crate) fn propagate_deletion(
     for dependent in state.objects.dependents(uid) {
         blocking += usize::from(orphans || blocks_deletion(&dependent.object, uid));
         decision.propose(match PODS.matches_key(&dependent.key) {
-            _ if orphans || is_shared(state.objects, state.registry, &dependent.object, uid) => {
+            _ if orphans || is_shared(state.objects, &dependent.object, uid) => {
                 update(Txn::new(), dependent, &without_owner(&dependent.object, uid))
             }
             true => delete_pod(Txn::new(), dependent, context.wall),
@@ -71,9 +71,9 @@ fn with_foreground_deletion(object: &Object, context: &ReconcileContext<'_>) -> 
 
 /// Returns whether an object has another owner that is live or of an unknown kind. As in
 /// Kubernetes, such an object only loses its reference to `owner`.
-fn is_shared(objects: &Snapshot, registry: &Registry, object: &Object, owner: &str) -> bool {
+fn is_shared(objects: &Snapshot, object: &Object, owner: &str) -> bool {
     object.owners().iter().filter(|other| other.uid != owner).any(|other| {
-        let Some(kind) = registry.by_type_meta(&other.api_version, &other.kind) else { return true };
+        let Some(kind) = objects.owner_kind(other) else { return true };
         let found = objects.find(kind, object.namespace(), &other.name).map(|found| &found.object);
         found.is_some_and(|found| found.uid() == other.uid && !found.is_terminating())
     })

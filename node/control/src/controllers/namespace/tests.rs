@@ -1,6 +1,5 @@
 //! Namespace controller tests.
 
-use quorate_objects::kinds::{CONFIGMAPS, Kind};
 use serde_json::json;
 
 use crate::testing::{Cluster, deployment, pod};
@@ -65,28 +64,4 @@ fn deletes_contents_before_namespace() {
     assert_eq!(cluster.objects.all().filter(|stored| stored.key.namespace() == Some("shop")).count(), 0);
     assert!(cluster.objects.get(&key).is_none());
     assert_eq!(cluster.show(), ["elsewhere n1 Ready"]);
-}
-
-#[test]
-fn registered_kind_is_counted_collected_and_deleted_with_its_namespace() {
-    let mut cluster = Cluster::with_nodes(1);
-    let (kind, plural, singular) = ("Widget".into(), "widgets".into(), "widget".into());
-    cluster.registry.register(Kind { group: "example.com".into(), kind, plural, singular, ..CONFIGMAPS }).unwrap();
-    let shop = cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
-    let metadata = json!({"name": "a", "namespace": "shop"});
-    let widget = cluster.apply(json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": metadata}));
-    let count = "count/widgets.example.com";
-    let quota = cluster.apply(
-        json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": {"hard": {count: "5"}}}),
-    );
-    let deleted_owner = json!({"apiVersion": "example.com/v1", "kind": "Widget", "name": "b", "uid": "b"});
-    let metadata = json!({"name": "a", "namespace": "shop", "ownerReferences": [deleted_owner]});
-    let dependent = cluster.apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
-    cluster.run();
-    assert_eq!(cluster.objects.get(&quota).unwrap().object.text(&["status", "used", count]), Some("1"));
-    assert!(cluster.objects.get(&dependent).is_none());
-
-    cluster.patch(&shop, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
-    cluster.run();
-    assert!(cluster.objects.get(&widget).is_none() && cluster.objects.get(&shop).is_none());
 }

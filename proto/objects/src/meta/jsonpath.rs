@@ -10,11 +10,14 @@
 
 use std::cmp::Ordering;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
+
+/// Maximum length of a printer column's path in bytes. It bounds the nesting of filters.
+const MAX_COLUMN_PATH: usize = 512;
 
 /// A parsed template.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct JsonPath(Vec<TemplateNode>);
+pub struct JsonPath(Vec<TemplateNode>);
 
 #[derive(Debug, Clone, PartialEq)]
 enum TemplateNode {
@@ -59,24 +62,44 @@ enum Operand {
 
 impl JsonPath {
     /// Parses a template. A single path needs no braces.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    ///
+    /// # Errors
+    /// Returns a message that names the position of the syntax error.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let braced = if text.contains('{') { text.to_owned() } else { format!("{{{text}}}") };
         let parts = TemplateParser { rest: &braced }.parts(false);
         parts.map(Self).map_err(|error| format!("invalid JSONPath template `{text}`: {error}"))
+    }
+
+    /// Parses the path of a CustomResourceDefinition's printer column. Returns `None` if it is
+    /// invalid, or if evaluating it could take long: each `..` multiplies the work.
+    #[must_use]
+    pub fn parse_column(text: &str) -> Option<Self> {
+        let is_cheap = text.len() <= MAX_COLUMN_PATH && text.matches("..").count() <= 1;
+        is_cheap.then(|| Self::parse(&format!("{{{text}}}")).ok())?
+    }
+
+    /// Returns the first value that a path which starts with a field name selects from an object.
+    #[must_use]
+    pub fn first<'a>(&self, object: &'a Map<String, Value>) -> Option<&'a Value> {
+        let [TemplateNode::Values(Path { steps, .. })] = self.0.as_slice() else { return None };
+        let (Step::Field(name), rest) = steps.split_first()? else { return None };
+        select(rest, &Value::Null, object.get(name)?).ok()?.first().copied()
     }
 
     /// Renders the template for a document.
     ///
     /// # Errors
     /// Fails if a list index is out of bounds.
-    pub(crate) fn render(&self, document: &Value) -> Result<String, String> {
+    pub fn render(&self, document: &Value) -> Result<String, String> {
         let mut text = String::new();
         write(&self.0, document, document, &mut text)?;
         Ok(text)
     }
 
     /// Renders the selected values as a comma-separated table cell, or `<none>`.
-    pub(crate) fn cell(&self, document: &Value) -> String {
+    #[must_use]
+    pub fn cell(&self, document: &Value) -> String {
         let paths = self.0.iter().filter_map(|part| match part {
             TemplateNode::Values(path) => path.select(document, document).ok(),
             TemplateNode::Text(_) | TemplateNode::Range(..) => None,
@@ -112,16 +135,20 @@ fn format_value(value: &Value) -> String {
 
 impl Path {
     fn select<'a>(&self, document: &'a Value, current: &'a Value) -> Result<Vec<&'a Value>, String> {
-        let mut found = vec![if self.absolute { document } else { current }];
-        for step in &self.steps {
-            let mut next = Vec::new();
-            for value in found {
-                step.apply(document, value, &mut next)?;
-            }
-            found = next;
-        }
-        Ok(found)
+        select(&self.steps, document, if self.absolute { document } else { current })
     }
+}
+
+fn select<'a>(steps: &[Step], document: &'a Value, start: &'a Value) -> Result<Vec<&'a Value>, String> {
+    let mut found = vec![start];
+    for step in steps {
+        let mut next = Vec::new();
+        for value in found {
+            step.apply(document, value, &mut next)?;
+        }
+        found = next;
+    }
+    Ok(found)
 }
 
 impl Step {
