@@ -10,11 +10,14 @@
 mod access;
 mod authorization;
 mod backend;
+#[allow(dead_code, unused_imports, reason = "custom resources and admission policies do not use it yet")]
+mod cel;
 mod defaults;
 mod egress;
 mod errors;
 mod handlers;
 pub mod offline;
+mod pattern;
 pub mod pipeline;
 mod printers;
 mod registry;

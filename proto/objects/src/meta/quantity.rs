@@ -112,6 +112,12 @@ impl Quantity {
     pub fn units(self) -> i64 {
         round_up(self.nano, NANO)
     }
+
+    /// Returns the exact amount in billionths.
+    #[must_use]
+    pub const fn nanos(self) -> i128 {
+        self.nano
+    }
 }
 
 /// Divides, rounding away from zero as Kubernetes does, into the range of an `i64`.
