@@ -130,7 +130,7 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
             let _ = writeln!(io::stderr(), "{api_error}");
         }
     };
-    discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin())).await
+    Box::pin(discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin()))).await
 }
 
 /// Selects the endpoints, preferring this machine's node if it belongs to the selected cluster.

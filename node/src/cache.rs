@@ -11,6 +11,7 @@
 
 pub(crate) mod agent_view;
 pub(crate) mod local_overlay;
+pub(crate) mod watch_router;
 
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ use quorate_raft::{Store, WatchError};
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+
+use self::watch_router::WatchRouter;
 
 /// Largest batch that is parsed on the runtime's worker, which takes about 2 ms.
 const MAX_INLINE_CHANGES: usize = 64;
@@ -59,6 +62,8 @@ pub(crate) struct SnapshotPublisher {
     pub(crate) snapshots: watch::Sender<Arc<Snapshot>>,
     /// The latest revision. Receivers are woken whenever it advances.
     pub(crate) revision: watch::Sender<Revision>,
+    /// The object watches, each of which is woken by the changes of its kind.
+    pub(crate) watches: WatchRouter,
 }
 
 impl SnapshotPublisher {
@@ -100,6 +105,7 @@ pub(crate) async fn run(
             }
             Err(error) => return Err(CacheError::Watch(error)),
         };
+        let announcer = publisher.watches.start(snapshot.revision());
         // Runs until the watch's revision is compacted. Installing a Raft snapshot discards the
         // earlier changes.
         while let Some(batch) = shutdown.run_until_cancelled(changes.next_batch_outside(PREFIX)).await {
@@ -109,6 +115,7 @@ pub(crate) async fn run(
                 Err(WatchError::Stopped) => return Ok(()),
                 Err(_) => break,
             };
+            announcer.announce(&batch);
             let mut changes = batch.revisions.iter().flat_map(|revision| revision.iter());
             let is_long = changes.clone().nth(MAX_INLINE_CHANGES).is_some();
             offload_if(is_long, || changes.try_for_each(|change| snapshot.apply(change)))?;

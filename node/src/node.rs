@@ -117,7 +117,8 @@ impl Node {
         let first = cache::load(store)?;
         let (revision_tx, reached) = watch::channel(first.revision());
         let (sender, snapshots) = watch::channel(Arc::new(first));
-        let publisher = SnapshotPublisher { snapshots: sender, revision: revision_tx };
+        let watches = cache::watch_router::WatchRouter::default();
+        let publisher = SnapshotPublisher { snapshots: sender, revision: revision_tx, watches: watches.clone() };
         let (cache_store, cache_shutdown) = (store.clone(), shutdown.clone());
         task::spawn(tasks, "object_cache", async move {
             if let Err(error) = cache::run(cache_store, publisher, cache_shutdown.clone()).await {
@@ -141,7 +142,7 @@ impl Node {
         let timing_source = store.clone();
         let heartbeats =
             Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), trigger.clone()));
-        let objects = RaftObjectStore::new(store.clone(), snapshots.clone(), reached);
+        let objects = RaftObjectStore::new(store.clone(), snapshots.clone(), reached, watches);
         let agent = Arc::new(OnceCell::new());
         let metrics = MetricsReader {
             local: local.clone(),

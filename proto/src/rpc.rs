@@ -230,6 +230,25 @@ pub enum Request {
     Write(WriteRequest),
     /// Adds, lists or revokes users. Release 0.1 cannot decode it. Response: see [`UserRequest`].
     User(UserRequest),
+    /// One page of a list. Release 0.1 cannot decode it. Responses: `Continue` if more objects
+    /// follow the page, then those of `List`.
+    ListPage {
+        /// The objects to list.
+        selection: Selection,
+        /// The part of the list to return.
+        page: ListPage,
+    },
+}
+
+/// The part of a list that [`Request::ListPage`] returns.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ListPage {
+    /// Maximum number of objects. 0 means no limit.
+    pub limit: u32,
+    /// The exact revision to list at. `None` selects the latest that the node has.
+    pub revision: Option<Revision>,
+    /// The last key of the previous page.
+    pub after: Option<Key>,
 }
 
 impl Request {
@@ -255,6 +274,7 @@ impl Request {
             Self::Image(request) => !matches!(request, ImageRequest::List),
             Self::Get { .. }
             | Self::List(_)
+            | Self::ListPage { .. }
             | Self::Watch(_)
             | Self::WatchFrom { .. }
             | Self::Logs(_)
@@ -485,6 +505,13 @@ pub enum Response {
         leaf: Bytes,
         /// The certificate of the issuing CA, in DER.
         authority: Bytes,
+    },
+    /// The position at which the next page of a list starts.
+    Continue {
+        /// The last key of this page.
+        last: Key,
+        /// The number of objects after this page, if the list has no selector.
+        remaining: Option<u64>,
     },
 }
 

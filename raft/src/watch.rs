@@ -370,6 +370,13 @@ impl Watch {
         self.0.next().await.map(|shared| shared.changes())
     }
 
+    /// Skips all revisions up to `revision`, which the caller knows to be irrelevant.
+    pub fn skip_to(&mut self, revision: Revision) {
+        let skipped = self.0.ready.partition_point(|shared| shared.revision() <= revision);
+        self.0.ready.drain(..skipped);
+        self.0.delivered = self.0.delivered.max(revision);
+    }
+
     /// Like [`Watch::next`], but skips revisions that change only keys under `prefix`. Revisions
     /// from `from` on are always returned, so that the caller learns the store's progress.
     ///

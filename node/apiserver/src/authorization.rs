@@ -36,6 +36,7 @@ pub(crate) fn authorize(
     match request {
         Request::Get { .. }
         | Request::List(_)
+        | Request::ListPage { .. }
         | Request::Watch(_)
         | Request::WatchFrom { .. }
         | Request::Logs(_)

@@ -54,19 +54,26 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// `TooLarge` if the transaction exceeds the limits.
     async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError>;
 
-    /// Streams all changes after a revision, in store order and exactly once. Each item holds all
-    /// changes of one revision and is never empty.
+    /// Streams the revisions after `after` that change a key under `prefix`, in store order and
+    /// exactly once. `prefix` is that of a kind, or of a kind in one namespace. Each item holds all
+    /// changes of one revision and is never empty. Some other revisions are included as bookmarks.
     ///
     /// The stream ends when this node stops. If `read` demands the latest state, it also ends when
     /// the node is partitioned, because the node would miss changes. An `Err` is the last item:
     /// `Expired` if the revision was compacted or the reader was too slow.
-    fn changes(&self, after: Revision, read: ReadConsistency) -> ChangeStream;
+    fn changes(&self, prefix: String, after: Revision, read: ReadConsistency) -> ChangeStream;
 
     /// Returns a key's value at a revision that this node has reached.
     ///
     /// # Errors
     /// Returns `Expired` if the revision was compacted.
     fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError>;
+
+    /// Runs a range query at a revision that this node has reached.
+    ///
+    /// # Errors
+    /// Returns `Expired` if the revision was compacted.
+    async fn query(&self, query: &Query) -> Result<Page, ApiError>;
 }
 
 /// The encoded deliveries of a watch, shared among identical watches. An `Err` is the last item.

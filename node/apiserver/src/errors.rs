@@ -4,7 +4,7 @@
 //! Invariant: user input in a message is quoted in backticks and truncated.
 
 use quorate_objects::{
-    kinds::{Kind, Registry, SERVICEACCOUNTS},
+    kinds::{Kind, NAMESPACES, Registry, SERVICEACCOUNTS},
     patch::ApplyConflict,
 };
 use quorate_proto::{
@@ -22,6 +22,11 @@ pub struct StatusError {
     /// The error.
     pub error: ApiError,
     pub(crate) causes: Vec<Cause>,
+    /// The kind and name that the error refers to, if that is not the request's object.
+    pub(crate) object: Option<Box<(Kind, String)>>,
+    /// Whether the stored object already has the requested content, so that an earlier attempt of
+    /// the same request may have caused the error.
+    pub(crate) may_be_retry: bool,
 }
 
 /// One field that made a request fail.
@@ -37,28 +42,60 @@ pub(crate) struct Cause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 pub(crate) enum CauseReason {
     FieldValueInvalid,
+    FieldValueRequired,
+    FieldValueDuplicate,
+    FieldValueNotSupported,
+    FieldValueForbidden,
     FieldManagerConflict,
+    NamespaceTerminating,
 }
+
+/// Kubernetes' error type and phrase for each start of a [`FieldError`] sentence. Clients match on
+/// the phrase. All other errors are invalid values.
+const CAUSE_PHRASES: [(&str, CauseReason, &str); 9] = [
+    ("is missing", CauseReason::FieldValueRequired, "Required value"),
+    ("is required", CauseReason::FieldValueRequired, "Required value"),
+    ("has a duplicate", CauseReason::FieldValueDuplicate, "Duplicate value"),
+    ("must be one of", CauseReason::FieldValueNotSupported, "Unsupported value"),
+    ("is not supported", CauseReason::FieldValueNotSupported, "Unsupported value"),
+    (
+        "cannot be changed: the object is immutable",
+        CauseReason::FieldValueForbidden,
+        "Forbidden: field is immutable when `immutable` is set",
+    ),
+    ("cannot be changed", CauseReason::FieldValueInvalid, "Invalid value: field is immutable"),
+    ("of a pod is immutable", CauseReason::FieldValueForbidden, "Forbidden: pod updates may not change fields"),
+    ("of a claim is immutable", CauseReason::FieldValueForbidden, "Forbidden: spec is immutable after creation"),
+];
+
+/// The phrases with which a sentence in Kubernetes' own wording starts.
+const STANDARD_PHRASES: [(&str, CauseReason); 5] = [
+    ("Invalid value", CauseReason::FieldValueInvalid),
+    ("Required value", CauseReason::FieldValueRequired),
+    ("Duplicate value", CauseReason::FieldValueDuplicate),
+    ("Unsupported value", CauseReason::FieldValueNotSupported),
+    ("Forbidden", CauseReason::FieldValueForbidden),
+];
 
 impl StatusError {
     /// Creates the error for a server-side apply that conflicts with other field managers. The
     /// wording is that of Kubernetes.
     pub(crate) fn apply_conflict(conflicts: &[ApplyConflict]) -> Self {
         let (mut causes, mut because) = (Vec::new(), Vec::new());
-        for ApplyConflict { manager, api_version, path } in conflicts {
-            let message = format!("conflict with {manager:?} using {api_version}");
+        for ApplyConflict { manager, path } in conflicts {
+            let message = format!("conflict with {manager}");
             because.push(format!("{message}: {path}"));
             causes.push(Cause { reason: CauseReason::FieldManagerConflict, field: Some(path.clone()), message });
         }
         let plural = if conflicts.len() == 1 { "" } else { "s" };
         let what = format!("Apply failed with {} conflict{plural}", conflicts.len());
-        Self { error: ApiError::new(Reason::Conflict, what, because.join("; ")), causes }
+        Self { causes, ..ApiError::new(Reason::Conflict, what, because.join("; ")).into() }
     }
 }
 
 impl From<ApiError> for StatusError {
     fn from(error: ApiError) -> Self {
-        Self { error, causes: Vec::new() }
+        Self { error, causes: Vec::new(), object: None, may_be_retry: false }
     }
 }
 
@@ -131,7 +168,27 @@ impl ErrorSubject {
         }
         let error = self.error(Reason::Invalid, because);
         let error = if hints.is_empty() { error } else { error.hint(hints.join("; ")) };
-        StatusError { error, causes: problems.iter().map(FieldError::to_cause).collect() }
+        StatusError { causes: problems.iter().map(FieldError::to_cause).collect(), ..error.into() }
+    }
+
+    /// Creates the error for a new object whose namespace does not exist.
+    pub(crate) fn missing_namespace(&self, name: &str) -> StatusError {
+        let name = truncate(name);
+        let error =
+            self.error(Reason::NotFound, format!("namespace `{name}` not found")).hint("create the namespace first");
+        StatusError { object: Some(Box::new((NAMESPACES, name))), ..error.into() }
+    }
+
+    /// Creates the error for a new object in a terminating namespace. Controllers check its cause.
+    pub(crate) fn terminating_namespace(&self, name: &str) -> StatusError {
+        let because = format!("unable to create new content in namespace {name} because it is being terminated");
+        let error =
+            self.error(Reason::Forbidden, because).hint("wait until the namespace is deleted, then create it again");
+        let (field, message) = (Some("metadata.namespace".to_owned()), format!("namespace {name} is being terminated"));
+        StatusError {
+            causes: vec![Cause { reason: CauseReason::NamespaceTerminating, field, message }],
+            ..error.into()
+        }
     }
 }
 
@@ -161,8 +218,13 @@ impl FieldError {
     fn to_cause(&self) -> Cause {
         // Clients print the path in front of the message, so do not repeat it.
         let without_path = self.field.as_ref().and_then(|path| self.text.strip_prefix(&format!("`{path}` ")));
-        let message = without_path.unwrap_or(&self.text).to_owned();
-        Cause { reason: CauseReason::FieldValueInvalid, field: self.field.clone(), message }
+        let (sentence, field) = (without_path.unwrap_or(&self.text), self.field.clone());
+        if let Some((_, reason)) = STANDARD_PHRASES.iter().find(|(phrase, _)| sentence.starts_with(phrase)) {
+            return Cause { reason: *reason, field, message: sentence.to_owned() };
+        }
+        let known = CAUSE_PHRASES.into_iter().find(|(start, ..)| sentence.starts_with(start));
+        let (_, reason, phrase) = known.unwrap_or(("", CauseReason::FieldValueInvalid, "Invalid value"));
+        Cause { reason, field, message: format!("{phrase}: {sentence}") }
     }
 }
 

@@ -34,7 +34,7 @@ use quorate_proto::{
     },
     random::Random,
     rpc::{
-        Logs, Reference, Request, Response, Selection, StatusUpdate,
+        ListPage, Logs, Reference, Request, Response, Selection, StatusUpdate,
         streaming::Connect,
         write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
     },
@@ -216,10 +216,8 @@ impl Shared {
             };
             match request {
                 Request::Get { object, read } => self.get(&object, read).await,
-                Request::List(selection) => {
-                    let snapshot = self.objects.snapshot(selection.read).await?;
-                    Ok(list::responses(&selection, &snapshot, &self.registry(), self.clock.wall())?.boxed())
-                }
+                Request::List(selection) => self.list(&selection, &ListPage::default()).await,
+                Request::ListPage { selection, page } => self.list(&selection, &page).await,
                 Request::Watch(selection) => Ok(watch::without_bookmarks(self.watch(&selection, None).await?).boxed()),
                 Request::WatchFrom { selection, after } => self.watch(&selection, after).await,
                 Request::Write(request) => self.respond_to_write(&caller, request).await,
@@ -304,11 +302,11 @@ impl Shared {
         let snapshot = self.objects.snapshot(selection.read).await?;
         let watch = ObjectWatch::new(selection, &self.registry(), Arc::clone(&self.clock), self.version_cache.clone())?;
         let Some(after) = after else {
-            let changes = self.objects.changes(snapshot.revision(), selection.read);
+            let changes = self.objects.changes(watch.prefix(), snapshot.revision(), selection.read);
             return Ok(watch.resumable(&snapshot, changes).boxed());
         };
         let snapshot = self.objects.snapshot(ReadConsistency::AtLeast(after)).await?;
-        let changes = self.objects.changes(after, selection.read);
+        let changes = self.objects.changes(watch.prefix(), after, selection.read);
         Ok(watch.resume(&snapshot, after, changes, Arc::clone(&self.objects)).boxed())
     }
 

@@ -71,6 +71,7 @@ fn prepare(kind: &Kind, manifest: &Object, registry: &ResourceRegistry) -> Resul
     decode::resolve_namespace(kind, &subject, &mut object)?;
     decode::resource_version(&subject, &object)?;
     metadata::strip(&mut object);
+    object.unset(&["status"]);
     let mut value = object.into_value();
     strategy.normalize(&mut value);
     let mut object = pipeline::parse_object(&subject, value)?;

@@ -10,17 +10,20 @@ mod admission;
 pub(crate) mod decode;
 pub(crate) mod delete;
 pub(crate) mod eviction;
+pub(crate) mod field_validation;
+pub(crate) mod managed_fields;
 pub(crate) mod metadata;
 pub mod node_leave;
 pub(crate) mod patch;
 mod server_side_apply;
 mod service_allocator;
+pub(crate) mod status;
 mod update;
 
 use quorate_objects::{
     kinds::{Kind, SCALABLE},
     object::{MAX_OBJECT, Object},
-    patch::{three_way, without_nulls},
+    patch::{LAST_APPLIED, three_way, without_nulls},
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
@@ -31,12 +34,12 @@ use quorate_proto::{
     random::Random,
     rpc::{
         ChangeKind, Reference,
-        write::{Preconditions, WriteOperation, WriteRequest},
+        write::{FieldValidation, PatchType, Preconditions, WriteOperation, WriteRequest},
     },
 };
 use serde_json::Value;
 
-use self::{admission::node_capacity, decode::DecodedObject, metadata::LAST_APPLIED};
+use self::{admission::node_capacity, decode::DecodedObject};
 use crate::{
     authorization,
     backend::ApiSettings,
@@ -59,6 +62,32 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) settings: &'a ApiSettings,
     /// The served kinds and their strategies.
     pub(crate) registry: &'a ResourceRegistry,
+    /// The request's options, which [`plan`] fills in.
+    pub(crate) options: WriteOptions<'a>,
+}
+
+/// The options of a [`WriteRequest`] that affect its plan.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct WriteOptions<'a> {
+    pub(crate) field_manager: Option<&'a str>,
+    /// The addressed subresource, or an empty string for the object itself.
+    pub(crate) subresource: &'a str,
+    pub(crate) field_validation: Option<FieldValidation>,
+    /// Whether the request is a server-side apply, which computes `managedFields` itself.
+    pub(crate) is_server_side_apply: bool,
+}
+
+impl<'a> WriteOptions<'a> {
+    fn from_request(write: &'a WriteRequest) -> Self {
+        let subresource = match write.operation {
+            WriteOperation::Scale(..) => "scale",
+            WriteOperation::Replace(_) | WriteOperation::Patch(..) => write.subresource.as_deref().unwrap_or_default(),
+            _ => "",
+        };
+        let is_server_side_apply = matches!(&write.operation, WriteOperation::Patch(_, patch) if matches!(patch.patch_type, PatchType::Apply { .. }));
+        let (field_manager, field_validation) = (write.field_manager.as_deref(), write.field_validation);
+        Self { field_manager, subresource, field_validation, is_server_side_apply }
+    }
 }
 
 /// The planned outcome of a write request.
@@ -128,13 +157,13 @@ pub(crate) fn plan(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
+    let context = &RequestContext { options: WriteOptions::from_request(write), ..*context };
+    managed_fields::check_manager(&context.options)?;
     match &write.operation {
         WriteOperation::Create(object) => create(object, snapshot, context),
         WriteOperation::Replace(object) => replace(object, snapshot, context),
         WriteOperation::Apply(object) => apply(object, snapshot, context),
-        WriteOperation::Patch(object, patch) => {
-            patch::plan(object, patch, write.field_manager.as_deref(), snapshot, context)
-        }
+        WriteOperation::Patch(object, patch) => patch::plan(object, patch, snapshot, context),
         WriteOperation::Delete(object, options) => Ok(delete::plan(object, options, snapshot, context)?),
         WriteOperation::Evict(object, options) => Ok(eviction::plan(object, options, snapshot, context)?),
         WriteOperation::Scale(object, replicas) => scale(object, *replicas, snapshot, context),
@@ -209,7 +238,7 @@ pub(crate) fn replace(
     let stored = snapshot
         .find(kind, object.namespace(), object.name())
         .ok_or_else(|| not_found(&subject, kind, object.namespace(), object.name()).hint("create or apply it"))?;
-    // The update checks the revision, but only if the object changes, so that a retry succeeds.
+    // The update checks the revision.
     check_preconditions(&subject, stored, &Preconditions { uid: expected_uid, resource_version: None })?;
     let next = parse_object(&subject, without_nulls(&object.into_value()))?;
     Ok(update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
@@ -286,6 +315,7 @@ fn plan_create(
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
     strategy.set_defaults(&mut object);
     defaults::canonicalize_quantities(kind, &mut object, None);
+    managed_fields::track(kind, None, &mut object, context);
     strategy.prepare_for_create(&mut object);
     let mut txn = admission::create(kind, &subject, &mut object, snapshot)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;
@@ -327,7 +357,7 @@ pub(crate) fn check_limits(
         let because =
             format!("`metadata.annotations` is {annotations} bytes, the limit is {MAX_ANNOTATIONS} (256 KiB)");
         let hint = "apply stores the manifest in an annotation: use create or replace for large objects";
-        return too_large(because).map_err(|error| error.hint(hint));
+        return Err(subject.error(Reason::Invalid, because).hint(hint));
     }
     let [own, pod] = sizes(object);
     if own + pod > MAX_OBJECT && before.is_none_or(|before| own + pod > sizes(before).iter().sum::<usize>()) {

@@ -10,6 +10,7 @@
 pub(crate) mod access;
 mod conversion;
 mod discovery;
+mod encoding;
 mod handler;
 mod negotiation;
 mod protobuf;

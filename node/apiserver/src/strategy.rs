@@ -31,6 +31,7 @@ use std::sync::Arc;
 use quorate_objects::{
     kinds::{self, Kind, Registry},
     object::Object,
+    patch::MergeSchema,
     schema,
 };
 use serde_json::Value;
@@ -112,6 +113,12 @@ fn inert(reason: &str) -> Option<String> {
 /// The methods up to [`warning`](Self::warning) are in the order in which the pipeline calls them.
 /// By default, a kind has no defaults and no rules beyond its schema and metadata.
 pub trait Strategy: Send + Sync {
+    /// Removes the fields that the schema of `kind` does not declare, and returns their paths, such
+    /// as `spec.ports[0].x`. The pipeline calls it for requests with a `fieldValidation` option.
+    fn prune_unknown_fields(&self, kind: &Kind, object: &mut Value) -> Vec<String> {
+        schema::prune_unknown_fields(kind, object)
+    }
+
     /// Checks the names and types of all fields, and returns a warning for each field that has no
     /// effect. The default uses the built-in schema, so a kind that is registered at run time must
     /// override it.
@@ -167,6 +174,18 @@ pub trait Strategy: Send + Sync {
     /// Returns a warning if a valid object behaves more restrictively than in Kubernetes.
     fn warning(&self, _object: &Object) -> Option<String> {
         None
+    }
+
+    /// Returns the list and map types of `kind`, for server-side apply and field tracking. The
+    /// default uses the built-in schema, in which all lists of another kind are atomic.
+    fn merge_schema<'a>(&'a self, kind: &'a Kind) -> &'a dyn MergeSchema {
+        kind
+    }
+
+    /// Returns whether `kind` has the `status` subresource, which alone can then write `status`.
+    /// Without it, the `status` of a custom resource is an ordinary field.
+    fn has_status_subresource(&self, kind: &Kind) -> bool {
+        schema::has_status(kind)
     }
 
     /// Returns whether objects have a `metadata.generation` even without a `spec`. Config maps and

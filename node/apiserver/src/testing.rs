@@ -30,7 +30,7 @@ use quorate_proto::{
     kv::{
         key::Key,
         lease::{Lease, LeaseId},
-        query::{Page, Query, ReadConsistency},
+        query::{Page, Query, ReadConsistency, Row},
         txn::{Change, Command, CommandOutcome, Document, Outcome, Revision, Txn, Versioned, Write},
         watch::WatchSpec,
     },
@@ -38,7 +38,7 @@ use quorate_proto::{
     rpc::{
         ClusterStatus, Logs, Reference, TokenInfo,
         image::{ImageRequest, ImageResponse, LoadedImage},
-        write::{DeleteOptions, Patch, PatchType},
+        write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
     },
     testing::{FakeClock, SeededRandom},
 };
@@ -118,6 +118,7 @@ impl TestCluster {
             request: self.random.request_id(),
             settings: &self.settings,
             registry: crate::ResourceRegistry::builtin(),
+            options: crate::pipeline::WriteOptions::default(),
         };
         decide(&self.snapshot, &context).map_err(Into::into)
     }
@@ -130,6 +131,19 @@ impl TestCluster {
         let plan = self.dry_run(decide)?;
         self.snapshot.commit(&plan.txn).unwrap();
         Ok(plan)
+    }
+
+    /// Plans and commits an operation with the options that `configure` sets.
+    pub(crate) fn write(
+        &mut self,
+        operation: WriteOperation,
+        configure: impl FnOnce(&mut WriteRequest),
+    ) -> Result<WritePlan, ApiError> {
+        self.run(|snapshot, context| {
+            let mut write = WriteRequest::new(context.request, operation, false);
+            configure(&mut write);
+            crate::pipeline::plan(&write, snapshot, context)
+        })
     }
 
     pub(crate) fn apply(&mut self, value: &Value) -> Result<WritePlan, ApiError> {
@@ -146,9 +160,7 @@ impl TestCluster {
 
     pub(crate) fn patch(&mut self, kind: &str, name: &str, patch: &Value) -> Result<WritePlan, ApiError> {
         let patch = Patch::new(PatchType::Merge, document(patch));
-        self.run(|snapshot, context| {
-            crate::pipeline::patch::plan(&reference(kind, name), &patch, None, snapshot, context)
-        })
+        self.run(|snapshot, context| crate::pipeline::patch::plan(&reference(kind, name), &patch, snapshot, context))
     }
 
     pub(crate) fn scale(&mut self, kind: &str, name: &str, replicas: u32) -> Result<WritePlan, ApiError> {
@@ -245,6 +257,8 @@ pub(crate) fn config_map(name: &str, data: &Value) -> Value {
 #[derive(Default)]
 struct State {
     snapshot: Snapshot,
+    /// The state before the first change in `log`.
+    initial: Snapshot,
     log: Vec<Change>,
     outcomes: BTreeMap<RequestId, Outcome>,
     /// Transactions that another client commits just before the next proposal.
@@ -282,7 +296,7 @@ pub(crate) struct MemoryStore {
 
 impl MemoryStore {
     pub(crate) fn new(snapshot: Snapshot) -> Arc<Self> {
-        let state = State { snapshot, ..State::default() };
+        let state = State { initial: snapshot.clone(), snapshot, ..State::default() };
         Arc::new(Self { state: Arc::new(Mutex::new(state)), length: watch::Sender::new(0) })
     }
 
@@ -329,7 +343,7 @@ impl ObjectStore for MemoryStore {
         Ok(outcome)
     }
 
-    fn changes(&self, after: Revision, _read: ReadConsistency) -> ChangeStream {
+    fn changes(&self, _prefix: String, after: Revision, _read: ReadConsistency) -> ChangeStream {
         let (state, length) = (Arc::clone(&self.state), self.length.subscribe());
         stream::unfold((state, length, after), move |(state, mut length, after)| async move {
             loop {
@@ -352,6 +366,26 @@ impl ObjectStore for MemoryStore {
         let state = self.state.lock().unwrap();
         let last = state.log.iter().rev().find(|change| change.key == *key && change.revision <= revision);
         Ok(last.and_then(|change| change.now.clone()))
+    }
+
+    async fn query(&self, query: &Query) -> Result<Page, ApiError> {
+        let state = self.state.lock().unwrap();
+        let mut past = state.initial.clone();
+        for change in state.log.iter().filter(|change| query.at.is_none_or(|at| change.revision <= at)) {
+            past.apply(change).unwrap();
+        }
+        let found: Vec<_> = past.all().filter(|stored| query.range.contains(&stored.key)).collect();
+        let rows = found.iter().take(query.row_limit() as usize).map(|stored| {
+            let (key, created, modified) = (stored.key.clone(), stored.created, stored.modified);
+            Row { key, created, modified, version: 1, lease: None, document: None }
+        });
+        let rows: Vec<_> = rows.collect();
+        Ok(Page {
+            revision: state.snapshot.revision(),
+            more: rows.len() < found.len(),
+            count: found.len() as u64,
+            rows,
+        })
     }
 }
 

@@ -14,15 +14,17 @@ use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::{
         key::Key,
-        query::ReadConsistency,
+        query::{Page, Query, ReadConsistency},
         txn::{Outcome, Revision, Txn, Versioned},
     },
-    rpc::kv::PREFIX,
 };
 use quorate_raft::{ProposeError, RESERVE, ReadError, Store, WatchError};
 use tokio::sync::watch;
 
-use crate::{cache::Snapshots, membership::registration};
+use crate::{
+    cache::{Snapshots, watch_router::WatchRouter},
+    membership::registration,
+};
 
 /// Time that the snapshot may take to catch up with the store.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,23 +32,25 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Hint for errors that affect only this node.
 const RETRY_HINT: &str = "try again, or use another node";
 
-/// After this many revisions of user keys, one is delivered to object watchers as a bookmark to
-/// resume from.
-const BOOKMARK_REVISIONS: u64 = 100;
-
 /// The Raft store together with this node's snapshots of it.
 #[derive(Clone)]
 pub struct RaftObjectStore {
     store: Store,
     snapshots: Snapshots,
     reached: watch::Receiver<Revision>,
+    watches: WatchRouter,
 }
 
 impl RaftObjectStore {
     /// Creates the object store. `reached` is the revision of the latest snapshot.
     #[must_use]
-    pub const fn new(store: Store, snapshots: Snapshots, reached: watch::Receiver<Revision>) -> Self {
-        Self { store, snapshots, reached }
+    pub(crate) const fn new(
+        store: Store,
+        snapshots: Snapshots,
+        reached: watch::Receiver<Revision>,
+        watches: WatchRouter,
+    ) -> Self {
+        Self { store, snapshots, reached, watches }
     }
 }
 
@@ -76,18 +80,15 @@ impl ObjectStore for RaftObjectStore {
         })
     }
 
-    fn changes(&self, after: Revision, read: ReadConsistency) -> ChangeStream {
+    fn changes(&self, prefix: String, after: Revision, read: ReadConsistency) -> ChangeStream {
         let watch = match self.store.watch(after) {
             Ok(watch) => watch,
             Err(error) => return stream::iter([Err(watch_error(&error))]).boxed(),
         };
-        let changes = stream::unfold(Some((watch, after)), async |state| {
-            let (mut watch, delivered) = state?;
-            match watch.next_outside(PREFIX, Revision(delivered.0.saturating_add(BOOKMARK_REVISIONS))).await {
-                Ok(changes) => {
-                    let delivered = watch.delivered();
-                    Some((Ok(changes), Some((watch, delivered))))
-                }
+        let changes = stream::unfold(Some(self.watches.route(watch, prefix)), async |state| {
+            let mut watch = state?;
+            match watch.next().await {
+                Ok(changes) => Some((Ok(changes), Some(watch))),
                 Err(WatchError::Stopped) => None,
                 Err(error) => Some((Err(watch_error(&error)), None)),
             }
@@ -99,10 +100,18 @@ impl ObjectStore for RaftObjectStore {
     }
 
     fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
-        self.store.get_at(key, revision).map_err(|error| match error {
-            ReadError::Compacted { .. } => expired_error(&error),
-            error => read_error(&error),
-        })
+        self.store.get_at(key, revision).map_err(|error| history_error(&error))
+    }
+
+    async fn query(&self, query: &Query) -> Result<Page, ApiError> {
+        self.store.query(ReadConsistency::Stale, query).await.map_err(|error| history_error(&error))
+    }
+}
+
+fn history_error(error: &ReadError) -> ApiError {
+    match error {
+        ReadError::Compacted { .. } => expired_error(error),
+        error => read_error(error),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Three-way merge as in client-side `kubectl apply`, and JSON merge patch generation.
 //!
-//! Strategic merge patch is in `strategic` and server-side apply is in `server_side_apply`.
+//! Strategic merge patch is in `strategic`, server-side apply is in `server_side_apply`, and the
+//! field ownership of other writes is in `managed_fields`.
 //!
 //! A field in the manifest takes the manifest's value. A field that was only in the last applied
 //! manifest is removed. All other fields are preserved. Lists with a merge key (containers by
@@ -12,8 +13,12 @@
 //!
 //! Invariant: apply is idempotent.
 
+mod field_set;
+mod managed_fields;
+mod merge_schema;
 mod server_side_apply;
 pub mod strategic;
+mod walker;
 
 use serde_json::{Map, Value};
 
@@ -23,7 +28,9 @@ use crate::{
 };
 
 pub use self::{
-    server_side_apply::{ApplyConflict, MANAGED_FIELDS, server_side_apply},
+    managed_fields::{FieldManager, MANAGED_FIELDS, normalize_entries, record_apply_time, track_update},
+    merge_schema::{ListMapKey, ListType, MapType, MergeSchema},
+    server_side_apply::{ApplyConflict, LAST_APPLIED, server_side_apply},
     strategic::strategic,
 };
 

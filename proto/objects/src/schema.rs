@@ -13,6 +13,7 @@ mod field_table;
 pub(crate) mod openapi;
 mod quantities;
 mod semantic_eq;
+mod unknown_fields;
 pub(crate) mod validate;
 
 use serde_json::{Map, Value};
@@ -23,7 +24,8 @@ pub use self::{
     field_table::{FieldType, MergeStrategy, SupportLevel},
     openapi::definitions,
     quantities::canonicalize_quantities,
-    validate::{FieldError, FieldReport, MAX_FIELD_ERRORS, Warning, check, survey},
+    unknown_fields::{has_status, prune_unknown_fields},
+    validate::{FieldError, FieldReport, MAX_FIELD_ERRORS, Warning, check, check_status, survey},
 };
 pub(crate) use self::{
     field_path::{one_line, sanitize},

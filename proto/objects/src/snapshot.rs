@@ -8,7 +8,7 @@
 //! Invariant: a snapshot equals the store's contents at `revision`. Changes are applied in store
 //! order.
 
-use std::sync::Arc;
+use std::{ops::Bound, sync::Arc};
 
 use imbl::{OrdMap, ordmap::DiffItem};
 use quorate_proto::kv::{
@@ -148,6 +148,13 @@ impl Snapshot {
     /// The objects of a kind in one namespace, by name.
     pub fn list_in<'a>(&'a self, kind: &Kind, namespace: &str) -> impl Iterator<Item = &'a Arc<Stored>> + use<'a> {
         self.range(kind.prefix(Some(namespace)))
+    }
+
+    /// The objects whose keys start with `prefix` and follow `after`, by key.
+    pub fn list_after<'a>(&'a self, prefix: String, after: &Key) -> impl Iterator<Item = &'a Arc<Stored>> + use<'a> {
+        self.record(|| Term::prefix(&prefix));
+        let later = self.objects.range((Bound::Excluded(after.clone()), Bound::Unbounded));
+        later.take_while(move |(key, _)| key.as_str().starts_with(&prefix)).map(|(_, stored)| stored)
     }
 
     /// All objects, by key.

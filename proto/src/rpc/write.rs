@@ -22,19 +22,35 @@ pub struct WriteRequest {
     pub request: RequestId,
     /// The change to make.
     pub operation: WriteOperation,
-    /// The name under which field ownership is recorded. Server-side apply requires it, and the
-    /// other operations ignore it.
+    /// The name under which field ownership is recorded. Server-side apply requires it, and it
+    /// defaults to `quorate` for the other operations.
     pub field_manager: Option<String>,
+    /// The subresource that a replace or patch addresses, such as `status`. `None` addresses the
+    /// object itself.
+    pub subresource: Option<String>,
+    /// The handling of unknown fields. With `None`, each is a validation error with a hint.
+    pub field_validation: Option<FieldValidation>,
     /// Whether to run every check without persisting the result.
     pub dry_run: bool,
 }
 
 impl WriteRequest {
-    /// Creates a request without a field manager.
+    /// Creates a request with the default options.
     #[must_use]
     pub const fn new(request: RequestId, operation: WriteOperation, dry_run: bool) -> Self {
-        Self { request, operation, field_manager: None, dry_run }
+        Self { request, operation, field_manager: None, subresource: None, field_validation: None, dry_run }
     }
+}
+
+/// Kubernetes' `fieldValidation` option.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FieldValidation {
+    /// An unknown field fails the request.
+    Strict,
+    /// An unknown field is dropped with a warning.
+    Warn,
+    /// An unknown field is dropped.
+    Ignore,
 }
 
 /// The change that a [`WriteRequest`] makes.

@@ -591,6 +591,7 @@ fn responses() -> Vec<(&'static str, Response)> {
             "certified",
             Response::Certified { leaf: Bytes::from_static(b"leaf"), authority: Bytes::from_static(b"authority") },
         ),
+        ("continue", Response::Continue { last: key("web"), remaining: Some(300) }),
     ]
 }
 

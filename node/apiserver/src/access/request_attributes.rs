@@ -47,9 +47,24 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             let list = selected("list", selection, kinds)?;
             if list.name.is_empty() { list } else { Attributes { verb: "get".to_owned(), ..list } }
         }
+        Request::ListPage { selection, .. } => selected("list", selection, kinds)?,
         Request::Watch(selection) | Request::WatchFrom { selection, .. } => selected("watch", selection, kinds)?,
-        Request::Write(WriteRequest { operation, request: _, field_manager: _, dry_run: _ }) => {
-            written(operation, kinds)?
+        Request::Write(WriteRequest {
+            operation,
+            subresource,
+            request: _,
+            field_manager: _,
+            field_validation: _,
+            dry_run: _,
+        }) => {
+            let attributes = written(operation, kinds)?;
+            // The pipeline restricts a write only to `status`. Any other needs access to the object.
+            match (operation, subresource.as_deref()) {
+                (WriteOperation::Replace(_) | WriteOperation::Patch(..), Some("status")) => {
+                    Attributes { subresource: "status".to_owned(), ..attributes }
+                }
+                _ => attributes,
+            }
         }
         Request::Apply { object, .. } => submitted("patch", object, kinds)?,
         Request::Create { object, .. } => submitted("create", object, kinds)?,

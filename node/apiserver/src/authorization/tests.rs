@@ -28,6 +28,7 @@ pub(crate) fn requests() -> Vec<Request> {
     let named = |request: &Request| match request {
         Request::Get { .. }
         | Request::List(_)
+        | Request::ListPage { .. }
         | Request::Watch(_)
         | Request::WatchFrom { .. }
         | Request::Endpoints

@@ -64,7 +64,7 @@ pub(crate) fn encode_string_data(secret: &mut Value) {
     }
     let Value::Object(data) = data else { return };
     for (name, text) in texts {
-        let value = text.as_str().map_or(Value::Null, |text| BASE64.encode(text.as_bytes()).into());
-        data.insert(name, value);
+        let encoded = text.as_str().map(|text| BASE64.encode(text.as_bytes()).into());
+        data.insert(name, encoded.unwrap_or(text));
     }
 }

@@ -26,7 +26,10 @@ use quorate_proto::{
     },
 };
 
-use crate::backend::{ObjectStore, WriteResult};
+use crate::{
+    backend::{ObjectStore, WriteResult},
+    errors::StatusError,
+};
 
 /// Maximum number of attempts of a write whose transaction conflicts with concurrent writes. Of `n`
 /// writers to one object only one succeeds per round, so this must be many times `n`.
@@ -46,11 +49,12 @@ pub(super) fn removal(request: &Request) -> Option<(RequestId, Response)> {
     }
 }
 
-/// Returns whether a write can fail for `reason` because an earlier attempt of it succeeded.
-pub(super) fn may_follow_success(write: &WriteRequest, reason: Reason) -> bool {
+/// Returns whether a write can have failed because an earlier attempt of it succeeded.
+pub(super) fn may_follow_success(write: &WriteRequest, failure: &StatusError) -> bool {
     use WriteOperation::{Apply, Create, Delete, Evict, Patch, Replace};
-    match (&write.operation, reason) {
+    match (&write.operation, failure.error.reason) {
         _ if write.dry_run => false,
+        _ if failure.may_be_retry => true,
         (Create(_) | Replace(_) | Apply(_), _) => false,
         (_, Reason::NotFound) => true,
         (Delete(_, options) | Evict(_, options), Reason::Conflict) => options.preconditions != Preconditions::default(),
@@ -83,7 +87,12 @@ pub(super) fn result_at(
     let key_of =
         |object: &Reference| registry.by_name(&object.kind)?.key(object.namespace.as_deref(), &object.name).ok();
     let (change, key) = match &write.operation {
-        WriteOperation::Create(_) | WriteOperation::Replace(_) | WriteOperation::Apply(_) => return None,
+        WriteOperation::Create(_) => return None,
+        WriteOperation::Replace(object) | WriteOperation::Apply(object) => {
+            let object = Object::from_document(object).ok()?;
+            let kind = registry.by_type_meta(object.api_version(), object.kind())?;
+            (ChangeKind::Configured, kind.key(object.namespace(), object.name()).ok()?)
+        }
         WriteOperation::Delete(object, _) | WriteOperation::Evict(object, _) => (ChangeKind::Deleted, key_of(object)?),
         WriteOperation::Patch(object, _) | WriteOperation::Scale(object, _) => {
             (ChangeKind::Configured, key_of(object)?)

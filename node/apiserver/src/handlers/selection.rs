@@ -5,12 +5,13 @@
 use std::sync::Arc;
 
 use quorate_objects::{
-    kinds::Kind,
+    kinds::{Kind, PODS, REPLICASETS},
     meta::selector::{FieldSelector, Selector, SelectorError},
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
+    kv::key::Key,
     rpc::{OutputFormat, Selection},
 };
 
@@ -51,12 +52,33 @@ impl ParsedSelection {
             && self.fields.selects(&stored.object)
     }
 
-    /// Iterates over all matching objects, ordered by namespace and name.
-    pub(crate) fn matching<'a>(&'a self, snapshot: &'a Snapshot) -> impl Iterator<Item = &'a Arc<Stored>> + use<'a> {
-        let (some, all) = match &self.namespace {
-            Some(namespace) => (Some(snapshot.list_in(&self.kind, namespace)), None),
-            None => (None, Some(snapshot.list(&self.kind))),
+    /// Returns the prefix of the keys of all selected objects.
+    pub(crate) fn prefix(&self) -> String {
+        self.kind.prefix(self.namespace.as_deref())
+    }
+
+    /// Iterates over the matching objects in key order, starting after a key. A selector for a
+    /// name, a node or an indexed label avoids the scan.
+    pub(crate) fn matching<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        after: Option<&'a Key>,
+    ) -> impl Iterator<Item = &'a Arc<Stored>> + use<'a> {
+        let (kind, namespace) = (&self.kind, self.namespace.as_deref());
+        let name = self.fields.required_value("metadata.name").filter(|_| namespace.is_some() || !kind.namespaced);
+        let node = self.fields.required_value("spec.nodeName").filter(|node| kind == &PODS && !node.is_empty());
+        let has_label_index = [&PODS, &REPLICASETS].contains(&kind) && self.labels.required_labels().next().is_some();
+        let candidates: Box<dyn Iterator<Item = &Arc<Stored>>> = match (name, node, namespace, after) {
+            (Some(name), ..) => Box::new(snapshot.find(kind, namespace, name).into_iter()),
+            (_, Some(node), ..) => Box::new(snapshot.pods_on_node(node)),
+            (_, _, Some(namespace), _) if has_label_index => {
+                let selected = snapshot.select(kind, namespace, &self.labels);
+                Box::new(selected.into_iter().filter_map(|stored| snapshot.get(&stored.key)))
+            }
+            (.., Some(after)) => Box::new(snapshot.list_after(self.prefix(), after)),
+            (_, _, Some(namespace), None) => Box::new(snapshot.list_in(kind, namespace)),
+            (_, _, None, None) => Box::new(snapshot.list(kind)),
         };
-        some.into_iter().flatten().chain(all.into_iter().flatten()).filter(|stored| self.selects(stored))
+        candidates.filter(move |stored| after.is_none_or(|after| stored.key > *after) && self.selects(stored))
     }
 }

@@ -68,6 +68,11 @@ impl ObjectWatch {
         Ok(Self { selected: Arc::new(ParsedSelection::parse(selection, registry)?), clock, versions })
     }
 
+    /// Returns the prefix of the watched keys.
+    pub(crate) fn prefix(&self) -> String {
+        self.selected.prefix()
+    }
+
     /// Streams the watch with bookmarks. `changes` must start directly after `snapshot`.
     pub(crate) fn resumable(
         self,
@@ -107,8 +112,8 @@ impl ObjectWatch {
     }
 
     fn present(&self, snapshot: &Snapshot, known: impl Fn(&Stored) -> bool) -> BTreeMap<Key, Arc<Stored>> {
-        let selected = self.selected.matching(snapshot).filter(|stored| known(stored));
-        quorate_offload::offload(|| selected.map(|stored| (stored.key.clone(), Arc::clone(stored))).collect())
+        let selected = || self.selected.matching(snapshot, None).filter(|stored| known(stored));
+        quorate_offload::offload(|| selected().map(|stored| (stored.key.clone(), Arc::clone(stored))).collect())
     }
 
     fn table_header(&self) -> Option<Response> {

@@ -34,7 +34,7 @@ impl Shared {
     pub(super) async fn write(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
         authorization::authorize_write(caller)?;
         match self.plan_and_propose(caller, write).await {
-            Err(failure) if idempotency::may_follow_success(write, failure.error.reason) => {
+            Err(failure) if idempotency::may_follow_success(write, &failure) => {
                 idempotency::earlier_result(&*self.objects, self.registry().kinds(), write).await?.ok_or(failure)
             }
             result => result,
@@ -52,6 +52,7 @@ impl Shared {
                 request: write.request,
                 settings: &self.settings,
                 registry: &registry,
+                options: pipeline::WriteOptions::default(),
             };
             // Admission counts all objects that a quota covers.
             let has_quotas = snapshot.list(&RESOURCEQUOTAS).next().is_some();

@@ -26,7 +26,7 @@ use quorate_proto::{
 use serde_json::Value;
 
 use crate::{
-    errors::{ErrorSubject, truncate},
+    errors::{ErrorSubject, StatusError, truncate},
     strategy::Strategy,
 };
 
@@ -37,17 +37,13 @@ pub(crate) fn create(
     subject: &ErrorSubject,
     object: &mut Object,
     snapshot: &Snapshot,
-) -> Result<Txn, ApiError> {
+) -> Result<Txn, StatusError> {
     let Some(name) = object.namespace().filter(|_| kind.namespaced).map(str::to_owned) else { return Ok(Txn::new()) };
     let Some(namespace) = snapshot.find(&NAMESPACES, None, &name) else {
-        return Err(subject
-            .error(Reason::NotFound, format!("namespace `{}` not found", truncate(&name)))
-            .hint("create the namespace first"));
+        return Err(subject.missing_namespace(&name));
     };
     if namespace.object.is_terminating() {
-        return Err(subject
-            .error(Reason::Forbidden, format!("namespace `{}` is being terminated", truncate(&name)))
-            .hint("wait until the namespace is deleted, then create it again"));
+        return Err(subject.terminating_namespace(&name));
     }
     let mut admission = Admission::for_namespace(&name, snapshot);
     admission.admit_create(kind, object).map_err(|because| denied(subject, &name, &because))?;

@@ -24,7 +24,7 @@ use serde_json::{Map, Value};
 use crate::{
     authorization,
     errors::{ErrorSubject, FieldError, StatusError, Verb, truncate, unknown_kind},
-    pipeline::{RequestContext, metadata},
+    pipeline::{RequestContext, field_validation, metadata, status},
     strategy::Strategy,
 };
 
@@ -63,17 +63,21 @@ pub(crate) fn object<'a>(
     schema::coerce_values(&mut value);
     let named = value.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default();
     let subject = ErrorSubject::new(verb, kind, named);
+    let mut warnings = field_validation::apply(&subject, kind, &mut value, None, context)?;
     let mut object = Object::from_value(value).map_err(|error| malformed(&subject, &error))?;
     authorization::authorize_verb(verb, kind, &subject)?;
     resolve_namespace(kind, &subject, &mut object)?;
     let expected_version = resource_version(&subject, &object)?;
     let expected_uid = Some(object.uid()).filter(|uid| !uid.is_empty()).map(str::to_owned);
     metadata::strip(&mut object);
-    // Server-side apply creates an object together with its managed fields.
-    if verb != Verb::Create {
+    if !status::is_writable(kind, context) {
+        object.unset(&["status"]);
+    }
+    // A manifest that was exported from a cluster must not overwrite the current ownership.
+    if verb == Verb::Apply {
         object.unset(&MANAGED_FIELDS);
     }
-    let warnings = strategy.check_schema(&object).map_err(|problems| subject.invalid(&problems))?;
+    warnings.extend(strategy.check_schema(&object).map_err(|problems| subject.invalid(&problems))?);
     let mut value = object.into_value();
     strategy.normalize(&mut value);
     let object = Object::from_value(value).map_err(|error| malformed(&subject, &error))?;
@@ -124,6 +128,10 @@ pub(crate) fn with_identity(
     let Value::Object(metadata) = fields.entry("metadata").or_insert_with(|| Map::new().into()) else {
         return Err(subject.error(Reason::BadRequest, "`metadata` is not an object"));
     };
+    // Charts set a namespace on cluster-scoped objects, and Kubernetes ignores it.
+    if !kind.namespaced {
+        metadata.remove("namespace");
+    }
     for (field, value) in [("namespace", namespace), ("name", name)] {
         if let Some(value) = value {
             set_identity_field(subject, metadata, field, value)?;
@@ -153,19 +161,20 @@ fn set_identity_field(
 
 /// Decodes a merge patch. Also returns warnings for fields that are ignored.
 pub(crate) fn patch(
-    strategy: &dyn Strategy,
+    kind: &Kind,
     subject: &ErrorSubject,
     document: &Document,
+    context: &RequestContext<'_>,
 ) -> Result<(Value, Vec<String>), ApiError> {
     let mut patch = json(subject, "the patch", document)?;
     let Value::Object(fields) = &mut patch else {
         return Err(subject.error(Reason::BadRequest, "a merge patch must be a JSON object (RFC 7386)"));
     };
     let mut warnings = Vec::new();
-    if fields.remove("status").is_some() {
+    if !status::is_writable(kind, context) && fields.remove("status").is_some() {
         warnings.push("`status` is managed by the cluster and was ignored".to_owned());
     }
-    strategy.normalize(&mut patch);
+    context.registry.strategy(kind).normalize(&mut patch);
     Ok((patch, warnings))
 }
 
@@ -182,7 +191,7 @@ pub(crate) fn check_patched(
     };
     if identity(before) != identity(after) {
         let because = "a patch must not change `apiVersion`, `kind`, `metadata.name` or `metadata.namespace`";
-        return Err(subject.error(Reason::Invalid, because).into());
+        return Err(subject.error(Reason::BadRequest, because).into());
     }
     let known = strategy.check_schema(before);
     match strategy.check_schema(after) {

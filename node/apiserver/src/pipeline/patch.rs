@@ -5,16 +5,17 @@
 //!
 //! Invariant: a patch that cannot be applied in full changes nothing.
 
-use json_patch::PatchOperation;
+use json_patch::{AddOperation, PatchOperation};
 use quorate_objects::{
     kinds::Kind,
     meta::version_conversion,
     patch::{difference, strategic},
+    schema,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::txn::Document,
+    kv::txn::{Document, MAX_TXN},
     rpc::{
         Reference,
         write::{Patch, PatchType},
@@ -24,8 +25,8 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::{
-    errors::{ErrorSubject, StatusError, Verb, truncate},
-    pipeline::{self, RequestContext, WritePlan, decode, server_side_apply, update},
+    errors::{ErrorSubject, FieldError, StatusError, Verb, truncate},
+    pipeline::{self, RequestContext, WritePlan, decode, field_validation, server_side_apply, update},
 };
 
 /// Maximum number of operations in a JSON patch.
@@ -41,7 +42,6 @@ const MAX_DEPTH: usize = 2 * READ_DEPTH;
 pub(crate) fn plan(
     reference: &Reference,
     patch: &Patch,
-    field_manager: Option<&str>,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
@@ -50,7 +50,7 @@ pub(crate) fn plan(
         PatchType::Strategic => apply_strategic_patch,
         PatchType::Json => apply_json_patch,
         PatchType::Apply { force } => {
-            return server_side_apply::plan(reference, patch, field_manager, force, snapshot, context);
+            return server_side_apply::plan(reference, patch, force, snapshot, context);
         }
     };
     let (kind, subject, stored) = pipeline::existing(Verb::Patch, reference, snapshot, context.registry)?;
@@ -75,10 +75,17 @@ pub(super) fn plan_merge(
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
     let strategy = context.registry.strategy(kind);
-    let (patch, mut warnings) = decode::patch(strategy, subject, patch)?;
+    let (patch, mut warnings) = decode::patch(kind, subject, patch, context)?;
     let mut next = stored.object.clone();
     next.merge(&patch);
+    let mut next = next.into_value();
+    schema::coerce_values(&mut next);
+    warnings.extend(field_validation::apply(subject, kind, &mut next, Some(&stored.object), context)?);
+    let next = pipeline::parse_object(subject, next)?;
     warnings.extend(decode::check_patched(strategy, subject, &stored.object, &next)?);
+    if ![stored.object.uid(), ""].contains(&next.uid()) {
+        return Err(subject.invalid(&[FieldError::new("metadata.uid", "cannot be changed")]));
+    }
     let expected_version = decode::resource_version(subject, &next)?;
     Ok(update::plan(subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
 }
@@ -115,25 +122,40 @@ fn apply_json_patch(subject: &ErrorSubject, _: &Kind, patch: &Value, live: &Valu
         return Err(subject.error(Reason::TooLarge, because));
     }
     let levels = |path: &str| path.matches('/').count();
-    let (mut patched, mut depth) = (live.clone(), READ_DEPTH);
-    for operation in &operations {
-        // Nested copies can expand to gigabytes.
-        if matches!(operation, PatchOperation::Copy(_)) {
-            return Err(subject
-                .error(Reason::BadRequest, "the `copy` operation is not supported in a JSON patch")
-                .hint("use `add` with the value instead"));
-        }
+    let (mut patched, mut depth, mut copied) = (live.clone(), READ_DEPTH, 0);
+    for operation in operations {
         // Each operation can nest below the result of the previous one.
         let path = levels(operation.path().as_str());
-        depth = match operation {
+        depth = match &operation {
             PatchOperation::Move(moved) => depth + path.saturating_sub(levels(moved.from.as_str())),
+            PatchOperation::Copy(copy) => {
+                copied += patched.pointer(copy.from.as_str()).map_or(0, |value| value.to_string().len());
+                depth + path.saturating_sub(levels(copy.from.as_str()))
+            }
             _ => depth.max(path + READ_DEPTH),
         };
+        // Nested copies can expand to gigabytes.
+        if copied > MAX_TXN {
+            let because = format!("the patch copies more than the limit of {MAX_TXN} bytes (1.5 MiB)");
+            return Err(subject.error(Reason::TooLarge, because));
+        }
         if depth > MAX_DEPTH {
             let because = format!("the patch could nest the object deeper than the limit of {MAX_DEPTH} levels");
             return Err(subject.error(Reason::TooLarge, because));
         }
-        json_patch::patch(&mut patched, std::slice::from_ref(operation))
+        // Unlike RFC 6902, Kubernetes treats a missing field of an existing map as `null`.
+        let is_unset = |path: &str| {
+            let parent = path.rsplit_once('/').and_then(|(parent, _)| patched.pointer(parent));
+            parent.is_some_and(Value::is_object) && patched.pointer(path).is_none()
+        };
+        let operation = match operation {
+            PatchOperation::Test(test) if test.value.is_null() && is_unset(test.path.as_str()) => continue,
+            PatchOperation::Replace(replace) if is_unset(replace.path.as_str()) => {
+                PatchOperation::Add(AddOperation { path: replace.path, value: replace.value })
+            }
+            operation => operation,
+        };
+        json_patch::patch(&mut patched, &[operation])
             .map_err(|error| subject.error(Reason::Invalid, format!("the JSON patch does not apply: {error}")))?;
     }
     Ok(patched)
@@ -153,7 +175,7 @@ mod tests {
         manifest["spec"]["paused"] = json!(true);
         world.create(&manifest).unwrap();
         let patch = Patch::new(patch_type, document(body));
-        world.run(|snapshot, context| plan(&reference("deploy", "web"), &patch, None, snapshot, context))
+        world.run(|snapshot, context| plan(&reference("deploy", "web"), &patch, snapshot, context))
     }
 
     #[test]
@@ -191,7 +213,7 @@ mod tests {
         let mut patch_in = |version: &str| {
             let body = document(&json!({"spec": {"targetCPUUtilizationPercentage": 50}}));
             let patch = Patch { api_version: Some(version.to_owned()), ..Patch::new(PatchType::Merge, body) };
-            world.run(|snapshot, context| plan(&reference("hpa", "web"), &patch, None, snapshot, context))
+            world.run(|snapshot, context| plan(&reference("hpa", "web"), &patch, snapshot, context))
         };
         let stored = patch_in("autoscaling/v1").unwrap().object.into_value();
         assert_eq!(stored["apiVersion"], "autoscaling/v2");
@@ -217,11 +239,16 @@ mod tests {
     }
 
     #[test]
-    fn failing_or_copying_json_patch_is_rejected() {
+    fn json_patch_copies_are_limited() {
+        let copies = (0..20).map(|number| json!({"op": "copy", "from": "/spec", "path": format!("/spec/{number}")}));
+        assert_eq!(patched(PatchType::Json, &copies.collect()).unwrap_err().reason, Reason::TooLarge);
+    }
+
+    #[test]
+    fn failing_json_patch_is_rejected() {
         for (operation, reason) in [
             (json!({"op": "test", "path": "/spec/replicas", "value": 1}), Reason::Invalid),
             (json!({"op": "replace", "path": "", "value": 1}), Reason::Invalid),
-            (json!({"op": "copy", "from": "", "path": "/spec/x"}), Reason::BadRequest),
             (json!({"op": "move"}), Reason::BadRequest),
         ] {
             assert_eq!(patched(PatchType::Json, &json!([operation])).unwrap_err().reason, reason, "{operation}");

@@ -7,32 +7,33 @@
 
 use quorate_objects::{meta::version_conversion, patch::server_side_apply, schema, snapshot::Snapshot};
 use quorate_proto::{
-    error::{ApiError, Reason},
+    clock::rfc3339,
+    error::Reason,
     kv::txn::Document,
     rpc::{Reference, write::Patch},
 };
 
 use crate::{
     authorization,
-    errors::{ErrorSubject, StatusError, Verb},
-    pipeline::{self, RequestContext, WritePlan, decode, patch},
+    errors::{FieldError, StatusError, Verb, not_found},
+    pipeline::{self, RequestContext, WritePlan, decode, managed_fields, patch, status},
 };
-
-/// Maximum length of a field manager's name in characters, as in Kubernetes.
-const MAX_MANAGER: usize = 128;
 
 /// Plans a server-side apply.
 pub(super) fn plan(
     reference: &Reference,
     patch: &Patch,
-    field_manager: Option<&str>,
     force: bool,
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
     let (kind, subject) = decode::reference(Verb::Apply, reference, context.registry.kinds())?;
     authorization::authorize_verb(Verb::Apply, kind, &subject)?;
-    let manager = check_manager(&subject, field_manager.unwrap_or_default())?;
+    if context.options.field_manager.is_none_or(str::is_empty) {
+        let problem = FieldError::new("fieldManager", "is required for apply patch").hint("add `?fieldManager=NAME`");
+        return Err(subject.invalid(&[problem]));
+    }
+    let strategy = context.registry.strategy(kind);
     let served = decode::served_version(kind, &subject, patch.api_version.as_deref())?;
     let namespace = kind.namespaced.then(|| reference.namespace.as_deref().unwrap_or("default"));
     let manifest = decode::json(&subject, "the manifest", &patch.body)?;
@@ -42,16 +43,27 @@ pub(super) fn plan(
         let because = "`metadata.managedFields` must not be set in an apply request";
         return Err(subject.error(Reason::BadRequest, because).into());
     }
+    // As in Kubernetes, `fieldValidation` cannot permit a field that would have no manager.
+    if let Some(path) = strategy.prune_unknown_fields(kind, &mut manifest).first() {
+        return Err(subject.error(Reason::BadRequest, format!(".{path}: field not declared in schema")).into());
+    }
+    status::restrict_manifest(kind, &mut manifest, context);
+    schema::coerce_values(&mut manifest);
+    strategy.normalize(&mut manifest);
     let stored = snapshot.find(kind, namespace, &reference.name);
     if let Some(spec) = manifest.get_mut("spec") {
         // The same amount in another notation must not conflict with its manager.
         schema::canonicalize_quantities(kind, spec, stored.and_then(|stored| stored.object.at(&["spec"])));
     }
+    let time = rfc3339(context.wall);
     let merge_into = |live| {
-        server_side_apply(kind, &manifest, live, manager, force)
+        server_side_apply(strategy.merge_schema(kind), &managed_fields::manager(context, &time), &manifest, live, force)
             .map_err(|conflicts| StatusError::apply_conflict(&conflicts))
     };
     let Some(stored) = stored else {
+        if !context.options.subresource.is_empty() {
+            return Err(not_found(&subject, kind, namespace, &reference.name).into());
+        }
         return pipeline::create(&Document(merge_into(None)?.to_string().into()), snapshot, context);
     };
     let live = stored.to_served_object().into_value();
@@ -59,21 +71,15 @@ pub(super) fn plan(
     Ok(patch::plan_merge(&subject, kind, stored, &change, snapshot, context)?.or_created_earlier(stored, context))
 }
 
-fn check_manager<'a>(subject: &ErrorSubject, name: &'a str) -> Result<&'a str, ApiError> {
-    if name.is_empty() {
-        let because = "`fieldManager` is required for apply requests";
-        return Err(subject.error(Reason::BadRequest, because).hint("add `?fieldManager=NAME`"));
-    }
-    if name.chars().count() > MAX_MANAGER || name.chars().any(char::is_control) {
-        let because = format!("`fieldManager` must be at most {MAX_MANAGER} printable characters");
-        return Err(subject.error(Reason::BadRequest, because));
-    }
-    Ok(name)
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_proto::rpc::{ChangeKind, write::PatchType};
+    use quorate_proto::{
+        error::ApiError,
+        rpc::{
+            ChangeKind,
+            write::{PatchType, WriteOperation},
+        },
+    };
     use serde_json::{Value, json};
 
     use super::*;
@@ -86,14 +92,16 @@ mod tests {
         manifest: &Value,
     ) -> Result<WritePlan, ApiError> {
         let patch = Patch::new(PatchType::Apply { force }, document(manifest));
-        world.run(|snapshot, context| patch::plan(&reference("cm", "c"), &patch, manager, snapshot, context))
+        world.write(WriteOperation::Patch(reference("cm", "c"), patch), |write| {
+            write.field_manager = manager.map(Into::into);
+        })
     }
 
     #[test]
     fn field_manager_is_required() {
         let mut world = TestCluster::new();
-        for manager in [None, Some(""), Some("a\nb"), Some(&*"a".repeat(MAX_MANAGER + 1))] {
-            assert_eq!(apply(&mut world, manager, false, &json!({})).unwrap_err().reason, Reason::BadRequest);
+        for manager in [None, Some(""), Some("a\nb"), Some(&*"a".repeat(129))] {
+            assert_eq!(apply(&mut world, manager, false, &json!({})).unwrap_err().reason, Reason::Invalid);
         }
         assert_eq!(apply(&mut world, Some("helm"), false, &json!({})).unwrap().change, ChangeKind::Created);
     }

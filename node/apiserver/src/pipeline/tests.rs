@@ -174,7 +174,13 @@ fn generate_name_is_unique_and_truncated() {
 fn replanning_a_request_is_idempotent() {
     let world = TestCluster::new();
     let (settings, registry) = (crate::testing::settings(), ResourceRegistry::builtin());
-    let context = RequestContext { wall: world.wall, request: RequestId(99), settings: &settings, registry };
+    let context = RequestContext {
+        wall: world.wall,
+        request: RequestId(99),
+        settings: &settings,
+        registry,
+        options: WriteOptions::default(),
+    };
     let manifest = document(&service("web"));
     for decide in [create, apply] {
         let mut snapshot = world.snapshot.clone();

@@ -20,7 +20,7 @@ use crate::{
     pipeline::{
         RequestContext, WritePlan,
         admission::{self, node_capacity},
-        check_limits, delete, metadata, service_allocator,
+        check_limits, delete, managed_fields, metadata, service_allocator, status,
     },
 };
 
@@ -35,7 +35,8 @@ pub(crate) fn plan(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
-    metadata::preserve(&stored.object, &mut next, context);
+    metadata::preserve(&stored.object, &mut next);
+    status::restrict_update(subject, kind, &stored.object, &mut next, context)?;
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
     strategy.prepare_for_update(&stored.object, &mut next);
     strategy.set_defaults(&mut next);
@@ -46,25 +47,27 @@ pub(crate) fn plan(
     let mut known = stored.object.clone();
     strategy.set_defaults(&mut known);
     defaults::canonicalize_quantities(kind, &mut next, Some(&known));
-    if next == known {
-        return Ok(WritePlan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));
-    }
+    managed_fields::track(kind, Some(&known), &mut next, context);
     if let Some(expected_version) = expected_version.filter(|expected_version| *expected_version != stored.modified) {
         let because = format!(
             "the object has been modified since revision {expected_version}: it is now at revision {}",
             stored.modified
         );
-        return Err(subject
+        let error = subject
             .error(Reason::Conflict, because)
-            .hint("apply your changes to the latest version and try again, or omit `metadata.resourceVersion`")
-            .into());
+            .hint("apply your changes to the latest version and try again, or omit `metadata.resourceVersion`");
+        return Err(StatusError { may_be_retry: managed_fields::have_same_content(&known, &next), ..error.into() });
     }
+    if next == known {
+        return Ok(WritePlan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));
+    }
+    managed_fields::record_apply_time(&mut next, context);
     let problems = strategy.update_errors(&known, &next, kinds);
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
     admission::check_single_default_class(kind, subject, &next, snapshot)?;
-    metadata::bump_generation(strategy, &known, &mut next);
+    metadata::bump_generation(strategy, kind, &known, &mut next);
     let txn = if delete::completes_deletion(kind, &stored.object, &next) {
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified)
     } else {

@@ -22,7 +22,7 @@ use crate::rest::{
 };
 
 /// The Kubernetes minor version whose API is served.
-const MINOR: &str = "33";
+const MINOR: &str = "34";
 
 /// A subresource and its request and response type.
 struct SubresourceInfo<'a> {
@@ -344,6 +344,6 @@ mod tests {
     #[test]
     fn version_reports_kubernetes_api_version() {
         let (version, _) = read(NonResourcePath::Version, "");
-        assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.33.0+quorate"));
+        assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.34.0+quorate"));
     }
 }

@@ -13,17 +13,21 @@ use futures_util::{
     Stream, StreamExt as _,
     stream::{self, BoxStream},
 };
+use http_body_util::BodyExt as _;
 use hyper::{
     HeaderMap, Method, Request as HttpRequest, StatusCode, Uri,
     body::Incoming,
-    header::{ACCEPT, CONTENT_TYPE, HeaderName},
+    header::{ACCEPT, CONTENT_TYPE, HeaderName, USER_AGENT},
     upgrade::{self, OnUpgrade},
 };
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
-    kv::{query::ReadConsistency, txn::Document},
+    kv::{
+        query::ReadConsistency,
+        txn::{Document, Revision},
+    },
     random::Random,
     rpc::{Reference, Request, Response, Selection, write::WriteRequest},
 };
@@ -35,6 +39,7 @@ use crate::backend::{Caller, WriteResult};
 use crate::rest::{
     access::Client,
     conversion, discovery,
+    encoding::ResponseEncoding,
     negotiation::{self, ResponseFormat},
     query::Query,
     resources::scale,
@@ -46,7 +51,8 @@ use crate::rest::{
     verbs::{
         get::{GetRequest, parse_get},
         list::ListEncoder,
-        mutate::{Mutation, parse_object},
+        mutate::{self, Mutation, parse_object},
+        pagination,
         watch::WatchEncoder,
     },
 };
@@ -93,14 +99,17 @@ impl RestHandler {
     /// Handles an authorized request. Errors become `Status` responses.
     pub(crate) async fn handle(&self, mut request: HttpRequest<Incoming>) -> Reply {
         let upgrade = upgrade::on(&mut request);
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if let Some(uri) = route::rewrite_watch_path(&head.uri).filter(|_| head.method == Method::GET) {
+            head.uri = uri;
+        }
         let reply = match self.dispatch(&head.method, &head.uri, &head.headers, body, upgrade).await {
             Ok(reply) => reply,
             Err(failure) => response::error_status(&failure),
         };
         let code = reply.status().as_u16();
         tracing::debug!(user = self.user.user().username, method = %head.method, path = head.uri.path(), code, "served request");
-        reply
+        ResponseEncoding::from_request(&head.uri, &head.headers).apply(reply).await
     }
 
     async fn dispatch(
@@ -115,10 +124,15 @@ impl RestHandler {
         if let Some(document) = self.issuer_document(uri.path()).filter(|_| method == Method::GET) {
             return document;
         }
-        let query = Query::parse(uri.query());
+        let mut query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
         let registry = self.backend.registry();
         let target = match route::find(uri.path(), registry.kinds()) {
+            Some(Route::Objects(Target { kind, subresource: Subresource::Status, .. }))
+                if !registry.strategy(&kind).has_status_subresource(&kind) =>
+            {
+                return Err(HttpError::no_route(uri.path()));
+            }
             Some(Route::Objects(target)) => target,
             Some(Route::NonResource(NonResourcePath::CustomResourceDefinitions(_)))
                 if method != Method::GET || query.flag("watch") =>
@@ -164,14 +178,24 @@ impl RestHandler {
                 Err(HttpError::new(HttpErrorKind::MethodNotAllowed, "tokens can only be created", "use POST"))
             }
             _ if method == Method::GET => {
-                self.read(&target, &query, ResponseFormat::from_accept(header(ACCEPT), &query)).await
+                // Logs are plain text, whatever the client accepts.
+                let accept = if target.subresource == Subresource::Log { "" } else { header(ACCEPT) };
+                self.read(&target, &query, ResponseFormat::from_accept(accept, &query)?).await
             }
             _ => {
                 let content_type = header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim();
                 let mutation = Mutation::from_request(method, &target, content_type)?;
+                let form = ResponseFormat::from_accept(header(ACCEPT), &query)?;
+                if content_type != mutate::APPLY_PATCH {
+                    query.set_default("fieldManager", &mutate::manager_from_user_agent(header(USER_AGENT)));
+                }
                 let body = limits::read_body(body).await?;
                 let _permit = limits::acquire_slot(&body).await;
-                self.mutate(mutation, &target, &query, &body).await
+                let body = mutate::to_json(content_type, &body)?;
+                match self.mutate(mutation, &target, &query, &body).await {
+                    Ok(reply) if matches!(form, ResponseFormat::Metadata(_)) => to_partial_metadata(reply, form).await,
+                    result => result,
+                }
             }
         };
         done.map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()))
@@ -200,7 +224,19 @@ impl RestHandler {
                 let (first, rest) = self.call(&Request::List(selection)).await?;
                 Ok(list(kind, form, first, rest))
             }
-            GetRequest::Watch(watch) => {
+            GetRequest::Page(selection, page) => {
+                let after = page.after.clone();
+                match (self.call(&Request::ListPage { selection, page }).await, after) {
+                    (Err(failure), Some(after)) if failure.error.reason == Reason::Expired => {
+                        Ok(pagination::expired(&after))
+                    }
+                    (result, _) => result.map(|(first, rest)| list(kind, form, first, rest)),
+                }
+            }
+            GetRequest::Watch(mut watch) => {
+                if watch.starts_now {
+                    watch.after = Some(self.latest_revision(&watch.selection).await?);
+                }
                 let (first, rest) = self.call(&watch.request()).await?;
                 let mut watching = WatchEncoder::new(kind, form, watch.bookmarks, watch.send_initial_events);
                 let kind = kind.clone();
@@ -224,6 +260,22 @@ impl RestHandler {
                 ))
             }
         }
+    }
+
+    /// Returns the revision at which a list of the selection would be served.
+    async fn latest_revision(&self, selection: &Selection) -> Result<Revision, HttpError> {
+        // Use a watch, which is the verb that the user is authorized for. Its first bookmark follows
+        // the existing objects.
+        let (first, rest) = self.call(&Request::WatchFrom { selection: selection.clone(), after: None }).await?;
+        let mut responses = stream::iter([first]).chain(rest);
+        while let Some(response) = responses.next().await {
+            match response {
+                Response::Bookmark(revision) => return Ok(revision),
+                Response::Error(error) => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Err(HttpError::unexpected())
     }
 
     /// Gets one object.
@@ -302,6 +354,17 @@ impl RestHandler {
     }
 }
 
+/// Reduces the object in the response to a write to its metadata.
+async fn to_partial_metadata(reply: Reply, form: ResponseFormat) -> Result<Reply, HttpError> {
+    let (head, body) = reply.into_parts();
+    let object = Document(body.collect().await.map_err(|_| HttpError::unexpected())?.to_bytes());
+    // A `Status` has no name and stays as it is.
+    let form = if negotiation::metadata(&object).get("name").is_some() { form } else { ResponseFormat::Objects };
+    let mut text = Vec::new();
+    form.write(&object, None, &mut text);
+    Ok(Reply::from_parts(head, response::buffered(StatusCode::OK, JSON, text).into_body()))
+}
+
 /// Waits before the next attempt of a request that failed for `reason`. Returns `false` at once if
 /// the request must not be retried.
 async fn wait_to_retry(reason: Reason, deadline: Instant) -> bool {
@@ -340,6 +403,7 @@ const fn awaits_revision(request: &Request) -> bool {
         request,
         Request::Get { read: ReadConsistency::AtLeast(_), .. }
             | Request::List(Selection { read: ReadConsistency::AtLeast(_), .. })
+            | Request::ListPage { selection: Selection { read: ReadConsistency::AtLeast(_), .. }, .. }
             | Request::WatchFrom { selection: Selection { read: ReadConsistency::AtLeast(_), .. }, .. }
     )
 }

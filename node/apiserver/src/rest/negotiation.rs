@@ -1,6 +1,7 @@
-//! Content negotiation: full objects, or the table rows that `kubectl get` prints.
+//! Content negotiation: full objects, their metadata, or the table rows that `kubectl get` prints.
 //!
-//! The client gets the first supported format that it accepts, or full objects if there is none.
+//! The client gets the first supported format that it accepts. Every format is encoded as JSON, which
+//! clients that prefer protobuf or YAML also decode.
 
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
@@ -10,13 +11,22 @@ use quorate_proto::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::rest::query::Query;
+use crate::rest::{
+    query::Query,
+    status::{HttpError, HttpErrorKind},
+};
+
+/// The media types that a client may accept.
+const MEDIA_TYPES: [&str; 6] =
+    ["", "*/*", "application/*", "application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
 /// The format of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseFormat {
     /// Full objects.
     Objects,
+    /// `PartialObjectMetadata` in this version of `meta.k8s.io`.
+    Metadata(&'static str),
     /// A `Table` in this version of `meta.k8s.io`, and the part of each object included with its
     /// row.
     Table(&'static str, IncludeObject),
@@ -25,6 +35,8 @@ pub(crate) enum ResponseFormat {
 /// The part of an object included with its row (`includeObject`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IncludeObject {
+    /// No object.
+    None,
     /// Metadata only, which `kubectl` uses to show namespaces and labels.
     Metadata,
     /// The full object, which `kubectl` uses for sorting.
@@ -40,33 +52,55 @@ struct MetadataOnly {
 
 impl ResponseFormat {
     /// Selects the first supported format in an `Accept` header.
-    pub(crate) fn from_accept(accept: &str, query: &Query) -> Self {
-        let include =
-            if query.text("includeObject") == "Object" { IncludeObject::Full } else { IncludeObject::Metadata };
-        let known = |range: &str| match (parameter(range, "as"), parameter(range, "v")) {
-            (None, _) => Some(Self::Objects),
-            (Some("Table"), Some("v1")) => Some(Self::Table("meta.k8s.io/v1", include)),
-            (Some("Table"), Some("v1beta1")) => Some(Self::Table("meta.k8s.io/v1beta1", include)),
-            _ => None,
+    pub(crate) fn from_accept(accept: &str, query: &Query) -> Result<Self, HttpError> {
+        let include = match query.text("includeObject") {
+            "" | "Metadata" => IncludeObject::Metadata,
+            "Object" => IncludeObject::Full,
+            "None" => IncludeObject::None,
+            other => {
+                let because = format!("`includeObject` must be `None`, `Metadata` or `Object`, got `{other}`");
+                return Err(HttpError::bad_request(because));
+            }
         };
-        accept.split(',').find_map(known).unwrap_or(Self::Objects)
+        let known = |range: &str| {
+            let version = match parameter(range, "v") {
+                Some("v1") => Some("meta.k8s.io/v1"),
+                Some("v1beta1") => Some("meta.k8s.io/v1beta1"),
+                _ => None,
+            };
+            match parameter(range, "as") {
+                _ if !MEDIA_TYPES.contains(&range.split(';').next()?.trim()) => None,
+                None => Some(Self::Objects),
+                Some("Table") => Some(Self::Table(version?, include)),
+                Some("PartialObjectMetadata" | "PartialObjectMetadataList") => Some(Self::Metadata(version?)),
+                Some(_) => None,
+            }
+        };
+        accept.split(',').find_map(known).ok_or_else(|| {
+            let because = format!("no media type in `Accept: {accept}` is supported");
+            HttpError::new(HttpErrorKind::NotAcceptable, because, "accept `application/json`")
+        })
     }
 
     /// Returns the output format to request from the handlers.
     pub(crate) const fn output_format(self) -> OutputFormat {
         match self {
-            Self::Objects => OutputFormat::Objects,
+            Self::Objects | Self::Metadata(_) => OutputFormat::Objects,
             Self::Table(..) => OutputFormat::Both,
         }
     }
 
     /// Returns the start of a list's JSON. The items and `]}` follow.
-    pub(crate) fn list_prefix(self, kind: &Kind, revision: &str, columns: &[TableColumn]) -> String {
-        let metadata = json!({"resourceVersion": revision});
+    pub(crate) fn list_prefix(self, kind: &Kind, metadata: &Value, columns: &[TableColumn]) -> String {
         match self {
             Self::Objects => {
                 let (kind, version) = (&kind.kind, kind.api_version());
                 format!(r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{metadata},"items":["#)
+            }
+            Self::Metadata(version) => {
+                format!(
+                    r#"{{"kind":"PartialObjectMetadataList","apiVersion":"{version}","metadata":{metadata},"items":["#
+                )
             }
             Self::Table(version, _) => {
                 let columns = definitions(columns);
@@ -78,18 +112,17 @@ impl ResponseFormat {
 
     /// Appends an object to a list's JSON. A table needs the object's `row`.
     pub(crate) fn write(self, object: &Document, row: Option<TableRow>, text: &mut Vec<u8>) {
-        let Self::Table(version, include) = self else {
-            text.extend_from_slice(&object.0);
-            return;
+        let partial =
+            |version| json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": metadata(object)});
+        let row = |object: Value| json!({"cells": row.map(|row| row.cells).unwrap_or_default(), "object": object});
+        let item = match self {
+            Self::Objects => return text.extend_from_slice(&object.0),
+            Self::Metadata(version) => partial(version),
+            Self::Table(_, IncludeObject::None) => row(Value::Null),
+            Self::Table(version, IncludeObject::Metadata) => row(partial(version)),
+            Self::Table(_, IncludeObject::Full) => row(serde_json::from_slice(&object.0).unwrap_or_default()),
         };
-        let object = match include {
-            IncludeObject::Metadata => {
-                json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": metadata(object)})
-            }
-            IncludeObject::Full => serde_json::from_slice(&object.0).unwrap_or_default(),
-        };
-        let row = json!({"cells": row.map(|row| row.cells).unwrap_or_default(), "object": object});
-        text.extend_from_slice(row.to_string().as_bytes());
+        text.extend_from_slice(item.to_string().as_bytes());
     }
 }
 
@@ -109,9 +142,22 @@ fn definitions(columns: &[TableColumn]) -> Value {
         let format = if index == 0 { "name" } else { "" };
         // `kubectl` shows columns with a priority above 0 only in wide output.
         let priority = u8::from(column.wide);
-        json!({"name": column.name, "type": "string", "format": format, "description": "", "priority": priority})
+        json!({"name": title_case(&column.name), "type": "string", "format": format, "description": "", "priority": priority})
     };
     columns.iter().enumerate().map(definition).collect()
+}
+
+/// Converts a heading such as `CLUSTER-IP` to Kubernetes' column name, `Cluster-IP`. Clients convert
+/// it back to upper case.
+fn title_case(heading: &str) -> String {
+    if heading.contains(char::is_lowercase) {
+        return heading.to_owned();
+    }
+    let convert = |word: &str| match word.split_at_checked(1) {
+        Some((first, rest)) if word.trim_end_matches([' ', '-']) != "IP" => format!("{first}{}", rest.to_lowercase()),
+        _ => word.to_owned(),
+    };
+    heading.split_inclusive([' ', '-']).map(convert).collect()
 }
 
 #[cfg(test)]
@@ -124,7 +170,7 @@ mod tests {
     #[test]
     fn accept_header_selects_table_or_objects() {
         let get = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
-        let accepted = |accept, query| ResponseFormat::from_accept(accept, &Query::parse(Some(query)));
+        let accepted = |accept, query| ResponseFormat::from_accept(accept, &Query::parse(Some(query))).unwrap();
         assert_eq!(accepted(get, ""), ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Metadata));
         assert_eq!(accepted(get, "includeObject=Object"), ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Full));
         assert_eq!(accepted("application/json", ""), ResponseFormat::Objects);
@@ -138,7 +184,7 @@ mod tests {
         let form = ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Metadata);
         let columns = [("NAME", false), ("IP", true)];
         let columns = columns.map(|(name, wide)| TableColumn { name: name.to_owned(), wide });
-        let mut text = form.list_prefix(&PODS, "7", &columns).into_bytes();
+        let mut text = form.list_prefix(&PODS, &json!({"resourceVersion": "7"}), &columns).into_bytes();
         form.write(&Document(Bytes::from_static(pod)), Some(row), &mut text);
         text.extend_from_slice(b"]}");
         let table: Value = serde_json::from_slice(&text).unwrap();

@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, str::FromStr};
 
 use quorate_proto::{
-    error::{ApiError, Reason},
     kv::{query::ReadConsistency, txn::Revision},
+    rpc::write::FieldValidation,
 };
 use url::form_urlencoded;
 
@@ -27,9 +27,16 @@ impl Query {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Returns whether a parameter is present and is neither `false` nor `0`.
+    /// Sets a parameter unless it already has a value.
+    pub(crate) fn set_default(&mut self, name: &str, value: &str) {
+        if self.text(name).is_empty() {
+            self.0.insert(name.to_owned(), value.to_owned());
+        }
+    }
+
+    /// Returns whether a parameter is present and is neither `false`, in any case, nor `0`.
     pub(crate) fn flag(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|text| !matches!(text.as_str(), "0" | "false"))
+        self.0.get(name).is_some_and(|text| text != "0" && !text.eq_ignore_ascii_case("false"))
     }
 
     /// Parses a parameter as a number. Returns `None` if it is absent.
@@ -48,7 +55,20 @@ impl Query {
         match self.text("dryRun") {
             "" => Ok(false),
             "All" => Ok(true),
-            other => Err(HttpError::bad_request(format!("`dryRun` must be `All` or empty, got `{other}`"))),
+            other => Err(HttpError::invalid_option("dryRun", &format!("must be one of `All` or empty, got `{other}`"))),
+        }
+    }
+
+    /// Returns the handling of unknown fields, which is `Warn` by default.
+    pub(crate) fn field_validation(&self) -> Result<FieldValidation, HttpError> {
+        match self.text("fieldValidation") {
+            "" | "Warn" => Ok(FieldValidation::Warn),
+            "Strict" => Ok(FieldValidation::Strict),
+            "Ignore" => Ok(FieldValidation::Ignore),
+            other => {
+                let sentence = format!("must be one of `Ignore`, `Warn` or `Strict`, got `{other}`");
+                Err(HttpError::invalid_option("fieldValidation", &sentence))
+            }
         }
     }
 
@@ -64,11 +84,6 @@ impl Query {
                 }
             },
         };
-        if self.text("resourceVersionMatch") == "Exact" {
-            let because = "`resourceVersionMatch=Exact` is not supported: objects can only be listed in their \
-                current state";
-            return Err(ApiError::new(Reason::Expired, "failed to read objects", because).into());
-        }
         Ok(read)
     }
 }
@@ -90,13 +105,12 @@ mod tests {
         assert_eq!(read("resourceVersion=0"), Ok(ReadConsistency::Stale));
         assert_eq!(read("resourceVersion=42"), Ok(ReadConsistency::AtLeast(Revision(42))));
         assert_eq!(read("resourceVersion=x").unwrap_err().code().1, "BadRequest");
-        assert_eq!(read("resourceVersion=42&resourceVersionMatch=Exact").unwrap_err().code().1, "Expired");
     }
 
     #[test]
     fn misspelt_dry_run_is_rejected() {
         assert_eq!(Query::parse(Some("dryRun=All")).dry_run(), Ok(true));
         assert_eq!(Query::parse(None).dry_run(), Ok(false));
-        assert_eq!(Query::parse(Some("dryRun=all")).dry_run().unwrap_err().code().1, "BadRequest");
+        assert_eq!(Query::parse(Some("dryRun=all")).dry_run().unwrap_err().code().1, "Invalid");
     }
 }

@@ -23,6 +23,10 @@ pub(crate) type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 /// The content type of API objects.
 pub(crate) const JSON: &str = "application/json";
 
+/// Marks a JSON response that this node built. A proxied response keeps the encoding of its origin.
+#[derive(Clone, Copy)]
+pub(crate) struct Encodable;
+
 /// Maximum number of `Warning` headers. Some clients read at most 100 headers.
 const MAX_WARNINGS: usize = 32;
 
@@ -76,5 +80,8 @@ fn reply(code: StatusCode, content_type: &'static str, body: UnsyncBoxBody<Bytes
     let mut reply = Response::new(body);
     *reply.status_mut() = code;
     reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    if content_type == JSON {
+        reply.extensions_mut().insert(Encodable);
+    }
     reply
 }

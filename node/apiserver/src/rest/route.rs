@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use hyper::Uri;
 use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SCALABLE, SERVICEACCOUNTS};
 use quorate_proto::rpc::Reference;
 
@@ -100,13 +101,36 @@ impl Target {
     }
 }
 
+/// Converts a deprecated watch path, such as `/api/v1/watch/namespaces/shop/pods/web`, to the
+/// equivalent request with `?watch=true`. Returns `None` for other paths.
+pub(crate) fn rewrite_watch_path(uri: &Uri) -> Option<Uri> {
+    if !uri.path().contains("/watch/") {
+        return None;
+    }
+    let parts: Vec<&str> = uri.path().trim_matches('/').split('/').collect();
+    let (root, rest) = match parts.as_slice() {
+        ["api", _, "watch", rest @ ..] => (&parts[..2], rest),
+        ["apis", _, _, "watch", rest @ ..] => (&parts[..3], rest),
+        _ => return None,
+    };
+    let (collection, selector) = match rest {
+        [_] | ["namespaces", _, _] => (rest, String::new()),
+        [_, name] | ["namespaces", _, _, name] => {
+            (&rest[..rest.len() - 1], format!("&fieldSelector=metadata.name%3D{name}"))
+        }
+        _ => return None,
+    };
+    let (root, collection, query) = (root.join("/"), collection.join("/"), uri.query().unwrap_or_default());
+    format!("/{root}/{collection}?{query}&watch=true{selector}").parse().ok()
+}
+
 /// Resolves a path to its route.
 pub(crate) fn find<'a>(path: &str, registry: &'a Registry) -> Option<Route<'a>> {
     // Empty segments are kept, so that a missing name does not shift the segments after it.
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     let page = match parts.as_slice() {
         ["version"] => NonResourcePath::Version,
-        ["healthz" | "livez" | "readyz"] => NonResourcePath::Health,
+        ["healthz" | "livez" | "readyz"] | ["healthz" | "livez" | "readyz", "ping"] => NonResourcePath::Health,
         ["api"] => NonResourcePath::Core,
         ["apis"] => NonResourcePath::Groups,
         ["apis", group] => NonResourcePath::Group(groups(registry).remove_entry(*group)?.0),

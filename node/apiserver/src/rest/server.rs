@@ -1,10 +1,10 @@
-//! HTTP/1.1 server for a single connection.
+//! HTTP/1.1 and HTTP/2 server for a single connection.
 //!
 //! Runs until either side closes the connection, the node shuts down, or the connection is upgraded
 //! to a pod streaming protocol.
 //!
-//! Invariant: the memory of a connection is bounded by one request head, one body and the unsent
-//! part of one frame.
+//! Invariant: the memory of each request in progress is bounded by its head, its body and the
+//! unsent part of one frame.
 
 pub(crate) mod limits;
 mod write_timeout;
@@ -17,8 +17,11 @@ use std::{
 };
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use hyper::{Request as HttpRequest, body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::{Request as HttpRequest, body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, chain},
@@ -55,6 +58,10 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
 /// Size of the read and write buffers. A larger request head is rejected without an error message.
 /// See [`limits`] for the other limits.
 const MAX_BUFFER_SIZE: usize = 64 << 10;
+
+/// Maximum number of concurrent HTTP/2 requests on one connection. Go clients open another
+/// connection when they reach it.
+const MAX_STREAMS: u32 = 250;
 
 /// Time that in-flight responses get to finish when the node shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
@@ -104,18 +111,26 @@ pub async fn serve<C>(
     let (user, pending_upgrade) = (Caller::anonymous(), Arc::default());
     let handler =
         Arc::new(RestHandler { client, user, backend, clock, random, shutdown: shutdown.clone(), pending_upgrade });
-    let shared = Arc::clone(&handler);
+    let (shared, first_request) = (Arc::clone(&handler), CancellationToken::new());
+    let no_request = tokio::time::timeout(HEADER_READ_TIMEOUT, first_request.clone().cancelled_owned());
     let service = service_fn(move |request: HttpRequest<Incoming>| {
         let handler = Arc::clone(&shared);
+        first_request.cancel();
         async move { Ok::<_, Infallible>(handler.authorize_and_handle(request).await) }
     });
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_BUFFER_SIZE);
+    let mut http = auto::Builder::new(TokioExecutor::new());
+    http.http2()
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_header_list_size(MAX_BUFFER_SIZE as u32)
+        .max_send_buf_size(MAX_BUFFER_SIZE);
+    http.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_BUFFER_SIZE);
     let result = {
         let connection = TokioIo::new(WriteTimeout::new(connection));
-        let mut served = pin!(http.serve_connection(connection, service).with_upgrades());
+        let mut served = pin!(http.serve_connection_with_upgrades(connection, service));
         tokio::select! {
             result = served.as_mut() => result,
+            // The HTTP/1.1 timeout starts only once the protocol is known.
+            Err(_) = no_request => Ok(()),
             () = shutdown.cancelled() => {
                 served.as_mut().graceful_shutdown();
                 tokio::time::timeout(SHUTDOWN_GRACE, served).await.unwrap_or(Ok(()))
@@ -123,7 +138,7 @@ pub async fn serve<C>(
         }
     };
     if let Err(error) = result {
-        tracing::debug!(error = %chain(&error), "Kubernetes API connection failed");
+        tracing::debug!(error = %chain(&*error), "Kubernetes API connection failed");
     }
     let pending_upgrade = handler.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner).take();
     if let Some(pending_upgrade) = pending_upgrade {
@@ -139,7 +154,7 @@ where
 {
     let Upgrade { upgrade, mut protocol, pods } = pending_upgrade;
     let relay = async {
-        let upgraded = upgrade.await.map(|upgraded| upgraded.downcast::<TokioIo<WriteTimeout<C>>>());
+        let upgraded = upgrade.await.map(auto::upgrade::downcast::<TokioIo<WriteTimeout<C>>>);
         let Ok(Ok(parts)) = upgraded else { return };
         // Drop the write timeout: a user who pages through a command's output may read nothing for
         // a long time. Little data is buffered meanwhile.

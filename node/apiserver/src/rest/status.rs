@@ -1,14 +1,18 @@
 //! Conversion of errors to Kubernetes `Status` objects.
 //!
 //! `kubectl` prints the `message` of a `Status`, except for `Invalid`, where it builds its own
-//! message from the causes. Both forms include the cause and the hint.
+//! message from the causes. Clients match on Kubernetes' standard phrases, such as `already exists`,
+//! so a message about an object starts as in Kubernetes and continues with the cause and the hint.
 
 use hyper::StatusCode;
 use quorate_objects::kinds::Kind;
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
-use crate::errors::{Cause, CauseReason, StatusError};
+use crate::errors::{Cause, CauseReason, ErrorSubject, FieldError, StatusError, Verb};
+
+/// The start of the cause of a `resourceVersion` conflict.
+const MODIFIED: &str = "the object has been modified";
 
 /// A failed HTTP request.
 #[derive(Debug, Clone, PartialEq)]
@@ -29,6 +33,8 @@ pub(crate) enum HttpErrorKind {
     MethodNotAllowed,
     /// The content type of the body is not supported.
     UnsupportedMediaType,
+    /// No response format that the client accepts is supported.
+    NotAcceptable,
     /// The request head is too large.
     HeadersTooLarge,
     /// This node has not reached the requested revision. Clients relist on this error.
@@ -42,8 +48,8 @@ impl From<ApiError> for HttpError {
 }
 
 impl From<StatusError> for HttpError {
-    fn from(StatusError { error, causes }: StatusError) -> Self {
-        Self { error, error_kind: HttpErrorKind::Api, causes, object: None }
+    fn from(StatusError { error, causes, object, .. }: StatusError) -> Self {
+        Self { error, error_kind: HttpErrorKind::Api, causes, object }
     }
 }
 
@@ -51,6 +57,14 @@ impl HttpError {
     /// Creates a `BadRequest` error.
     pub(crate) fn bad_request(because: impl Into<String>) -> Self {
         ApiError::new(Reason::BadRequest, "request failed", truncate(&because.into())).into()
+    }
+
+    /// Creates the `Invalid` error for a request option.
+    pub(crate) fn invalid_option(name: &str, sentence: &str) -> Self {
+        let problem = FieldError::new(name, truncate(sentence));
+        let failure = ErrorSubject::unknown(Verb::Read).invalid(&[problem]);
+        let error = ApiError { what: "the request options are invalid".to_owned(), ..failure.error };
+        StatusError { error, ..failure }.into()
     }
 
     /// Creates an error whose HTTP status has no `ApiError` equivalent.
@@ -106,6 +120,7 @@ impl HttpError {
         match self.error_kind {
             HttpErrorKind::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
             HttpErrorKind::UnsupportedMediaType => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType"),
+            HttpErrorKind::NotAcceptable => (StatusCode::NOT_ACCEPTABLE, "NotAcceptable"),
             HttpErrorKind::HeadersTooLarge => {
                 (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "RequestHeaderFieldsTooLarge")
             }
@@ -132,20 +147,53 @@ impl HttpError {
     /// Builds the `Status` object.
     pub(crate) fn status(&self) -> Value {
         let (code, reason) = self.code();
-        let ApiError { what, because, hint, .. } = &self.error;
-        let hint = hint.as_ref().map_or_else(String::new, |hint| format!(" (hint: {hint})"));
-        let details = match self.object.as_deref() {
+        let mut details = json!({"causes": self.causes()});
+        if let Some((kind, name)) = self.object.as_deref() {
             // `kubectl` prints the kind here: `The Deployment "web" is invalid`.
-            Some((kind, name)) => {
-                let kind_name = if reason == "Invalid" { &kind.kind } else { &kind.plural };
-                json!({"name": name, "group": kind.group, "kind": kind_name, "causes": self.causes()})
-            }
-            None => json!({"causes": self.causes()}),
-        };
+            let kind_name = if reason == "Invalid" { &kind.kind } else { &kind.plural };
+            (details["name"], details["group"], details["kind"]) = (json!(name), json!(kind.group), json!(kind_name));
+        }
         json!({
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
-            "message": format!("{what}: {because}{hint}"), "reason": reason, "details": details, "code": code.as_u16(),
+            "message": self.message(), "reason": reason, "details": without_empty_fields(details), "code": code.as_u16(),
         })
+    }
+
+    fn message(&self) -> String {
+        let ApiError { reason, what, because, hint } = &self.error;
+        let hint = hint.as_ref().map_or_else(String::new, |hint| format!(" (hint: {hint})"));
+        let plain = format!("{what}: {because}{hint}");
+        let Some((kind, name)) = self.object.as_deref() else { return plain };
+        let qualify = |resource: &str| {
+            let group = if kind.group.is_empty() { String::new() } else { format!(".{}", kind.group) };
+            if name.is_empty() { format!("{resource}{group}") } else { format!("{resource}{group} {name:?}") }
+        };
+        let object = qualify(&kind.plural);
+        match reason {
+            Reason::NotFound if because.starts_with(&format!("{} `", kind.singular)) => format!("{object} not found"),
+            Reason::AlreadyExists => format!("{object} already exists"),
+            Reason::Conflict if because.starts_with(MODIFIED) => format!(
+                "Operation cannot be fulfilled on {object}: {MODIFIED}; please apply your changes to the latest \
+                 version and try again"
+            ),
+            Reason::Conflict if self.causes.is_empty() => {
+                format!("Operation cannot be fulfilled on {object}: {because}{hint}")
+            }
+            Reason::Forbidden if !plain.contains(" is forbidden") => format!("{object} is forbidden: {because}{hint}"),
+            Reason::Invalid => {
+                let describe = |cause: &Cause| match &cause.field {
+                    Some(field) => format!("{field}: {}", cause.message),
+                    None => cause.message.clone(),
+                };
+                let causes = match self.causes.as_slice() {
+                    [] => because.clone(),
+                    [cause] => describe(cause),
+                    causes => format!("[{}]", causes.iter().map(describe).collect::<Vec<_>>().join(", ")),
+                };
+                format!("{} is invalid: {causes}{hint}", qualify(&kind.kind))
+            }
+            _ => plain,
+        }
     }
 
     fn causes(&self) -> Value {
@@ -168,6 +216,14 @@ impl HttpError {
     }
 }
 
+/// Removes the empty strings and lists from a map, which Kubernetes omits.
+pub(crate) fn without_empty_fields(mut map: Value) -> Value {
+    if let Value::Object(fields) = &mut map {
+        fields.retain(|_, value| *value != "" && *value != json!([]));
+    }
+    map
+}
+
 /// Truncates text that echoes client input to 500 characters.
 pub(crate) fn truncate(text: &str) -> String {
     text.chars().take(500).collect()
@@ -181,16 +237,19 @@ mod tests {
     };
 
     use super::*;
-    use crate::errors::{ErrorSubject, FieldError, Verb};
 
     #[test]
-    fn status_message_includes_cause_and_hint() {
-        let because = "pod `web` not found in namespace `default`";
-        let error = ApiError::new(Reason::NotFound, "failed to read pod/web", because).hint("look elsewhere");
-        let status = HttpError::from(error).with_object(&PODS, "web").status();
-        assert_eq!(status["message"], format!("failed to read pod/web: {because} (hint: look elsewhere)"));
-        assert_eq!((&status["reason"], &status["code"]), (&json!("NotFound"), &json!(404)));
-        assert_eq!(status["details"], json!({"name": "web", "group": "", "kind": "pods", "causes": []}));
+    fn message_starts_with_the_standard_phrase() {
+        for (reason, because, message) in [
+            (Reason::NotFound, "pod `web` not found in namespace `default`", r#"pods "web" not found"#),
+            (Reason::NotFound, "container `a` not found", "failed: container `a` not found (hint: retry)"),
+            (Reason::AlreadyExists, "a pod with this name already exists", r#"pods "web" already exists"#),
+            (Reason::Forbidden, "exceeded quota", r#"pods "web" is forbidden: exceeded quota (hint: retry)"#),
+            (Reason::Invalid, "it is empty", r#"Pod "web" is invalid: it is empty (hint: retry)"#),
+        ] {
+            let error = ApiError::new(reason, "failed", because).hint("retry");
+            assert_eq!(HttpError::from(error).with_object(&PODS, "web").status()["message"], message);
+        }
     }
 
     #[test]
@@ -223,7 +282,11 @@ mod tests {
             .collect();
         assert_eq!(
             printed,
-            ["spec.replicas: must not be negative", "spec.selector: is missing; `app` would do", "hint: write 3"]
+            [
+                "spec.replicas: Invalid value: must not be negative",
+                "spec.selector: Required value: is missing; `app` would do",
+                "hint: write 3"
+            ]
         );
 
         let whole = HttpError::from(ApiError::new(Reason::Invalid, "x", "a pod of `web` is too large")).status();
@@ -233,8 +296,7 @@ mod tests {
     #[test]
     fn apply_conflict_lists_each_field_and_manager() {
         let contested = |manager: &str, path: &str| ApplyConflict {
-            manager: manager.to_owned(),
-            api_version: "apps/v1".to_owned(),
+            manager: format!("{manager:?} using apps/v1"),
             path: path.to_owned(),
         };
         let status = HttpError::from(StatusError::apply_conflict(&[

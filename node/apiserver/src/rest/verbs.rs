@@ -1,7 +1,9 @@
 //! REST verbs: each decodes an HTTP request, calls a handler and encodes the response.
 
 mod delete_options;
+pub(crate) mod duplicate_fields;
 pub(crate) mod get;
 pub(crate) mod list;
 pub(crate) mod mutate;
+pub(crate) mod pagination;
 pub(crate) mod watch;

@@ -13,9 +13,10 @@ use std::collections::BTreeSet;
 use quorate_objects::{
     kinds::HORIZONTALPODAUTOSCALERS,
     object::Object,
+    patch::{FieldManager, track_update},
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::kv::txn::Txn;
+use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 
 use self::{
     spec::Spec,
@@ -118,6 +119,10 @@ fn reconcile_autoscaler(
     if desired != current {
         let mut scaled = target.object.clone();
         set_spec(&mut scaled, "replicas", desired);
+        // Own the count, so that it survives an apply of a manifest that no longer sets it.
+        let manager =
+            FieldManager { name: "kube-controller-manager", subresource: "scale", time: &rfc3339(context.wall) };
+        track_update(spec.kind, &manager, Some(&target.object), &mut scaled);
         txn = update(txn, target, &scaled);
         status::set_able_to_scale(&mut changed, &AbleToScale::Scaled(desired), context.wall);
         status::set_last_scale_time(&mut changed, context.wall);

@@ -194,7 +194,8 @@ async fn user_keys_bypass_snapshots_and_wake_no_controller() {
     assert!(!snapshots.has_changed().unwrap());
     wait_until(|| snapshots.borrow().revision() >= last).await;
     // An object watch that saw none of these writes still advances its resume revision past them.
-    let mut changes = alone.node.objects.changes(before.revision(), ReadConsistency::Linearizable);
+    let mut changes =
+        alone.node.objects.changes("/core/pods/".to_owned(), before.revision(), ReadConsistency::Linearizable);
     for _ in 0..150 {
         call(&alone, put("a", "x")).await;
     }

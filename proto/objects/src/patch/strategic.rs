@@ -13,7 +13,7 @@
 //! Source: apimachinery `pkg/util/strategicpatch/patch.go`, `StrategicMergeMapPatch`.
 //!
 //! Invariant: the result contains no directives. Fields and list items that the patch does not
-//! mention keep their value and position.
+//! mention keep their value and relative order.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +30,9 @@ const PATCH: &str = "$patch";
 
 /// The directive that lists the map fields to retain.
 const RETAIN_KEYS: &str = "$retainKeys";
+
+/// The prefix of the directive that orders the items of a list.
+const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
 
 /// Applies a strategic merge patch to `live`.
 #[must_use]
@@ -80,6 +83,7 @@ impl<'a> StrategicMerge<'a> {
             let retained: BTreeSet<_> = retained.iter().filter_map(Value::as_str).collect();
             live.retain(|field, _| retained.contains(field.as_str()));
         }
+        let orders = self.element_orders(patch, live);
         for (field, value) in patch.iter().filter(|(field, _)| !field.starts_with('$')) {
             if value.is_null() {
                 live.remove(field);
@@ -92,21 +96,40 @@ impl<'a> StrategicMerge<'a> {
             }
         }
         for (directive, items) in patch {
-            let (Some((directive, field)), Value::Array(items)) = (directive.split_once('/'), items) else { continue };
-            let Some(Value::Array(live)) = live.get_mut(field) else { continue };
-            match directive {
-                "$deleteFromPrimitiveList" => {
-                    let deleted = serialized_set(items);
-                    live.retain(|item| !deleted.contains(&item.to_string()));
-                }
-                "$setElementOrder" => {
-                    self.fields.push(field);
-                    set_element_order(merge_key(self.kind, &self.fields), items, live);
-                    self.fields.pop();
-                }
-                _ => {}
+            if let Some(field) = directive.strip_prefix("$deleteFromPrimitiveList/")
+                && let (Value::Array(items), Some(Value::Array(live))) = (items, live.get_mut(field))
+            {
+                let deleted = serialized_set(items);
+                live.retain(|item| !deleted.contains(&item.to_string()));
             }
         }
+        for (field, order) in orders {
+            if let Some(Value::Array(items)) = live.get_mut(field) {
+                order.sort(items);
+            }
+        }
+    }
+
+    /// Returns the order of each merged list: that of its `$setElementOrder`, or else that of the
+    /// patch's items.
+    fn element_orders(
+        &mut self,
+        patch: &'a Map<String, Value>,
+        live: &Map<String, Value>,
+    ) -> Vec<(&'a str, ElementOrder)> {
+        let mut orders = Vec::new();
+        for (name, items) in patch {
+            let field = name.strip_prefix(SET_ELEMENT_ORDER).unwrap_or(name);
+            let (Value::Array(items), Some(Value::Array(live))) = (items, live.get(field)) else { continue };
+            if field == name && patch.contains_key(&format!("{SET_ELEMENT_ORDER}{field}")) {
+                continue;
+            }
+            self.fields.push(field);
+            orders
+                .extend(ElementOrder::new(merge_key(self.kind, &self.fields), items, live).map(|order| (field, order)));
+            self.fields.pop();
+        }
+        orders
     }
 
     fn merge_list(&mut self, merge: MergeStrategy, patch: &'a [Value], live: &mut Vec<Value>) {
@@ -146,20 +169,45 @@ impl<'a> StrategicMerge<'a> {
     }
 }
 
-/// Sorts the items listed in `order` among their own positions. Other items do not move.
-fn set_element_order(merge: MergeStrategy, order: &[Value], items: &mut [Value]) {
-    let name = |item: &Value| match merge {
-        MergeStrategy::ByKey(key) | MergeStrategy::ByKeyRetainKeys(key) => item.get(key).map(Value::to_string),
-        _ => Some(item.to_string()),
-    };
-    let indexes = index_by_key(order, name);
-    let position = |item: &Value| indexes.get(&name(item)).copied();
-    let mut named: Vec<Value> = items.iter().filter(|item| position(item).is_some()).cloned().collect();
-    named.sort_by_cached_key(position);
-    let slots = items.iter_mut().filter(|item| position(item).is_some());
-    for (slot, item) in slots.zip(named) {
-        *slot = item;
+/// The positions of a list's items in the patch and in the live object, by item key.
+struct ElementOrder {
+    /// The merge key, or `None` for a set.
+    key: Option<&'static str>,
+    patch: BTreeMap<Option<String>, usize>,
+    live: BTreeMap<Option<String>, usize>,
+}
+
+impl ElementOrder {
+    /// Returns `None` for a list that a patch replaces.
+    fn new(merge: MergeStrategy, patch: &[Value], live: &[Value]) -> Option<Self> {
+        let key = match merge {
+            MergeStrategy::ByKey(key) | MergeStrategy::ByKeyRetainKeys(key) if has_unique_keys(key, patch) => Some(key),
+            MergeStrategy::Set => None,
+            _ => return None,
+        };
+        let [patch, live] = [patch, live].map(|items| index_by_key(items, |item| item_key(key, item)));
+        Some(Self { key, patch, live })
     }
+
+    /// Puts the patch's items in the patch's order, and interleaves the other items. One of those
+    /// precedes a patched item only if it did so in the live object, so new items come first.
+    fn sort(&self, items: &mut Vec<Value>) {
+        let keyed = items.drain(..).map(|item| (item_key(self.key, &item), item));
+        let (mut patched, others): (Vec<_>, Vec<_>) = keyed.partition(|(key, _)| self.patch.contains_key(key));
+        patched.sort_by_cached_key(|(key, _)| self.patch.get(key));
+        let mut others = others.into_iter().peekable();
+        for (key, item) in patched {
+            while let Some((_, other)) = others.next_if(|(other, _)| self.live.get(other) < self.live.get(&key)) {
+                items.push(other);
+            }
+            items.push(item);
+        }
+        items.extend(others.map(|(_, other)| other));
+    }
+}
+
+fn item_key(key: Option<&str>, item: &Value) -> Option<String> {
+    key.map_or(Some(item), |key| item.get(key)).map(Value::to_string)
 }
 
 /// Maps each item key to the index of its first occurrence.
@@ -213,8 +261,8 @@ mod tests {
         patch["spec"]["template"]["spec"]["$setElementOrder/containers"] = json!([{"name": "new"}, {"name": "a"}]);
         let expected = deployment(&json!([
             {"name": "new", "image": "new:1"},
-            {"name": "injected", "image": "i"},
             {"name": "a", "image": "a:2", "imagePullPolicy": "IfNotPresent"},
+            {"name": "injected", "image": "i"},
         ]));
         assert_eq!(strategic(&DEPLOYMENTS, &patch, &live), expected);
     }
@@ -237,7 +285,7 @@ mod tests {
         let merged = is_done.recv_timeout(std::time::Duration::from_secs(30)).unwrap();
         assert_eq!(merged["metadata"]["finalizers"], json!(["a/1"]));
         let containers = &merged["spec"]["template"]["spec"]["containers"];
-        assert_eq!((&containers[0]["name"], &containers[1]["name"]), (&json!("a"), &json!("99999")));
+        assert_eq!((&containers[0]["name"], &containers[1]["name"]), (&json!("99999"), &json!("99998")));
     }
 
     #[test]

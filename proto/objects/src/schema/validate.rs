@@ -89,6 +89,17 @@ pub fn check(object: &Object) -> Result<Vec<Warning>, Vec<FieldError>> {
     if check.errors.is_empty() { Ok(check.warnings) } else { Err(check.errors) }
 }
 
+/// Checks the field names and types of a built-in object's `status`, which [`check`] skips.
+#[must_use]
+pub fn check_status(kind: &Kind, object: &Object) -> Vec<FieldError> {
+    let mut check = Validator { types_only: true, ..Validator::default() };
+    let field = TABLE.for_kind(kind).and_then(|row| row.fields.get("status"));
+    if let Some((field, status)) = field.zip(object.at(&["status"])) {
+        check.step(Step::Field("status".to_owned()), |check| check.field(status, field));
+    }
+    check.errors
+}
+
 fn not_served(object: &Object) -> FieldError {
     let (version, kind) = (object.api_version(), object.kind());
     let served = super::kinds().find(|row| row.kind == kind).or_else(|| {
@@ -119,6 +130,8 @@ struct Validator {
     honoured: Option<Vec<Path>>,
     /// The server-managed fields, collected only for a report.
     dropped: Vec<Path>,
+    /// Whether to ignore support levels and required fields.
+    types_only: bool,
 }
 
 impl Validator {
@@ -132,7 +145,7 @@ impl Validator {
             });
         }
         for (name, _) in row.fields.iter().filter(|(_, field)| field.required) {
-            if map.get(*name).is_none_or(Value::is_null) {
+            if !self.types_only && map.get(*name).is_none_or(Value::is_null) {
                 self.step(Step::Field((*name).to_owned()), |check| {
                     let hint = format!("add `{name}`");
                     check.report_error(|path| format!("`{path}` is required in {}", row.name), Some(hint));
@@ -144,6 +157,7 @@ impl Validator {
 
     fn field(&mut self, value: &Value, field: &'static FieldRow) {
         match field.rule.label {
+            _ if self.types_only => return self.value(value, &field.type_, true),
             SupportLevel::Server => {
                 if self.honoured.is_some() {
                     self.dropped.push(self.path.clone());

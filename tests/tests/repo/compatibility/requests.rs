@@ -65,6 +65,8 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
                 request,
                 operation: WriteOperation::Leave("n2".into()),
                 field_manager: Some("helm".into()),
+                subresource: Some("status".into()),
+                field_validation: Some(quorate_proto::rpc::write::FieldValidation::Warn),
                 dry_run,
             }),
         ),
@@ -81,6 +83,17 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("user-list", Request::User(UserRequest::List)),
         ("user-revoke", Request::User(UserRequest::Revoke { request, name: "ada".into() })),
+        (
+            "list-page",
+            Request::ListPage {
+                selection: selection(ReadConsistency::Stale, OutputFormat::Objects),
+                page: quorate_proto::rpc::ListPage {
+                    limit: 500,
+                    revision: Some(Revision(42)),
+                    after: Some(key("web")),
+                },
+            },
+        ),
     ]
 }
 

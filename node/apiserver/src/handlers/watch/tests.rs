@@ -63,7 +63,7 @@ fn new_watch(selection: &Selection) -> ObjectWatch {
 
 async fn watch(memory: &Arc<MemoryStore>, selection: &Selection) -> BoxStream<'static, Response> {
     let snapshot = memory.snapshot(ReadConsistency::Stale).await.unwrap();
-    let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
+    let changes = memory.changes(String::new(), snapshot.revision(), ReadConsistency::Stale);
     without_bookmarks(new_watch(selection).resumable(&snapshot, changes)).boxed()
 }
 
@@ -163,7 +163,7 @@ proptest! {
             }
             let snapshot = memory.current();
             let resume = |after| {
-                let changes = memory.changes(after, ReadConsistency::Stale);
+                let changes = memory.changes(String::new(), after, ReadConsistency::Stale);
                 new_watch(&selection("app=1", OutputFormat::Objects)).resume(&snapshot, after, changes, memory.clone()).boxed()
             };
             let watches: Vec<_> = states.into_iter().map(|(revision, state)| (resume(revision), state)).collect();
@@ -185,7 +185,7 @@ fn bookmarks_mark_resume_points() {
         memory.commit(&txn(&vec![(1, Some(1)), (2, Some(1))]));
         let snapshot = memory.current();
         let selection = selection("", OutputFormat::Objects);
-        let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
+        let changes = memory.changes(String::new(), snapshot.revision(), ReadConsistency::Stale);
         let mut events = new_watch(&selection).resumable(&snapshot, changes).boxed();
         let mut next = async || match events.next().await {
             Some(Response::Event { object, .. }) => Err(Object::from_document(&object).unwrap().name().to_owned()),
@@ -206,7 +206,7 @@ fn bookmarks_mark_resume_points() {
         }
         assert_eq!(next().await, Ok(memory.current().revision()));
 
-        let changes = memory.changes(after, ReadConsistency::Stale);
+        let changes = memory.changes(String::new(), after, ReadConsistency::Stale);
         let mut again = new_watch(&selection).resume(&memory.current(), after, changes, memory.clone()).boxed();
         assert_eq!(again.next().await, Some(Response::Bookmark(after)), "a resumed watch starts with a bookmark");
     });
@@ -267,7 +267,7 @@ fn ten_thousand_watches_share_encoded_events() {
         let (memory, versions) = (MemoryStore::new(TestCluster::new().snapshot), VersionCache::default());
         let begin = |labels| {
             let (selection, snapshot) = (selection(labels, OutputFormat::Objects), memory.current());
-            let changes = memory.changes(snapshot.revision(), ReadConsistency::Stale);
+            let changes = memory.changes(String::new(), snapshot.revision(), ReadConsistency::Stale);
             let watch = ObjectWatch::new(
                 &selection,
                 ResourceRegistry::builtin(),

@@ -7,10 +7,7 @@ use quorate_proto::rpc::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    pipeline::patch,
-    testing::{TestCluster, daemonset, deployment, document, job, reference},
-};
+use crate::testing::{TestCluster, daemonset, deployment, document, job, reference};
 
 fn with_limits(mut workload: Value, limits: Value) -> Value {
     workload["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"] = limits;
@@ -74,7 +71,8 @@ fn another_notation_is_no_server_side_apply_conflict() {
     let manifest = with_limits(deployment("web"), json!({"cpu": 0.25}));
     let (web, body) = (reference("deploy", "web"), Patch::new(PatchType::Apply { force: false }, document(&manifest)));
     for manager in ["helm", "flux"] {
-        let plan = world.run(|snapshot, context| patch::plan(&web, &body, Some(manager), snapshot, context)).unwrap();
+        let apply = quorate_proto::rpc::write::WriteOperation::Patch(web.clone(), body.clone());
+        let plan = world.write(apply, |write| write.field_manager = Some(manager.into())).unwrap();
         assert_eq!(limits(&plan.object), json!({"cpu": "250m"}));
     }
 }

@@ -36,7 +36,7 @@ fn running(names: &[&str]) -> TestCluster {
 fn plan(world: &TestCluster, name: &str, memory: &str) -> Result<WritePlan, ApiError> {
     let patch = document(&requesting(memory));
     world.dry_run(|snapshot, moment| {
-        pipeline::patch::plan(&reference("pod", name), &Patch::new(PatchType::Merge, patch), None, snapshot, moment)
+        pipeline::patch::plan(&reference("pod", name), &Patch::new(PatchType::Merge, patch), snapshot, moment)
     })
 }
 

@@ -178,7 +178,7 @@ async fn get_missing_pod_as_table_returns_not_found() {
     let (code, _, status) =
         send(&node, "GET", "/api/v1/namespaces/shop/pods/web", &[("accept", TABLE)], &Value::Null).await;
     assert_eq!((code, &status["reason"], &status["details"]["name"]), (404, &json!("NotFound"), &json!("web")));
-    assert_eq!(status["message"], "failed to read pod/web: pod `web` not found in namespace `shop`");
+    assert_eq!(status["message"], r#"pods "web" not found"#);
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,12 +15,18 @@ use serde_json::{Value, json};
 
 use crate::{
     registry::ResourceRegistry,
-    rest::{query::Query, status::HttpError},
+    rest::{
+        query::Query,
+        status::{HttpError, without_empty_fields},
+    },
 };
+
+/// The resources whose dependents Kubernetes orphans if the request has no propagation policy.
+const ORPHAN_BY_DEFAULT: [(&str, &str); 2] = [("batch", "jobs"), ("", "replicationcontrollers")];
 
 /// Parses the options, and whether the request is a dry run. The body takes precedence over the
 /// query.
-pub(crate) fn parse(options: &Value, query: &Query) -> Result<(DeleteOptions, bool), HttpError> {
+pub(crate) fn parse(kind: &Kind, options: &Value, query: &Query) -> Result<(DeleteOptions, bool), HttpError> {
     let policy = options.get("propagationPolicy").and_then(Value::as_str);
     let grace_seconds = match options.get("gracePeriodSeconds") {
         None | Some(Value::Null) => query.number("gracePeriodSeconds")?,
@@ -33,15 +39,19 @@ pub(crate) fn parse(options: &Value, query: &Query) -> Result<(DeleteOptions, bo
             }
         },
     };
-    let orphans = options.get("orphanDependents") == Some(&Value::Bool(true)) || query.flag("orphanDependents");
+    let orphans = match options.get("orphanDependents").and_then(Value::as_bool) {
+        Some(orphans) => orphans,
+        None if query.text("orphanDependents").is_empty() => ORPHAN_BY_DEFAULT.contains(&(&*kind.group, &*kind.plural)),
+        None => query.flag("orphanDependents"),
+    };
     let propagation = match policy.unwrap_or_else(|| query.text("propagationPolicy")) {
         "" if orphans => Propagation::Orphan,
         "" | "Background" => Propagation::Background,
         "Foreground" => Propagation::Foreground,
         "Orphan" => Propagation::Orphan,
         other => {
-            let because = format!("`propagationPolicy` must be Background, Foreground or Orphan, not `{other}`");
-            return Err(HttpError::bad_request(because));
+            let sentence = format!("must be one of Background, Foreground or Orphan, not `{other}`");
+            return Err(HttpError::invalid_option("propagationPolicy", &sentence));
         }
     };
     let dry_run = match options.get("dryRun") {
@@ -74,14 +84,14 @@ fn parse_preconditions(preconditions: &Value) -> Result<Preconditions, HttpError
     Ok(Preconditions { uid, resource_version: resource_version.map(parse_revision).transpose()? })
 }
 
-/// Builds the response body for a deleted object.
+/// Builds the response body for a deleted object. An object that still exists is returned.
 pub(crate) fn response_body(kind: &Kind, object: Object, registry: &ResourceRegistry) -> Value {
-    if registry.strategy(kind).delete_returns_object() {
+    if object.is_terminating() || registry.strategy(kind).delete_returns_object() {
         return object.into_value();
     }
     // `kubectl` waits until the object with this UID is deleted.
     let details = json!({"name": object.name(), "group": kind.group, "kind": kind.plural, "uid": object.uid()});
-    success(&details)
+    success(&without_empty_fields(details))
 }
 
 /// Builds a successful `Status`.
@@ -103,10 +113,10 @@ mod tests {
     #[test]
     fn options_are_read_from_body_or_query() {
         let force = json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"});
-        let (deletion, _) = parse(&force, &Query::default()).unwrap();
+        let (deletion, _) = parse(&PODS, &force, &Query::default()).unwrap();
         assert_eq!((deletion.grace_seconds, deletion.propagation), (Some(0), Propagation::Background));
         let query = Query::parse(Some("gracePeriodSeconds=5&propagationPolicy=Foreground&dryRun=All"));
-        let (deletion, dry_run) = parse(&Value::Null, &query).unwrap();
+        let (deletion, dry_run) = parse(&PODS, &Value::Null, &query).unwrap();
         assert_eq!((deletion.grace_seconds, deletion.propagation), (Some(5), Propagation::Foreground));
         assert!(dry_run);
     }
@@ -121,7 +131,7 @@ mod tests {
             json!({"preconditions": {"UID": "u-1"}}),
             json!({"preconditions": {"resourceVersion": "latest"}}),
         ] {
-            assert!(parse(&options, &Query::default()).is_err(), "{options}");
+            assert!(parse(&PODS, &options, &Query::default()).is_err(), "{options}");
         }
     }
 

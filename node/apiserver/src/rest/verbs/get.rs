@@ -5,7 +5,7 @@
 use quorate_proto::{
     clock::Timestamp,
     kv::{query::ReadConsistency, txn::Revision},
-    rpc::{Logs, OutputFormat, Reference, Request, Selection},
+    rpc::{ListPage, Logs, OutputFormat, Reference, Request, Selection},
 };
 
 use crate::rest::{
@@ -13,6 +13,7 @@ use crate::rest::{
     query::Query,
     route::{Subresource, Target},
     status::{HttpError, HttpErrorKind},
+    verbs::pagination,
 };
 
 /// A parsed GET request.
@@ -26,6 +27,8 @@ pub(crate) enum GetRequest {
     Row(Selection),
     /// A list of objects.
     List(Selection),
+    /// One page of a list, or a list at an exact revision.
+    Page(Selection, ListPage),
     /// A watch on a collection.
     Watch(Watch),
     /// The log of a pod.
@@ -42,6 +45,8 @@ pub(crate) struct Watch {
     pub(crate) bookmarks: bool,
     /// Whether a bookmark marks the end of the initial events (`sendInitialEvents`).
     pub(crate) send_initial_events: bool,
+    /// Whether the watch starts at the latest revision, without the existing objects.
+    pub(crate) starts_now: bool,
     /// Timeout after which the server closes the watch.
     pub(crate) timeout_seconds: Option<u32>,
 }
@@ -72,24 +77,53 @@ pub(crate) fn parse_get(target: &Target, query: &Query, form: ResponseFormat) ->
         }
         (Subresource::Main | Subresource::Status, Some(_)) => Ok(GetRequest::One(target.reference(), read)),
         (Subresource::Main, None) if query.flag("watch") => {
+            check_watch_options(query)?;
             let send_initial_events = query.flag("sendInitialEvents");
             let after = match read {
                 ReadConsistency::AtLeast(revision) if !send_initial_events => Some(revision),
                 _ => None,
             };
+            let starts_now = after.is_none() && !send_initial_events && !query.text("sendInitialEvents").is_empty();
             let bookmarks = query.flag("allowWatchBookmarks");
             // In Kubernetes, 0 means no timeout. Clients send it to watch indefinitely.
             let timeout_seconds = query.number::<u32>("timeoutSeconds")?.filter(|timeout_seconds| *timeout_seconds > 0);
             let selection = selection(target, query, form.output_format(), read);
-            Ok(GetRequest::Watch(Watch { selection, after, bookmarks, send_initial_events, timeout_seconds }))
+            Ok(GetRequest::Watch(Watch {
+                selection,
+                after,
+                bookmarks,
+                send_initial_events,
+                starts_now,
+                timeout_seconds,
+            }))
         }
-        (Subresource::Main, None) => Ok(GetRequest::List(selection(target, query, form.output_format(), read))),
+        (Subresource::Main, None) => {
+            let page = pagination::parse(query, read)?;
+            let selection =
+                selection(target, query, form.output_format(), page.revision.map_or(read, ReadConsistency::AtLeast));
+            Ok(if page == ListPage::default() {
+                GetRequest::List(selection)
+            } else {
+                GetRequest::Page(selection, page)
+            })
+        }
         _ => Err(HttpError::new(
             HttpErrorKind::MethodNotAllowed,
             "this resource does not support GET",
             "run `kubectl api-resources` to list the supported resources",
         )),
     }
+}
+
+/// Checks that `sendInitialEvents` and `resourceVersionMatch=NotOlderThan` are used together.
+fn check_watch_options(query: &Query) -> Result<(), HttpError> {
+    let sentence = match (query.text("sendInitialEvents"), query.text("resourceVersionMatch")) {
+        ("", "") => return Ok(()),
+        ("", _) => "Forbidden: resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+        (_, "NotOlderThan") => return Ok(()),
+        _ => "Forbidden: sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+    };
+    Err(HttpError::invalid_option("resourceVersionMatch", sentence))
 }
 
 /// Builds the object selection of a request.
@@ -168,7 +202,10 @@ mod tests {
         let uri = format!("{PODS}?labelSelector=app%3Dweb%2Ctier+in+%28a%29&limit=500");
         let selection =
             Selection { format: OutputFormat::Both, ..pods("app=web,tier in (a)", ReadConsistency::Linearizable) };
-        assert_eq!(parse_uri(&uri, TABLE), Ok(GetRequest::List(selection)));
+        assert_eq!(
+            parse_uri(&uri, TABLE),
+            Ok(GetRequest::Page(selection, ListPage { limit: 500, ..ListPage::default() }))
+        );
     }
 
     #[test]

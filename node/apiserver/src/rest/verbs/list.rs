@@ -7,9 +7,13 @@ use std::{io, mem};
 
 use bytes::Bytes;
 use quorate_objects::kinds::Kind;
-use quorate_proto::rpc::{Response, TableColumn, TableRow};
+use quorate_proto::{
+    kv::key::Key,
+    rpc::{Response, TableColumn, TableRow},
+};
+use serde_json::json;
 
-use crate::rest::negotiation::ResponseFormat;
+use crate::rest::{negotiation::ResponseFormat, verbs::pagination};
 
 /// Encodes one list incrementally.
 pub(crate) struct ListEncoder {
@@ -20,11 +24,13 @@ pub(crate) struct ListEncoder {
     rows: Vec<TableRow>,
     /// The separator before the next object, or `None` if nothing has been written yet.
     separator: Option<&'static str>,
+    /// The last key of this page and the number of later objects, if another page follows.
+    next_page: Option<(Key, Option<u64>)>,
 }
 
 impl ListEncoder {
     pub(crate) fn new(kind: &Kind, form: ResponseFormat) -> Self {
-        Self { kind: kind.clone(), form, columns: Vec::new(), rows: Vec::new(), separator: None }
+        Self { kind: kind.clone(), form, columns: Vec::new(), rows: Vec::new(), separator: None, next_page: None }
     }
 
     /// Encodes one response as the next part of the document.
@@ -37,9 +43,20 @@ impl ListEncoder {
                 self.rows = table.rows;
                 None
             }
+            Response::Continue { last, remaining } => {
+                self.next_page = Some((last, remaining));
+                None
+            }
             Response::Objects { revision, objects } => {
+                let mut metadata = json!({"resourceVersion": revision.to_string()});
+                if let Some((last, remaining)) = self.next_page.take() {
+                    metadata["continue"] = pagination::token(Some(revision), &last).into();
+                    if let Some(remaining) = remaining {
+                        metadata["remainingItemCount"] = remaining.into();
+                    }
+                }
                 let mut text = match self.separator {
-                    None => self.form.list_prefix(&self.kind, &revision.to_string(), &self.columns).into_bytes(),
+                    None => self.form.list_prefix(&self.kind, &metadata, &self.columns).into_bytes(),
                     Some(_) => Vec::new(),
                 };
                 let mut rows = mem::take(&mut self.rows).into_iter();
@@ -66,7 +83,7 @@ mod tests {
         error::{ApiError, Reason},
         kv::txn::{Document, Revision},
     };
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
 

@@ -2,6 +2,9 @@
 //!
 //! Each verb is decoded into a [`WriteRequest`] for the write handler, which does all the work.
 
+use std::borrow::Cow;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use quorate_objects::{
     kinds::{Kind, NAMESPACES},
@@ -14,7 +17,7 @@ use quorate_proto::{
     kv::{query::ReadConsistency, txn::Document},
     rpc::{
         ChangeKind, OutputFormat, Reference,
-        write::{Patch, PatchType, WriteOperation, WriteRequest},
+        write::{FieldValidation, Patch, PatchType, WriteOperation, WriteRequest},
     },
 };
 use serde_json::{Value, json};
@@ -22,7 +25,7 @@ use serde_json::{Value, json};
 use crate::{
     backend::WriteResult,
     errors::{ErrorSubject, Verb},
-    pipeline::decode,
+    pipeline::{decode, field_validation, managed_fields::MAX_MANAGER, status::STATUS},
     rest::{
         handler::RestHandler,
         protobuf,
@@ -31,9 +34,16 @@ use crate::{
         response::{self, JSON, Reply},
         route::{Subresource, Target},
         status::{HttpError, HttpErrorKind},
-        verbs::{delete_options, get},
+        verbs::{delete_options, duplicate_fields, get},
     },
 };
+
+/// The content type of a server-side apply.
+pub(crate) const APPLY_PATCH: &str = "application/apply-patch+yaml";
+
+/// Number of objects of a collection that are deleted concurrently. The store commits concurrent
+/// proposals together, and each object still passes through admission.
+const CONCURRENT_DELETES: usize = 256;
 
 /// The requested mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,19 +70,17 @@ impl Mutation {
         let all_namespaces = target.kind.namespaced && target.namespace.is_none();
         match (method.as_str(), target.subresource, target.name.is_some()) {
             ("POST", Subresource::Main, false) if !all_namespaces => Ok(Self::Create),
-            ("PUT", Subresource::Main, true) => Ok(Self::Replace),
-            ("PATCH", Subresource::Main, true) if content_type == "application/apply-patch+yaml" => Ok(Self::Apply),
-            ("PATCH", Subresource::Main, true) => patch_type(content_type).map(Self::Patch),
+            ("PUT", Subresource::Main | Subresource::Status, true) => Ok(Self::Replace),
+            ("PATCH", Subresource::Main | Subresource::Status, true) if content_type == APPLY_PATCH => Ok(Self::Apply),
+            ("PATCH", Subresource::Main | Subresource::Status, true) => {
+                patch_type(&target.kind, content_type).map(Self::Patch)
+            }
             ("DELETE", Subresource::Main, true) => Ok(Self::Delete),
             // Programs omit names by mistake. As in Kubernetes, that must not delete all namespaces
             // and their contents.
             ("DELETE", Subresource::Main, false) if !all_namespaces && target.kind != NAMESPACES => Ok(Self::DeleteAll),
             ("POST", Subresource::Eviction, true) => Ok(Self::Evict),
             ("PUT" | "PATCH", Subresource::Scale, true) => Ok(Self::Scale { full: method == Method::PUT }),
-            (_, Subresource::Status, _) => {
-                let because = "`status` is managed by the cluster and is read-only";
-                Err(HttpError::new(HttpErrorKind::MethodNotAllowed, because, "change `spec` instead"))
-            }
             (method, ..) => {
                 let hint = "`kubectl api-resources -o wide` lists the supported verbs";
                 Err(HttpError::new(
@@ -85,11 +93,11 @@ impl Mutation {
     }
 }
 
-/// Maps a content type to a patch type.
-fn patch_type(content_type: &str) -> Result<PatchType, HttpError> {
+/// Maps a content type to a patch type. Custom resources have no strategic merge keys.
+fn patch_type(kind: &Kind, content_type: &str) -> Result<PatchType, HttpError> {
     match content_type {
         "application/merge-patch+json" => Ok(PatchType::Merge),
-        "application/strategic-merge-patch+json" => Ok(PatchType::Strategic),
+        "application/strategic-merge-patch+json" if kind.is_builtin() => Ok(PatchType::Strategic),
         "application/json-patch+json" => Ok(PatchType::Json),
         other => {
             let because = format!("unsupported patch type `{other}`");
@@ -108,6 +116,49 @@ impl RestHandler {
         query: &Query,
         body: &[u8],
     ) -> Result<Reply, HttpError> {
+        let warnings = self.check_duplicate_fields(mutation, target, query.field_validation()?, body)?;
+        Ok(response::with_warnings(self.execute(mutation, target, query, body).await?, &warnings))
+    }
+
+    /// Applies `fieldValidation` to duplicate fields, which only the text of a body shows. Returns
+    /// the warnings.
+    fn check_duplicate_fields(
+        &self,
+        mutation: Mutation,
+        target: &Target,
+        validation: FieldValidation,
+        body: &[u8],
+    ) -> Result<Vec<String>, HttpError> {
+        let verb = match mutation {
+            _ if validation == FieldValidation::Ignore => return Ok(Vec::new()),
+            Mutation::Create => Verb::Create,
+            Mutation::Replace => Verb::Replace,
+            Mutation::Patch(_) => Verb::Patch,
+            Mutation::Apply => Verb::Apply,
+            _ => return Ok(Vec::new()),
+        };
+        let duplicates = duplicate_fields::find(body);
+        let duplicates: Vec<_> = duplicates.iter().map(|path| field_validation::finding("duplicate", path)).collect();
+        if duplicates.is_empty() || validation == FieldValidation::Warn {
+            return Ok(duplicates);
+        }
+        let kind = &target.kind;
+        let unknown = match verb {
+            Verb::Patch => Vec::new(),
+            _ => self.backend.registry().strategy(kind).prune_unknown_fields(kind, &mut parse_body(body)?),
+        };
+        let unknown = unknown.iter().map(|path| field_validation::finding("unknown", path));
+        let subject = ErrorSubject::new(verb, kind, target.name.as_deref().unwrap_or_default());
+        Err(field_validation::strict_error(&subject, &unknown.chain(duplicates).collect::<Vec<_>>()).into())
+    }
+
+    async fn execute(
+        &self,
+        mutation: Mutation,
+        target: &Target,
+        query: &Query,
+        body: &[u8],
+    ) -> Result<Reply, HttpError> {
         let (kind, dry_run) = (&target.kind, query.dry_run()?);
         let patch = |patch_type, body: &Value| {
             let patch = Patch { patch_type, body: document(body), api_version: Some(kind.api_version()) };
@@ -118,61 +169,80 @@ impl RestHandler {
                 let object = with_path_identity(Verb::Create, target, parse_body(body)?)?;
                 let name = object.pointer("/metadata/name").and_then(Value::as_str).unwrap_or_default().to_owned();
                 let operation = WriteOperation::Create(document(&object));
-                let result = self.submit(operation, query, dry_run).await;
+                let result = self.submit(target, operation, query, dry_run).await;
                 Ok(object_reply(kind, result.map_err(|failure| failure.with_object(kind, &name))?))
             }
             Mutation::Replace => {
                 let object = document(&with_path_identity(Verb::Replace, target, parse_body(body)?)?);
-                Ok(object_reply(kind, self.submit(WriteOperation::Replace(object), query, dry_run).await?))
+                Ok(object_reply(kind, self.submit(target, WriteOperation::Replace(object), query, dry_run).await?))
+            }
+            Mutation::Patch(_) if query.flag("force") => {
+                Err(HttpError::invalid_option("force", "Forbidden: may not be specified for non-apply patch"))
             }
             Mutation::Patch(patch_type) => {
                 let operation = patch(patch_type, &parse_body(body)?);
-                Ok(object_reply(kind, self.submit(operation, query, dry_run).await?))
+                Ok(object_reply(kind, self.submit(target, operation, query, dry_run).await?))
             }
             Mutation::Apply => {
-                let operation = patch(PatchType::Apply { force: query.flag("force") }, &parse_manifest(body)?);
-                Ok(object_reply(kind, self.submit(operation, query, dry_run).await?))
+                let operation = patch(PatchType::Apply { force: query.flag("force") }, &parse_body(body)?);
+                Ok(object_reply(kind, self.submit(target, operation, query, dry_run).await?))
             }
             Mutation::Scale { full } => {
                 let operation = patch(PatchType::Merge, &scale::patch(&parse_body(body)?, full)?);
-                let result = self.submit(operation, query, dry_run).await?;
+                let result = self.submit(target, operation, query, dry_run).await?;
                 Ok(response::json(StatusCode::OK, &scale::from_object(&parse_object(&result.object)?)))
             }
             Mutation::Evict => {
                 let eviction = parse_body(body)?;
                 let (options, dry_run) =
-                    delete_options::parse(eviction.get("deleteOptions").unwrap_or(&Value::Null), query)?;
-                self.submit(WriteOperation::Evict(target.reference(), options), query, dry_run).await?;
+                    delete_options::parse(kind, eviction.get("deleteOptions").unwrap_or(&Value::Null), query)?;
+                self.submit(target, WriteOperation::Evict(target.reference(), options), query, dry_run).await?;
                 let details = json!({"name": target.name, "kind": kind.plural});
                 Ok(response::json(StatusCode::CREATED, &delete_options::success(&details)))
             }
             Mutation::Delete => {
-                let (options, dry_run) = delete_options::parse(&parse_body(body)?, query)?;
-                let result = self.submit(WriteOperation::Delete(target.reference(), options), query, dry_run).await?;
+                let (options, dry_run) = delete_options::parse(kind, &parse_body(body)?, query)?;
+                let result =
+                    self.submit(target, WriteOperation::Delete(target.reference(), options), query, dry_run).await?;
                 let response =
                     delete_options::response_body(kind, parse_object(&result.object)?, &self.backend.registry());
                 Ok(response::with_warnings(response::json(StatusCode::OK, &response), &result.warnings))
             }
             Mutation::DeleteAll => {
-                let (options, dry_run) = delete_options::parse(&parse_body(body)?, query)?;
-                for object in self.selected_references(target, query).await? {
-                    // Another client may have deleted the object already.
-                    if let Err(failure) =
-                        self.submit(WriteOperation::Delete(object, options.clone()), query, dry_run).await
-                        && failure.error.reason != Reason::NotFound
-                    {
-                        return Err(failure);
+                let (options, dry_run) = delete_options::parse(kind, &parse_body(body)?, query)?;
+                let delete = |object| {
+                    let operation = WriteOperation::Delete(object, options.clone());
+                    async move {
+                        match self.submit(target, operation, query, dry_run).await {
+                            // Another client may have deleted the object already.
+                            Err(failure) if failure.error.reason != Reason::NotFound => Err(failure),
+                            _ => Ok(()),
+                        }
                     }
-                }
+                };
+                let objects = stream::iter(self.selected_references(target, query).await?);
+                objects.map(Ok).try_for_each_concurrent(CONCURRENT_DELETES, delete).await?;
                 Ok(response::json(StatusCode::OK, &delete_options::success(&json!({"kind": kind.plural}))))
             }
         }
     }
 
     /// Executes an operation under a new request ID.
-    async fn submit(&self, operation: WriteOperation, query: &Query, dry_run: bool) -> Result<WriteResult, HttpError> {
+    async fn submit(
+        &self,
+        target: &Target,
+        operation: WriteOperation,
+        query: &Query,
+        dry_run: bool,
+    ) -> Result<WriteResult, HttpError> {
         let field_manager = Some(query.text("fieldManager")).filter(|name| !name.is_empty()).map(str::to_owned);
-        self.write(&WriteRequest { request: self.random.request_id(), operation, field_manager, dry_run }).await
+        let subresource = match target.subresource {
+            Subresource::Status => Some(STATUS.to_owned()),
+            Subresource::Scale => Some("scale".to_owned()),
+            _ => None,
+        };
+        let (request, field_validation) = (self.random.request_id(), Some(query.field_validation()?));
+        self.write(&WriteRequest { request, operation, field_manager, subresource, field_validation, dry_run }).await
     }
 
     /// Returns references to all objects that a request selects.
@@ -194,14 +264,23 @@ fn object_reply(kind: &Kind, WriteResult { change, object, warnings }: WriteResu
     response::with_warnings(response::buffered(code, JSON, object.0), &warnings)
 }
 
-/// Parses the body of a server-side apply. Most clients send JSON, so that is tried before the
-/// slower YAML parser.
-fn parse_manifest(body: &[u8]) -> Result<Value, HttpError> {
-    if let Ok(value) = serde_json::from_slice(body) {
-        return Ok(value);
+/// Derives the default field manager from a `User-Agent` header, such as `kubectl/v1.34.0`.
+pub(crate) fn manager_from_user_agent(user_agent: &str) -> String {
+    let product = user_agent.chars().take_while(|letter| *letter != '/').filter(|letter| !letter.is_control());
+    let name: String = product.take(MAX_MANAGER).collect();
+    if name.is_empty() { "unknown".to_owned() } else { name }
+}
+
+/// Converts a YAML body to JSON, and returns other bodies unchanged. Most bodies of a server-side
+/// apply are JSON, so that is tried before the slower YAML parser.
+pub(crate) fn to_json<'a>(content_type: &str, body: &'a [u8]) -> Result<Cow<'a, [u8]>, HttpError> {
+    let is_yaml = [APPLY_PATCH, "application/yaml"].contains(&content_type);
+    if !is_yaml || body.is_empty() || serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok() {
+        return Ok(body.into());
     }
     let text = str::from_utf8(body).map_err(|_| HttpError::bad_request("the request body is not valid UTF-8"))?;
-    manifest::parse_value(text, "the request body").map_err(|error| HttpError::bad_request(error.to_string()))
+    let value = quorate_offload::offload(|| manifest::parse_value(text, "the request body"));
+    Ok(value.map_err(|error| HttpError::bad_request(error.to_string()))?.to_string().into_bytes().into())
 }
 
 /// Parses a JSON or protobuf body. An empty body is `null`.
@@ -263,7 +342,7 @@ mod tests {
             (&Method::DELETE, "/api/v1/pods"),
             (&Method::DELETE, "/api/v1/namespaces/"),
             (&Method::PUT, pods),
-            (&Method::PUT, status.as_str()),
+            (&Method::DELETE, status.as_str()),
         ] {
             assert_eq!(
                 mutation_for(method, path, "application/json").unwrap_err().code().1,
@@ -275,6 +354,7 @@ mod tests {
 
     #[test]
     fn manifest_can_be_json_or_yaml() {
+        let parse_manifest = |body: &[u8]| parse_body(&to_json(APPLY_PATCH, body)?);
         let expected = json!({"kind": "Pod", "metadata": {"name": "web"}});
         assert_eq!(parse_manifest(br#"{"kind": "Pod", "metadata": {"name": "web"}}"#), Ok(expected.clone()));
         assert_eq!(parse_manifest(b"kind: Pod\nmetadata:\n  name: web\n"), Ok(expected));

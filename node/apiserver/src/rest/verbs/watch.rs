@@ -95,7 +95,7 @@ impl WatchEncoder {
         let opening = table.then(|| {
             let metadata = negotiation::metadata(object);
             let revision = metadata.get("resourceVersion").and_then(Value::as_str).unwrap_or_default();
-            self.form.list_prefix(&self.kind, revision, &self.columns)
+            self.form.list_prefix(&self.kind, &json!({"resourceVersion": revision}), &self.columns)
         });
         self.write_str(&format!("{{\"type\":\"{kind}\",\"object\":{}", opening.unwrap_or_default()));
         self.form.write(object, self.row.take(), &mut self.buffer);
@@ -113,6 +113,9 @@ impl WatchEncoder {
         let object = match self.form {
             ResponseFormat::Objects => {
                 json!({"kind": self.kind.kind, "apiVersion": self.kind.api_version(), "metadata": metadata})
+            }
+            ResponseFormat::Metadata(version) => {
+                json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": metadata})
             }
             ResponseFormat::Table(version, _) => {
                 json!({"kind": "Table", "apiVersion": version, "metadata": metadata, "columnDefinitions": [], "rows": []})

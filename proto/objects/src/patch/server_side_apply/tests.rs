@@ -1,9 +1,28 @@
+use serde_json::json;
+
 use super::*;
-use crate::kinds::{CONFIGMAPS, DEPLOYMENTS, PODS, SERVICES};
+use crate::{
+    kinds::{CONFIGMAPS, DEPLOYMENTS, Kind, PODS, SERVICES},
+    object::Object,
+    patch::{ListMapKey, ListType, MapType, track_update},
+};
+
+fn manager(name: &str) -> FieldManager<'_> {
+    FieldManager { name, subresource: "", time: "2027-01-15T08:00:00Z" }
+}
+
+/// Changes `live` with an ordinary update.
+fn update(kind: &Kind, live: &Value, name: &str, change: impl FnOnce(&mut Value)) -> Value {
+    let mut next = live.clone();
+    change(&mut next);
+    let [live, mut next] = [live.clone(), next].map(|value| Object::from_value(value).unwrap());
+    track_update(kind, &manager(name), Some(&live), &mut next);
+    next.into_value()
+}
 
 /// Applies `manifest` without force and expects no conflict.
-fn apply(kind: &Kind, live: Option<&Value>, manager: &str, manifest: &Value) -> Value {
-    server_side_apply(kind, manifest, live, manager, false).unwrap()
+fn apply(kind: &dyn MergeSchema, live: Option<&Value>, name: &str, manifest: &Value) -> Value {
+    server_side_apply(kind, &manager(name), manifest, live, false).unwrap()
 }
 
 fn owned(object: &Value, manager: &str) -> Value {
@@ -42,6 +61,7 @@ fn managed_fields_match_kubernetes_format() {
     });
     let expected = json!([{
         "manager": "helm", "operation": "Apply", "apiVersion": "apps/v1", "fieldsType": "FieldsV1",
+        "time": "2027-01-15T08:00:00Z",
         "fieldsV1": {
             "f:metadata": {"f:labels": {"f:app": {}}},
             "f:spec": {
@@ -72,16 +92,16 @@ fn manager_removes_only_its_own_fields() {
 fn changing_foreign_field_conflicts_unless_forced() {
     let image = |image| pod(&json!({"containers": [{"name": "a", "image": image}]}));
     let live = apply(&PODS, None, "helm", &image("a:1"));
-    let conflicts = server_side_apply(&PODS, &image("a:2"), Some(&live), "flux", false).unwrap_err();
+    let conflicts = server_side_apply(&PODS, &manager("flux"), &image("a:2"), Some(&live), false).unwrap_err();
     let path = r#".spec.containers[name="a"].image"#.to_owned();
-    assert_eq!(conflicts, [ApplyConflict { manager: "helm".to_owned(), api_version: "v1".to_owned(), path }]);
+    assert_eq!(conflicts, [ApplyConflict { manager: r#""helm""#.to_owned(), path }]);
 
-    let forced = server_side_apply(&PODS, &image("a:2"), Some(&live), "flux", true).unwrap();
+    let forced = server_side_apply(&PODS, &manager("flux"), &image("a:2"), Some(&live), true).unwrap();
     assert_eq!(forced["spec"]["containers"][0]["image"], "a:2");
     let left = json!({"f:spec": {"f:containers": {r#"k:{"name":"a"}"#: {".": {}, "f:name": {}}}}});
     assert_eq!(owned(&forced, "helm"), left);
     assert!(
-        server_side_apply(&PODS, &image("a:1"), Some(&forced), "helm", false).is_err(),
+        server_side_apply(&PODS, &manager("helm"), &image("a:1"), Some(&forced), false).is_err(),
         "flux must own the field now"
     );
 }
@@ -90,7 +110,7 @@ fn changing_foreign_field_conflicts_unless_forced() {
 fn reapply_is_idempotent_and_preserves_time() {
     let spec = json!({"containers": [{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:1"}], "nodeSelector": {"x": "1"}});
     let mut live = apply(&PODS, None, "one", &pod(&spec));
-    live["metadata"]["managedFields"][0]["time"] = json!("2027-01-15T08:00:00Z");
+    live["metadata"]["managedFields"][0]["time"] = json!("2026-01-15T08:00:00Z");
     live["spec"]["containers"][0]["imagePullPolicy"] = json!("IfNotPresent");
     assert_eq!(apply(&PODS, Some(&live), "one", &pod(&spec)), live);
     let both = apply(&PODS, Some(&live), "two", &pod(&json!({"containers": [{"name": "c", "image": "c:1"}]})));
@@ -140,28 +160,96 @@ fn probe_is_pruned_whole_and_map_keeps_foreign_keys() {
         pod(&json!({"containers": [{"name": "a", "livenessProbe": probe, "resources": {"limits": {"cpu": "1"}}}]}));
     let mut live = apply(&PODS, None, "one", &with);
     live["spec"]["containers"][0]["livenessProbe"]["periodSeconds"] = json!(10);
-    live["spec"]["containers"][0]["resources"]["requests"] = json!({"cpu": "500m"});
+    let live = update(&PODS, &live, "edit", |pod| {
+        pod["spec"]["containers"][0]["resources"]["requests"] = json!({"cpu": "500m"});
+    });
     let now = apply(&PODS, Some(&live), "one", &pod(&json!({"containers": [{"name": "a"}]})));
     assert_eq!(now["spec"]["containers"], json!([{"name": "a", "resources": {"requests": {"cpu": "500m"}}}]));
 }
 
 #[test]
-fn kubectl_last_applied_manager_does_not_conflict() {
-    const LAST: &str = "kubectl.kubernetes.io/last-applied-configuration";
-    let mut live = config(&json!({"a": "1"}));
-    live["metadata"]["annotations"] = json!({LAST: "{}"});
-    let live = apply(&CONFIGMAPS, Some(&live), "kubectl", &config(&json!({"a": "2"})));
-    let note =
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c", "annotations": {LAST: "{\"a\":2}"}}});
-    let noted = apply(&CONFIGMAPS, Some(&live), "kubectl-last-applied", &note);
-    assert_eq!((&noted["data"], &noted["metadata"]["annotations"]), (&json!({"a": "2"}), &json!({LAST: "{\"a\":2}"})));
-    assert_eq!(apply(&CONFIGMAPS, Some(&noted), "kubectl", &config(&json!({"a": "2"}))), noted);
+fn kubectl_takes_over_unchanged_client_side_fields() {
+    let mut created = config(&json!({"a": "1", "b": "1"}));
+    created["metadata"]["annotations"] = json!({LAST_APPLIED: created.to_string()});
+    let mut created = Object::from_value(created).unwrap();
+    track_update(&CONFIGMAPS, &manager("kubectl-client-side-apply"), None, &mut created);
+    let live = update(&CONFIGMAPS, &created.into_value(), "kubectl-edit", |map| map["data"]["b"] = json!("2"));
+    let conflicts = |name, data| {
+        let result = server_side_apply(&CONFIGMAPS, &manager(name), &config(&data), Some(&live), false);
+        result.err().unwrap_or_default().into_iter().map(|conflict| conflict.path).collect::<Vec<_>>()
+    };
+    assert_eq!(conflicts("helm", json!({"a": "3"})), [".data.a"]);
+    assert_eq!(conflicts("kubectl", json!({"a": "3", "b": "3"})), [".data.b"]);
+    let manifest = config(&json!({"a": "3"}));
+    let applied = apply(&CONFIGMAPS, Some(&live), "kubectl", &manifest);
+    assert_eq!(applied["metadata"]["annotations"][LAST_APPLIED], format!("{manifest}\n"));
 }
 
 #[test]
-fn secret_string_data_is_owned_as_data() {
-    let secret = |texts| json!({"metadata": {"name": "s"}, "stringData": texts});
-    let live = apply(&SECRETS, None, "one", &secret(json!({"a": "b", "c": "d"})));
-    assert_eq!(live["data"], json!({"a": "Yg==", "c": "ZA=="}));
-    assert_eq!(apply(&SECRETS, Some(&live), "one", &secret(json!({"a": "b"})))["data"], json!({"a": "Yg=="}));
+fn updated_field_conflicts_and_survives_its_release() {
+    let live = apply(&CONFIGMAPS, None, "helm", &config(&json!({"a": "1", "b": "1"})));
+    let live = update(&CONFIGMAPS, &live, "edit", |map| map["data"]["b"] = json!("2"));
+    assert_eq!(
+        (owned(&live, "helm"), owned(&live, "edit")),
+        (json!({"f:data": {"f:a": {}}}), json!({"f:data": {"f:b": {}}}))
+    );
+    let conflicts = server_side_apply(&CONFIGMAPS, &manager("helm"), &config(&json!({"b": "1"})), Some(&live), false);
+    assert_eq!(conflicts.unwrap_err()[0].manager, r#""edit" using v1"#);
+    assert_eq!(apply(&CONFIGMAPS, Some(&live), "helm", &config(&json!({})))["data"], json!({"b": "2"}));
+}
+
+#[test]
+fn untracked_object_is_tracked_from_its_first_apply() {
+    let live = update(&CONFIGMAPS, &config(&json!({})), "edit", |map| map["data"]["a"] = json!("1"));
+    assert_eq!(live["metadata"].get("managedFields"), None);
+    let applied = apply(&CONFIGMAPS, Some(&live), "helm", &config(&json!({"b": "1"})));
+    assert_eq!(owned(&applied, "before-first-apply"), json!({"f:data": {".": {}, "f:a": {}}}));
+}
+
+#[test]
+fn oldest_updaters_are_merged() {
+    let mut live = apply(&CONFIGMAPS, None, "helm", &config(&json!({"a": "1"})));
+    for name in (10..22).map(|number| format!("m{number}")) {
+        live = update(&CONFIGMAPS, &live, &name, |map| map["data"][&name] = json!("1"));
+    }
+    assert_eq!(live["metadata"]["managedFields"].as_array().unwrap().len(), 11);
+    assert_eq!(owned(&live, "ancient-changes"), json!({"f:data": {"f:m10": {}, "f:m11": {}, "f:m12": {}}}));
+}
+
+#[test]
+fn null_map_keeps_the_entries_of_other_managers() {
+    let live = apply(&CONFIGMAPS, None, "one", &config(&json!({"a": "1"})));
+    assert_eq!(apply(&CONFIGMAPS, Some(&live), "two", &config(&Value::Null))["data"], json!({"a": "1"}));
+}
+
+/// A custom schema in which every list is keyed by `id` and `spec.fixed` is atomic.
+struct CustomSchema;
+
+impl MergeSchema for CustomSchema {
+    fn list_type(&self, _: &[&str]) -> ListType {
+        ListType::Map(vec![ListMapKey { name: "id".to_owned(), default: None }])
+    }
+
+    fn map_type(&self, path: &[&str]) -> MapType {
+        if path == ["spec", "fixed"] { MapType::Atomic } else { MapType::Granular }
+    }
+}
+
+#[test]
+fn custom_schema_supplies_the_rules_outside_metadata() {
+    let manifest = json!({"metadata": {"finalizers": ["a/b"]}, "spec": {"fixed": {"a": 1}, "parts": [{"id": 1}]}});
+    let expected = json!({
+        "f:metadata": {"f:finalizers": {r#"v:"a/b""#: {}}},
+        "f:spec": {"f:fixed": {}, "f:parts": {r#"k:{"id":1}"#: {".": {}, "f:id": {}}}},
+    });
+    assert_eq!(owned(&apply(&CustomSchema, None, "one", &manifest), "one"), expected);
+}
+
+#[test]
+fn entries_of_a_deeply_nested_object_stay_parsable() {
+    let spec = (0..63).fold(json!(1), |inner, _| json!([{"id": 1, "inner": inner}]));
+    let manifest = json!({"metadata": {"name": "deep"}, "spec": spec});
+    for object in [manifest.clone(), apply(&CustomSchema, None, "one", &manifest)] {
+        assert_eq!(serde_json::from_str::<Value>(&object.to_string()).unwrap(), object);
+    }
 }

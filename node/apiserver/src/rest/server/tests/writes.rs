@@ -84,11 +84,11 @@ async fn server_side_apply_creates_or_patches() {
 async fn invalid_object_has_one_cause_per_field() {
     let mut pod = testing::pod("web");
     pod["spec"]["hostNetwork"] = json!("yes");
-    pod["spec"]["containers"][0]["imagePolicy"] = json!("Never");
+    pod["spec"]["containers"][0]["tty"] = json!("Never");
     let (code, _, status) = send(&unscripted(), "POST", PODS_PATH, &[], &pod).await;
     let causes = status["details"]["causes"].as_array().unwrap();
     let fields: Vec<_> = causes.iter().map(|cause| cause["field"].as_str().unwrap()).collect();
-    assert_eq!((code, fields), (422, vec!["spec.containers[0].imagePolicy", "spec.hostNetwork", "hint"]));
+    assert_eq!((code, fields), (422, vec!["spec.containers[0].tty", "spec.hostNetwork", "hint"]));
 }
 
 #[tokio::test]
