@@ -396,7 +396,7 @@ impl Sim {
         let mut text = String::new();
         for service in endpoints::derive(&host.overlay_snapshot()) {
             let mut pods = BTreeSet::new();
-            for endpoint in service.pods.iter().filter(|endpoint| endpoint.ready) {
+            for endpoint in service.pods.iter().filter(|endpoint| endpoint.ready && !endpoint.node.is_empty()) {
                 let occupant = self.host(&endpoint.node).pod_at(endpoint.address).await;
                 pods.extend(occupant.and_then(|uid| self.indexes.display_name(&uid)));
             }

@@ -99,12 +99,9 @@ pub(crate) fn find_kind(text: &str) -> Result<&'static Kind, ApiError> {
         .map(|name| (strsim::damerau_levenshtein(name, &lower), name))
         .min()
         .filter(|(distance, _)| *distance <= 2);
-    let hint = match (lower.as_str(), close) {
-        ("ep" | "endpoints" | "endpointslice" | "endpointslices", _) => {
-            "`quorate explain why service/NAME` shows a service's endpoints".to_owned()
-        }
-        (_, Some((_, name))) => format!("did you mean `{name}`?"),
-        (_, None) => format!("available kinds: {}", shown().map(|kind| &*kind.plural).collect::<Vec<_>>().join(", ")),
+    let hint = match close {
+        Some((_, name)) => format!("did you mean `{name}`?"),
+        None => format!("available kinds: {}", shown().map(|kind| &*kind.plural).collect::<Vec<_>>().join(", ")),
     };
     Err(ApiError::new(Reason::NotFound, "invalid resource argument", format!("unknown kind `{text}`")).hint(hint))
 }
@@ -129,8 +126,8 @@ mod tests {
             ("deployments.apps web", "deployments:web"),
             (
                 "all",
-                "pods:* services:* daemonsets:* deployments:* replicasets:* statefulsets:* \
-                 horizontalpodautoscalers:* cronjobs:* jobs:*",
+                "pods:* replicationcontrollers:* services:* daemonsets:* deployments:* replicasets:* \
+                 statefulsets:* horizontalpodautoscalers:* cronjobs:* jobs:*",
             ),
         ] {
             assert_eq!(parse_line(line).unwrap().join(" "), expected, "{line}");
@@ -148,9 +145,6 @@ mod tests {
 
     #[test]
     fn unknown_kind_gets_a_hint() {
-        assert!(
-            parse_line("ep").unwrap_err().ends_with("`quorate explain why service/NAME` shows a service's endpoints")
-        );
         insta::assert_snapshot!(
             ["deploymnet", "gizmos", "jointokens", "pod/a b", "pod/", "pod/a/b"]
                 .map(|line| parse_line(line).unwrap_err())

@@ -41,6 +41,7 @@ pub(crate) fn service(name: &str, address: ServiceAddress, pods: &[Endpoint]) ->
         namespace: "shop".into(),
         name: name.into(),
         address,
+        external_ips: Vec::new(),
         ports: vec![
             port(Some("http"), Protocol::Tcp, 80, 8080),
             port(Some("dns"), Protocol::Udp, 53, 5353),

@@ -528,6 +528,8 @@ pub struct ContainerSpec {
     pub devices: Vec<String>,
     /// Whether the root file system is read-only.
     pub read_only_root: bool,
+    /// The OCI runtime, from the pod's RuntimeClass. `None` selects the engine's default.
+    pub runtime_handler: Option<String>,
     /// Whether the container has the host's privileges.
     pub privileged: bool,
     /// Prevents gaining privileges through setuid programs.
@@ -624,6 +626,15 @@ pub enum VolumeSource {
     Persistent {
         /// The persistent volume's name.
         volume: String,
+    },
+    /// An existing directory that is a `local` persistent volume, by path.
+    Local(String),
+    /// An NFS export.
+    Nfs {
+        /// The export, as `server:/path`.
+        export: String,
+        /// The mount options.
+        options: Vec<String>,
     },
     /// A `hostPath` volume.
     Host {

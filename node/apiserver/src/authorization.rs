@@ -101,13 +101,6 @@ pub(crate) fn authorize_verb(verb: Verb, kind: &Kind, subject: &ErrorSubject) ->
     };
     match (kind.access, changes) {
         (Access::Full, _) | (Access::NoCreate, true) => Ok(()),
-        (Access::NoCreate, false) if kind == &PERSISTENTVOLUMES => Err(subject
-            .error(
-                Reason::Forbidden,
-                "a persistentvolume is provisioned when a pod first uses a claim, and cannot be created from a \
-                 manifest",
-            )
-            .hint("create a PersistentVolumeClaim and reference it in the pod's `volumes`")),
         (Access::NoCreate, false) => Err(subject
             .error(
                 Reason::Forbidden,

@@ -9,9 +9,10 @@ use quorate_objects::{
         AdmissionError,
         pod_security::{self, SecurityLevel, Violations},
     },
-    kinds::{Access, Kind, NODES, PODS},
+    kinds::{Kind, NODES, PERSISTENTVOLUMES, PODS},
     object::Object,
     patch::without_nulls,
+    persistent_volume,
 };
 use quorate_proto::{error::ApiError, kv::txn::Txn};
 
@@ -85,9 +86,9 @@ fn prepare(kind: &Kind, manifest: &Object, registry: &ResourceRegistry) -> Resul
 }
 
 /// Returns whether the manifest is an update of an object that only the cluster can create: a node,
-/// or an exported object, which has a UID.
+/// or an exported volume that the cluster provisioned.
 fn updates_existing(kind: &Kind, manifest: &Object) -> bool {
-    kind.access == Access::NoCreate && (kind == &NODES || !manifest.uid().is_empty())
+    kind == &NODES || kind == &PERSISTENTVOLUMES && persistent_volume::is_provisioned(manifest)
 }
 
 fn generated_name_prefix(manifest: &Object) -> Option<&str> {

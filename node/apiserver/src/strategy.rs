@@ -244,6 +244,9 @@ impl dyn Strategy + '_ {
 }
 
 #[cfg(test)]
+mod validation_tests;
+
+#[cfg(test)]
 mod tests {
     use quorate_objects::meta::selector::FieldSelector;
 

@@ -31,6 +31,7 @@ use crate::{
     decision::{Decision, Reasons, ReconcileContext},
     state::{ClusterState, Settings},
     work_queue::WorkQueue,
+    workload::events,
 };
 
 /// Number of written objects after which a pass leaves the remaining tasks queued. It bounds the
@@ -169,6 +170,9 @@ impl Task {
             Controller::Each(scope, reconcile) => {
                 if let Some(object) = object.filter(|object| scope.contains(object)) {
                     reconcile(state, context, object, &mut decision);
+                    let described = mem::take(&mut decision.operations).into_iter();
+                    decision.operations =
+                        described.map(|txn| events::describe(txn, object, state.objects, context)).collect();
                 }
             }
         }

@@ -35,6 +35,7 @@ use quorate_objects::{
 
 use crate::{
     decision::{Decision, ReconcileContext},
+    scheduler,
     state::ClusterState,
 };
 
@@ -101,6 +102,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&SERVICES), load_balancer::reconcile),
     Controller::Each(Scope::Kind(&SERVICES), endpoints::reconcile),
     Controller::Each(Scope::Kind(&DISRUPTIONBUDGETS), disruption::reconcile),
+    Controller::Each(Scope::Matching(scheduler::is_deferred), scheduler::explain_deferred),
     Controller::Each(Scope::Kind(&JOINTOKENS), ttl::reconcile_join_token),
     Controller::Each(Scope::Kind(&EVENTS), ttl::reconcile_event),
 ];

@@ -34,6 +34,7 @@ use quorate_proto::kv::{
     txn::{MAX_TXN, Txn},
 };
 
+pub(crate) use self::pod_info::{explain_deferred, is_deferred};
 use self::{
     cache::SchedulerCache,
     equivalence_class::Presence,
@@ -73,6 +74,9 @@ const MAX_BINDINGS: usize = 256;
 /// Maximum number of `Unschedulable` status updates per decision, so that they do not delay
 /// bindings.
 const MAX_STATUS_UPDATES: usize = 32;
+
+/// The source of the scheduler's events.
+const COMPONENT: &str = "default-scheduler";
 
 /// The status field that names the node on which a pod is preempting others.
 const NOMINATED: &str = "nominatedNodeName";
@@ -209,6 +213,14 @@ impl SchedulingPass<'_> {
     }
 
     fn bind(&mut self, pod: &Arc<PodInfo>, volumes: &PodVolumes<'_>, slot: usize) -> Result<(), String> {
+        let registered = self.cache.nodes[slot].registered.as_ref();
+        let request = registered.map(|node| volumes.request_external(&node.stored.object)).unwrap_or_default();
+        if !request.writes.is_empty() {
+            self.claimed.extend(volumes.keys().cloned());
+            self.decision.propose(request);
+            self.cache.queue.clear_verdict(pod);
+            return Ok(());
+        }
         let mut bound = pod.stored.object.clone();
         bound.set(&["spec", "nodeName"], &*self.node(slot));
         if bound.as_pod().spec().priority().is_none() {
@@ -225,7 +237,10 @@ impl SchedulingPass<'_> {
             txn = volumes.bind(txn, &registered.stored.object, self.context);
             self.claimed.extend(volumes.keys().cloned());
         }
-        self.decision.propose(txn);
+        let (namespace, name) = (bound.namespace().unwrap_or_default(), bound.name());
+        let message = format!("Successfully assigned {namespace}/{name} to {}", self.node(slot));
+        let event = Event { kind: "Normal", reason: "Scheduled", message: &message, component: COMPONENT };
+        self.decision.propose(event::attach(txn, &pod.stored, event, self.context));
         self.bound += 1;
         self.assume(pod, slot, Presence::Active);
         self.cache.queue.clear_verdict(pod);
@@ -265,8 +280,7 @@ impl SchedulingPass<'_> {
                 self.context.wall,
             );
             let step = update(Txn::new(), &victim.stored, &terminating);
-            let event =
-                Event { kind: "Normal", reason: "Preempted", message: &message, component: "default-scheduler" };
+            let event = Event { kind: "Normal", reason: "Preempted", message: &message, component: COMPONENT };
             if !add_step(&mut txn, event::record(step, &terminating, event, self.context), MAX_TXN) {
                 break; // The next decision preempts the remaining victims if that is still necessary.
             }
@@ -290,7 +304,13 @@ fn unschedulable_update(pod: &PodInfo, verdict: &Verdict, context: &ReconcileCon
         Some(node) => waiting.set(&["status", NOMINATED], node),
         None => waiting.unset(&["status", NOMINATED]),
     }
-    update(Txn::new(), &pod.stored, &waiting)
+    let txn = update(Txn::new(), &pod.stored, &waiting);
+    if pod.stored.object.condition("PodScheduled").is_some() {
+        // The reason changes with every node and pod that comes or goes. The condition has the latest.
+        return txn;
+    }
+    let event = Event { kind: "Warning", reason: "FailedScheduling", message: reason, component: COMPONENT };
+    event::attach(txn, &pod.stored, event, context)
 }
 
 #[cfg(test)]

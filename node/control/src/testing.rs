@@ -189,6 +189,12 @@ impl Cluster {
         self.commit(&Txn::new().put(key.clone(), object.to_document()));
     }
 
+    /// Returns the events that have a reason.
+    pub(crate) fn events(&self, reason: &str) -> Vec<&Object> {
+        let events = self.objects.list(&quorate_objects::kinds::EVENTS).map(|event| &event.object);
+        events.filter(|event| event.text(&["reason"]) == Some(reason)).collect()
+    }
+
     pub(crate) fn remove(&mut self, key: &Key) {
         self.commit(&Txn::new().delete(key.clone()));
     }

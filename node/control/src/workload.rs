@@ -4,5 +4,6 @@ pub(crate) mod adoption;
 pub(crate) mod config_versions;
 pub(crate) mod controller_revision;
 pub(crate) mod displacement;
+pub(crate) mod events;
 pub(crate) mod owner_index;
 pub(crate) mod pod_template;

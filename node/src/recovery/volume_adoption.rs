@@ -90,7 +90,8 @@ async fn adopt_all(
 /// Returns the volumes whose node no longer exists.
 fn orphaned_volumes(snapshot: &Snapshot) -> Vec<&Stored> {
     let has_node = |volume: &Object| snapshot.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
-    snapshot.list(&PERSISTENTVOLUMES).filter(|volume| !has_node(&volume.object)).map(AsRef::as_ref).collect()
+    let is_orphaned = |volume: &Object| persistent_volume::is_provisioned(volume) && !has_node(volume);
+    snapshot.list(&PERSISTENTVOLUMES).filter(|volume| is_orphaned(&volume.object)).map(AsRef::as_ref).collect()
 }
 
 /// Returns the transaction that assigns a volume to `node`. If two nodes have a copy, the first one

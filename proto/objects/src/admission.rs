@@ -25,6 +25,7 @@ use crate::{
 mod limit_range;
 pub mod pod_security;
 mod resource_quota;
+mod runtime_class;
 mod service_account;
 
 pub use self::resource_quota::{is_quota_resource, is_valid_for_scope, with_quota_status};
@@ -42,6 +43,9 @@ pub enum AdmissionError {
     /// The pod violates the namespace's pod security level.
     #[error("violates {0}")]
     PodSecurity(Violations),
+    /// The pod's RuntimeClass does not exist or conflicts with the pod.
+    #[error("pod rejected: {0}")]
+    RuntimeClass(String),
     /// The pod's service account does not exist.
     #[error("service account `{0}` not found in the pod's namespace")]
     ServiceAccountNotFound(String),
@@ -75,6 +79,7 @@ impl<'a> Admission<'a> {
         if kind == &PODS {
             limit_range::set_defaults(&self.ranges, object);
             service_account::admit(object, self.snapshot).map_err(AdmissionError::ServiceAccountNotFound)?;
+            runtime_class::admit(object, self.snapshot).map_err(AdmissionError::RuntimeClass)?;
             self.check_pod_security(object)?;
         }
         limit_range::check(&self.ranges, kind, object).map_err(AdmissionError::LimitExceeded)?;

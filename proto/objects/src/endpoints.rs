@@ -1,7 +1,10 @@
-//! Service endpoints, derived from Services and pods on every node and never stored.
+//! Service endpoints for DNS and the proxy, derived on every node: from the pods that a Service
+//! selects, or from its EndpointSlices if it has no selector.
 //!
 //! Invariant: a pod is an endpoint if the Service selects it, it is bound to a node and it has an
 //! IP. `ready` determines whether it receives traffic, and a terminating pod is never ready.
+
+mod slices;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,16 +19,14 @@ use k8s_openapi::{
 use quorate_proto::kv::key::Key;
 use serde_json::Value;
 
+pub use self::slices::{SERVICE_NAME, slices_of};
 use crate::{
     accessors::{Container, ContainerPort},
-    kinds::{ENDPOINTSLICES, PODS, SERVICES},
+    kinds::{PODS, SERVICES},
     meta::selector::Selector,
     object::Object,
     snapshot::{DependencyTracker, Difference, Flag, Snapshot, Stored},
 };
-
-/// The label that links an EndpointSlice to its Service.
-pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// A Service and its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub struct ServiceEndpoints {
     pub name: String,
     /// The Service's address.
     pub address: ServiceAddress,
+    /// The `externalIPs`. A node that has one of them serves the Service's ports on it.
+    pub external_ips: Vec<Ipv4Addr>,
     /// The Service's ports, each with its endpoints.
     pub ports: Vec<PortEndpoints>,
     /// All selected pods, regardless of ports. A headless Service resolves to these.
@@ -110,11 +113,12 @@ pub struct PodPort {
 /// A pod behind a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The pod's name, in the service's namespace.
+    /// The pod's name, in the service's namespace. Empty for an endpoint from an EndpointSlice.
     pub pod: String,
     /// The pod's address.
     pub address: Ipv4Addr,
-    /// The name of the node that runs it.
+    /// The name of the node that runs it. Empty for an address outside the pod network, which every
+    /// node dials directly.
     pub node: String,
     /// Whether the pod receives new connections.
     pub ready: bool,
@@ -263,13 +267,6 @@ impl Endpoints {
     }
 }
 
-/// Returns the EndpointSlices of a Service.
-#[must_use]
-pub fn slices_of<'a>(snapshot: &'a Snapshot, service: &Object) -> Vec<&'a Stored> {
-    let selector = Selector::from_labels([(SERVICE_NAME, service.name())]);
-    snapshot.select(&ENDPOINTSLICES, service.namespace().unwrap_or_default(), &selector)
-}
-
 fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoints> {
     let service = stored.object.view::<Service>().ok()?;
     let namespace = stored.object.namespace()?;
@@ -277,6 +274,9 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     // A Service's empty selector matches nothing.
     let pods = if selector.is_empty() { Vec::new() } else { snapshot.select(&PODS, namespace, &selector) };
     let mut found = service_endpoints(namespace, &service, &pods);
+    if selector.is_empty() {
+        slices::add_endpoints(&mut found, &stored.object, snapshot);
+    }
     if !load_balancer_ports(&stored.object).is_empty() {
         let owners = load_balancer_port_owners(snapshot);
         for port in &mut found.ports {
@@ -307,6 +307,7 @@ fn service_endpoints(namespace: &str, service: &Service, pods: &[&Stored]) -> Se
         namespace: namespace.to_owned(),
         name,
         address,
+        external_ips: spec.external_ips.iter().flatten().filter_map(|text| text.parse().ok()).collect(),
         ports,
         pods: selected.into_iter().map(|(_, endpoint)| endpoint).collect(),
         publish_not_ready: spec.publish_not_ready_addresses.unwrap_or_default(),
@@ -516,6 +517,26 @@ mod tests {
         assert_eq!((port.protocol, port.address, port.port), (Protocol::Udp, Some(Ipv4Addr::LOCALHOST), 5353));
         let endpoint = &port.endpoint;
         assert_eq!((endpoint.endpoint.pod.as_str(), endpoint.port, endpoint.endpoint.ready), ("here", 53, true));
+    }
+
+    #[test]
+    fn service_without_selector_uses_its_slices() {
+        let mut database = service();
+        database["spec"]["selector"] = Value::Null;
+        let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "spec": {"podCIDR": "10.214.2.0/24"}});
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+            "metadata": {"name": "any", "namespace": "default", "labels": {SERVICE_NAME: "web"}},
+            "ports": [{"name": "other", "port": 1}, {"name": "", "port": 5432, "protocol": "TCP"}],
+            "endpoints": [
+                {"addresses": ["192.0.2.10"], "nodeName": "n2"},
+                {"addresses": ["10.214.2.7"], "conditions": {"ready": false}},
+            ],
+        });
+        let services = derive(&snapshot(&[database, node, slice, pod("a", true)]));
+        let endpoints = services[0].ports[0].endpoints.iter();
+        let seen: Vec<_> = endpoints.map(|end| (end.endpoint.node.as_str(), end.port, end.endpoint.ready)).collect();
+        assert_eq!(seen, [("", 5432, true), ("n2", 5432, false)]);
     }
 
     #[test]

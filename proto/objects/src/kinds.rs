@@ -66,7 +66,13 @@ impl Kind {
     /// Returns the name used in messages, such as `pod` or `deployment.apps`.
     #[must_use]
     pub fn qualified(&self) -> String {
-        if self.group.is_empty() { self.singular.to_string() } else { format!("{}.{}", self.singular, self.group) }
+        let group = self.storage_group();
+        if group.is_empty() { self.singular.to_string() } else { format!("{}.{group}", self.singular) }
+    }
+
+    /// Returns the group in which objects are stored. `events.k8s.io` is a view of core Events.
+    fn storage_group(&self) -> &str {
+        if self.group == EVENTS_GROUP && self.plural == EVENTS.plural { "" } else { &self.group }
     }
 
     /// Returns the name that identifies this kind in a request. That of a custom kind includes the
@@ -83,13 +89,13 @@ impl Kind {
     /// Fails if the name or the namespace cannot be part of a key.
     pub fn key(&self, namespace: Option<&str>, name: &str) -> Result<Key, KeyError> {
         let namespace = self.namespaced.then(|| namespace.unwrap_or("default"));
-        Key::new(&self.group, &self.plural, namespace, name)
+        Key::new(self.storage_group(), &self.plural, namespace, name)
     }
 
     /// Returns the key prefix of this kind, optionally restricted to one namespace.
     #[must_use]
     pub fn prefix(&self, namespace: Option<&str>) -> String {
-        let group = if self.group.is_empty() { "core" } else { &self.group };
+        let group = if self.storage_group().is_empty() { "core" } else { &self.group };
         match namespace.filter(|_| self.namespaced) {
             Some(namespace) => format!("/{group}/{}/{namespace}/", self.plural),
             None => format!("/{group}/{}/", self.plural),
@@ -111,7 +117,7 @@ impl Kind {
     /// Returns whether both kinds are versions of the same resource.
     #[must_use]
     pub fn is_same_resource(&self, other: &Self) -> bool {
-        self.plural == other.plural && self.group == other.group
+        self.plural == other.plural && self.storage_group() == other.storage_group()
     }
 
     /// Looks up a built-in kind like [`Registry::by_name`].
@@ -135,7 +141,7 @@ impl Kind {
     /// Returns whether `key` belongs to this kind.
     #[must_use]
     pub fn matches_key(&self, key: &Key) -> bool {
-        self.plural == key.resource() && self.group == key.group()
+        self.plural == key.resource() && self.storage_group() == key.group()
     }
 }
 

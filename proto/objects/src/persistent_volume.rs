@@ -1,8 +1,10 @@
 //! Local persistent volumes, and the annotations and finalizers shared by controllers, agents and
 //! the API server.
 //!
-//! A volume is a directory on a node. It is provisioned when the first pod that uses its claim is
-//! bound, and stays on that node. The node removes the data itself, and only when instructed to.
+//! A static volume is written by a user or an external provisioner, and Quorate never removes its
+//! data. A provisioned volume is a directory on a node. It is created when the first pod that uses
+//! its claim is bound, and stays on that node. The node removes the data itself, and only when
+//! instructed to.
 //!
 //! Invariant: a volume refers to its node by UID, because another machine with the same name does
 //! not have the data.
@@ -12,6 +14,7 @@ use serde_json::{Value, json};
 use crate::{
     accessors::Volume,
     kinds::{PERSISTENTVOLUMES, STORAGECLASSES},
+    meta::selector::Requirement,
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -63,6 +66,40 @@ pub fn claims(pod: &Object) -> impl Iterator<Item = &str> {
 #[must_use]
 pub fn is_on(volume: &Object, node: &Object) -> bool {
     volume.annotation(NODE_UID).is_some_and(|uid| uid == node.uid())
+}
+
+/// Returns whether the built-in provisioner created a volume. Other volumes are static.
+#[must_use]
+pub fn is_provisioned(volume: &Object) -> bool {
+    volume.annotation(NODE_UID).is_some() || volume.finalizers().contains(&DATA_FINALIZER)
+}
+
+/// Returns whether a pod on `node` can mount a volume. An invalid node affinity matches no node.
+#[must_use]
+pub fn is_accessible_from(volume: &Object, node: &Object) -> bool {
+    if is_provisioned(volume) {
+        return is_on(volume, node);
+    }
+    let holds = |rule: &Value, is_field: bool| {
+        let values: Vec<String> = serde_json::from_value(rule["values"].clone()).unwrap_or_default();
+        let [key, operator] = ["key", "operator"].map(|field| rule[field].as_str().unwrap_or_default());
+        let actual = if is_field { Some(node.name()).filter(|_| key == "metadata.name") } else { node.label(key) };
+        Requirement::new(key, operator, &values).is_ok_and(|requirement| requirement.holds(actual))
+    };
+    let matches = |term: &Value| {
+        let rules =
+            |field: &str, is_field| term[field].as_array().into_iter().flatten().map(move |rule| (rule, is_field));
+        let mut rules = rules("matchExpressions", false).chain(rules("matchFields", true)).peekable();
+        rules.peek().is_some() && rules.all(|(rule, is_field)| holds(rule, is_field))
+    };
+    volume.at(&["spec", "nodeAffinity", "required"]).is_none()
+        || volume.items(&["spec", "nodeAffinity", "required", "nodeSelectorTerms"]).iter().any(matches)
+}
+
+/// Returns whether a claim requests access from several nodes, which a provisioned volume lacks.
+#[must_use]
+pub fn is_shared(claim: &Object) -> bool {
+    claim.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
 
 /// The name of the node that has a volume.

@@ -1,4 +1,4 @@
-//! Generator for the field reference page, and a check of the documented unsupported kinds.
+//! Generator for the field reference page.
 //!
 //! Invariant: the page matches the field support table. `UPDATE=1` regenerates the page, so that
 //! changes can be reviewed as a diff.
@@ -7,28 +7,15 @@
 
 use std::{collections::BTreeSet, env, fmt::Write as _, fs, path::Path};
 
-use quorate_objects::{
-    kinds::Access,
-    schema::{self, Field, SupportLevel},
-};
+use quorate_objects::schema::{self, Field, SupportLevel};
 
-const HEAD: &str = "# Fields\n\nHow Quorate handles each field of the kinds that it serves. This page is generated from the field support table\n(`labels.txt`) by `tests/tests/repo/fields.rs`; do not edit it. The CLI reports the same information, with file and line,\nbefore it sends a manifest to the cluster.\n\n| label | meaning |\n|---|---|\n| honoured | behaves as documented by Kubernetes |\n| warned | is stored but has no effect; setting it produces a warning |\n| refused | an object that sets it is rejected |\n| server | is written by the cluster; a value from a user is accepted and discarded |\n\nEmpty values (`null`, `\"\"`, `[]`, `{}`) are always accepted. A field that is not listed is unknown and is rejected. Subfields\nof a field that is not honoured are not listed. The template of a ReplicaSet, Deployment, DaemonSet or Job has the fields of\na Pod. The template of a CronJob has the fields of a Job, and an init container has the fields of a container.\n";
-
-/// Kinds that Helm charts commonly contain but not every cluster serves.
-const COMMON_CHART_KINDS: [&str; 8] = [
-    "Role",
-    "RoleBinding",
-    "ClusterRole",
-    "ClusterRoleBinding",
-    "NetworkPolicy",
-    "Ingress",
-    "CustomResourceDefinition",
-    "ServiceMonitor",
-];
+const HEAD: &str = "# Fields\n\nHow Quorate handles each field of the kinds that it serves. This page is generated from the field support table\n(`labels.txt`) by `tests/tests/repo/fields.rs`; do not edit it. The CLI reports the same information, with file and line,\nbefore it sends a manifest to the cluster.\n\n| label | meaning |\n|---|---|\n| honoured | behaves as documented by Kubernetes |\n| warned | is stored but has no effect; setting it produces a warning |\n| refused | an object that sets it is rejected |\n| server | is written by the cluster; a value from a user is accepted and discarded |\n\nEmpty values (`null`, `\"\"`, `[]`, `{}`) are always accepted. A field that is not listed is unknown and is rejected. Subfields\nof a field that is not honoured are not listed. A pod template has the fields of\na Pod. The template of a CronJob has the fields of a Job, and an init or ephemeral container has the fields of a container.\n";
 
 /// Excludes nested fields that are already listed elsewhere, such as those of a pod template.
 fn is_listed(field: &Field) -> bool {
-    ["spec.template.", "spec.jobTemplate.", "spec.initContainers[]."].iter().all(|path| !field.path.starts_with(path))
+    ["template.", "spec.template.", "spec.jobTemplate.", "spec.initContainers[].", "spec.ephemeralContainers[]."]
+        .iter()
+        .all(|path| !field.path.starts_with(path))
 }
 
 fn render_support(field: &Field) -> String {
@@ -52,9 +39,6 @@ fn render_page() -> String {
     for kind in schema::kinds() {
         let fields: Vec<_> = schema::fields(kind).into_iter().filter(is_listed).collect();
         write!(page, "\n## {} ({})\n\n", kind.kind, kind.api_version()).unwrap();
-        if kind.access == Access::ReadOnly {
-            page.push_str("This kind is read-only for users and is written by the cluster.\n\n");
-        }
         page.push_str("| field | type | |\n|---|---|---|\n");
         for field in &fields {
             let required = if field.required { ", required" } else { "" };
@@ -76,13 +60,4 @@ fn fields_page_matches_support_table() {
     let [written, page] = [&written, &page].map(|text| text.lines().collect::<BTreeSet<_>>());
     let changed: Vec<_> = written.symmetric_difference(&page).collect();
     assert!(changed.is_empty(), "docs/reference/fields.md is out of date; run with UPDATE=1: {changed:#?}");
-}
-
-#[test]
-fn docs_list_exactly_the_unserved_chart_kinds() {
-    let page = include_str!("../../../docs/reference/compatibility.md");
-    for name in COMMON_CHART_KINDS {
-        let is_served = schema::kinds().any(|kind| kind.kind == name);
-        assert_ne!(page.contains(&format!("`{name}`")), is_served, "{name}");
-    }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use quorate_objects::{
     k8s::api::core::v1::{self as core, Capabilities, Container},
-    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, SECRETS},
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, RUNTIMECLASSES, SECRETS},
     meta::quantity::Quantity,
     pod::resources::limit,
     snapshot::Snapshot,
@@ -70,9 +70,14 @@ fn selinux_label(options: Option<&core::SELinuxOptions>) -> SeLinuxLabel {
 
 /// Decides how a volume is relabelled. A host path never is, because its other users would lose
 /// access. A claim stays accessible to the other pods that mount it, unless the pod sets a level.
-fn relabel(bound: &BoundPod, name: &str, has_level: bool) -> Relabel {
+fn relabel(bound: &BoundPod, snapshot: &Snapshot, name: &str, has_level: bool) -> Relabel {
     match bound.spec.volumes.iter().flatten().find(|volume| volume.name == name) {
         None | Some(core::Volume { host_path: Some(_), .. }) => Relabel::Never,
+        Some(core::Volume { persistent_volume_claim: Some(claim), .. })
+            if persistent::is_shared_with_host(snapshot, &bound.reference.namespace, &claim.claim_name) =>
+        {
+            Relabel::Never
+        }
         Some(core::Volume { persistent_volume_claim: Some(_), .. }) if !has_level => Relabel::Shared,
         Some(_) => Relabel::Private,
     }
@@ -121,6 +126,14 @@ pub(crate) struct StartContext<'a> {
     pub(crate) location: PodLocation<'a>,
 }
 
+/// Returns the handler of a pod's RuntimeClass. A container never falls back to the default runtime,
+/// which may isolate it less.
+fn runtime_handler(bound: &BoundPod, snapshot: &Snapshot) -> Result<Option<String>, String> {
+    let Some(name) = bound.spec.runtime_class_name.as_deref().filter(|name| !name.is_empty()) else { return Ok(None) };
+    let handler = snapshot.find(&RUNTIMECLASSES, None, name).and_then(|class| class.object.text(&["handler"]));
+    handler.map(|handler| Some(handler.to_owned())).ok_or_else(|| format!("runtimeclass {name:?} not found"))
+}
+
 /// The default `terminationMessagePath`.
 const MESSAGE_PATH: &str = "/dev/termination-log";
 
@@ -167,7 +180,7 @@ pub(crate) fn container_spec(
                 Some("Bidirectional") => Propagation::Bidirectional,
                 _ => Propagation::None,
             },
-            relabel: relabel(bound, &mount.name, has_level),
+            relabel: relabel(bound, snapshot, &mount.name, has_level),
         });
     }
     let RunAs { user, run_as_non_root } = run_as::from_security_context(&pod, &own)?;
@@ -197,6 +210,7 @@ pub(crate) fn container_spec(
         limits: cgroup_limits::limits(&bound.spec, container, context.location.machine.memory),
         devices: context.devices,
         read_only_root: own.read_only_root_filesystem == Some(true),
+        runtime_handler: runtime_handler(bound, snapshot)?,
         privileged,
         no_new_privileges: own.allow_privilege_escalation == Some(false) && !privileged,
         add_capabilities: add.unwrap_or_default(),
@@ -450,8 +464,7 @@ fn source(
         return Ok(VolumeSource::Empty { memory, size: [size, memory_limit].into_iter().flatten().min() });
     }
     if let Some(claim) = &volume.persistent_volume_claim {
-        let volume = persistent::resolve_claim(snapshot, location.node, namespace, &claim.claim_name)?;
-        return Ok(VolumeSource::Persistent { volume });
+        return persistent::resolve_claim(snapshot, location.node, namespace, &claim.claim_name);
     }
     if let Some(host) = &volume.host_path {
         return Ok(VolumeSource::Host { path: host.path.clone(), kind: host.type_.clone().unwrap_or_default() });

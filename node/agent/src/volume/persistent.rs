@@ -10,17 +10,26 @@ use std::collections::BTreeSet;
 
 use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
+    object::Object,
     persistent_volume,
     snapshot::{Snapshot, Stored},
 };
 
-use crate::{pod::BoundPod, runtime::PodRef};
+use crate::{
+    pod::BoundPod,
+    runtime::{PodRef, VolumeSource},
+};
 
-/// Returns the name of the volume bound to a claim.
+/// Returns the source of the volume bound to a claim.
 ///
 /// # Errors
 /// Returns the reason why a pod on this node cannot use the claim.
-pub(crate) fn resolve_claim(snapshot: &Snapshot, node: &str, namespace: &str, name: &str) -> Result<String, String> {
+pub(crate) fn resolve_claim(
+    snapshot: &Snapshot,
+    node: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<VolumeSource, String> {
     let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name);
     let claim = &claim.ok_or_else(|| format!("persistentvolumeclaim {name:?} not found"))?.object;
     let Some(volume_name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
@@ -34,11 +43,41 @@ pub(crate) fn resolve_claim(snapshot: &Snapshot, node: &str, namespace: &str, na
         return Err(format!("persistentvolumeclaim {name:?} is not bound to volume {volume_name}"));
     };
     let own = snapshot.find(&NODES, None, node);
+    if !persistent_volume::is_provisioned(volume) {
+        if !own.is_some_and(|own| persistent_volume::is_accessible_from(volume, &own.object)) {
+            return Err(format!("the node affinity of volume {volume_name} excludes this node"));
+        }
+        return static_source(volume).ok_or_else(|| format!("volume {volume_name} has an unsupported type"));
+    }
     if !own.is_some_and(|own| persistent_volume::is_on(volume, &own.object)) {
         let volume_node = persistent_volume::node_name(volume).unwrap_or_default();
         return Err(format!("the data of persistentvolumeclaim {name:?} is on node {volume_node}"));
     }
-    Ok(volume_name.to_owned())
+    Ok(VolumeSource::Persistent { volume: volume_name.to_owned() })
+}
+
+fn static_source(volume: &Object) -> Option<VolumeSource> {
+    let text = |source: &str, field: &str| volume.text(&["spec", source, field]).map(str::to_owned);
+    if let Some(path) = text("hostPath", "path") {
+        return Some(VolumeSource::Host { path, kind: text("hostPath", "type").unwrap_or_default() });
+    }
+    if let Some(path) = text("local", "path") {
+        return Some(VolumeSource::Local(path));
+    }
+    let (server, path) = (text("nfs", "server")?, text("nfs", "path")?);
+    let export = if server.contains(':') { format!("[{server}]:{path}") } else { format!("{server}:{path}") };
+    let read_only = volume.at(&["spec", "nfs", "readOnly"]).is_some_and(|flag| *flag == true).then_some("ro");
+    let options = volume.items(&["spec", "mountOptions"]).iter().filter_map(|option| option.as_str());
+    Some(VolumeSource::Nfs { export, options: options.chain(read_only).map(str::to_owned).collect() })
+}
+
+/// Returns whether a claim is bound to a host path or an NFS export, which other programs may use
+/// too.
+pub(crate) fn is_shared_with_host(snapshot: &Snapshot, namespace: &str, claim: &str) -> bool {
+    let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), claim);
+    let volume =
+        claim.and_then(|claim| snapshot.find(&PERSISTENTVOLUMES, None, claim.object.text(&["spec", "volumeName"])?));
+    volume.is_some_and(|volume| ["hostPath", "nfs"].iter().any(|source| volume.object.at(&["spec", source]).is_some()))
 }
 
 /// A pod that is still terminating on this node.

@@ -14,6 +14,7 @@ use quorate_objects::{
         Admission, AdmissionError,
         pod_security::{self, ENFORCE},
     },
+    endpoints::{load_balancer_port_owners, load_balancer_ports},
     kinds::{Kind, NAMESPACES, PODS, PRIORITYCLASSES},
     object::Object,
     pod::priority,
@@ -70,6 +71,7 @@ fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError) -> 
         AdmissionError::PodSecurity(_) => {
             format!("the `{ENFORCE}` label of namespace `{namespace}` sets its pod security level")
         }
+        AdmissionError::RuntimeClass(_) => "`quorate get runtimeclasses` lists the classes".to_owned(),
         AdmissionError::ServiceAccountNotFound(_) => "create the service account first".to_owned(),
     };
     subject.error(Reason::Forbidden, because.to_string()).hint(hint)
@@ -93,7 +95,18 @@ pub(crate) fn warnings(
     }
     let namespace = after.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
     let insecure = namespace.and_then(|namespace| pod_security::warning(&namespace.object, after));
-    insecure.into_iter().chain(strategy.warning(after)).collect()
+    insecure.into_iter().chain(strategy.warning(after)).chain(port_conflict_warning(after, snapshot)).collect()
+}
+
+/// Warns if another `LoadBalancer` Service already has one of a Service's ports on the nodes.
+fn port_conflict_warning(service: &Object, snapshot: &Snapshot) -> Option<String> {
+    load_balancer_ports(service).into_iter().find_map(|port| {
+        let owner = &load_balancer_port_owners(snapshot).get(&port).copied()?.object;
+        let (namespace, name, port) = (owner.namespace()?, owner.name(), port.1);
+        (owner.uid() != service.uid()).then(|| {
+            format!("port {port} is used on all nodes by service {namespace}/{name}, so the external IP stays pending")
+        })
+    })
 }
 
 /// Sets a new pod's priority from its priority class.

@@ -457,7 +457,6 @@ fn validation_errors_have_cause_and_hint() {
         ("Pod", "/kind".to_owned(), json!("JoinToken")),
         ("Pod", "/spec/containers".to_owned(), json!([])),
         ("Pod", "/spec/restartPolicy".to_owned(), json!("Sometimes")),
-        ("Pod", "/spec/schedulerName".to_owned(), json!("mine")),
         ("Pod", "/spec/dnsPolicy".to_owned(), json!("None")),
         ("Pod", "/spec/hostAliases".to_owned(), json!([{"ip": "10.0.0", "hostnames": ["a b"]}])),
         ("Pod", "/spec/tolerations".to_owned(), json!([{"effect": "Never"}, {"key": "a", "tolerationSeconds": 3}])),
@@ -557,7 +556,6 @@ fn validation_errors_have_cause_and_hint() {
         ),
         ("Namespace", "/metadata/namespace".to_owned(), json!("default")),
         ("Node", "/metadata/name".to_owned(), json!("n9")),
-        ("Event", "/metadata/name".to_owned(), json!("e")),
     ];
     let texts = cases.map(|(kind, path, value)| {
         let shown: String = value.to_string().chars().take(60).collect();
@@ -621,7 +619,6 @@ fn invalid_changes_report_the_cause() {
         world.delete("ns", "default", None).unwrap_err(),
         world.delete("node", "n1", None).unwrap_err(),
         world.delete("pod", "q", None).unwrap_err(),
-        world.delete("event", "e", None).unwrap_err(),
         world.delete("jointoken", "t", None).unwrap_err(),
     ];
     assert_snapshot!(redact_kinds(&texts.map(|error| error.to_string()).join("\n\n")));

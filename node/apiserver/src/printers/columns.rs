@@ -51,14 +51,12 @@ pub(crate) fn data_count(object: &Object) -> usize {
 }
 
 pub(crate) fn service_external_ip(service: &Object) -> String {
+    let ingress = service.items(&["status", "loadBalancer", "ingress"]).iter().map(|entry| &entry["ip"]);
+    let addresses: Vec<_> = ingress.chain(service.items(&["spec", "externalIPs"])).filter_map(Value::as_str).collect();
     match service.text(&["spec", "type"]) {
         Some("ExternalName") => service.text(&["spec", "externalName"]).unwrap_or(NONE).to_owned(),
-        Some("LoadBalancer") => {
-            let ingress = service.items(&["status", "loadBalancer", "ingress"]).iter();
-            let addresses: Vec<_> = ingress.filter_map(|entry| entry.get("ip")?.as_str()).collect();
-            if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
-        }
-        _ => NONE.to_owned(),
+        Some("LoadBalancer") if addresses.is_empty() => "<pending>".to_owned(),
+        _ => or_none(addresses.join(",")),
     }
 }
 

@@ -283,6 +283,7 @@ mod tests {
             "certificates.k8s.io",
             "coordination.k8s.io",
             "discovery.k8s.io",
+            "events.k8s.io",
             "flowcontrol.apiserver.k8s.io",
             "metrics.k8s.io",
             "networking.k8s.io",

@@ -255,8 +255,6 @@ mod tests {
     #[test]
     fn unsupported_resource_suggests_alternative() {
         for (path, instead) in [
-            ("/apis/networking.k8s.io/v1/namespaces/shop/ingresses", "type `LoadBalancer`"),
-            ("/apis/rbac.authorization.k8s.io/v1/clusterroles/reader", "every user has full access"),
             ("/api/v1/namespaces/shop/pods/web/ephemeralcontainers", "debug its node"),
             ("/apis/example.com/v1/gizmos", "`kubectl api-resources`"),
         ] {

@@ -34,7 +34,15 @@ impl Strategy for JobStrategy {
     }
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
-        for field in ["completions", "completionMode", "selector", "template", "podFailurePolicy"] {
+        for field in [
+            "completions",
+            "completionMode",
+            "selector",
+            "template",
+            "podFailurePolicy",
+            "backoffLimitPerIndex",
+            "successPolicy",
+        ] {
             immutable_field(stored, next, &["spec", field], errors);
         }
     }

@@ -1,6 +1,6 @@
 //! Strategies of the core group.
 
-use quorate_objects::{kinds::Registry, object::Object};
+use quorate_objects::{kinds::Registry, object::Object, persistent_volume};
 use serde_json::Value;
 
 use super::Strategy;
@@ -85,8 +85,8 @@ impl Strategy for PodStrategy {
     }
 
     fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
-        // Admission sets these fields at creation, from the priority class and the service account.
-        for field in ["priority", "priorityClassName", "preemptionPolicy", "imagePullSecrets"] {
+        // Admission sets these fields at creation, from the pod's classes and its service account.
+        for field in ["priority", "priorityClassName", "preemptionPolicy", "imagePullSecrets", "overhead"] {
             if let Some(value) = stored.at(&["spec", field]).filter(|_| next.at(&["spec", field]).is_none()) {
                 next.set(&["spec", field], value.clone());
             }
@@ -376,6 +376,16 @@ impl Strategy for PersistentVolumeClaimStrategy {
         validation::storage::claim_change(stored, next, errors);
     }
 
+    fn warning(&self, claim: &Object) -> Option<String> {
+        let is_local = claim.text(&["spec", "storageClassName"]).is_none_or(|class| class == persistent_volume::CLASS);
+        let needs_provisioning = is_local && claim.text(&["spec", "volumeName"]).is_none_or(str::is_empty);
+        (needs_provisioning && persistent_volume::is_shared(claim)).then(|| {
+            "the class `local` cannot provision a volume for several nodes: create a PersistentVolume, for example \
+             with `nfs`"
+                .to_owned()
+        })
+    }
+
     fn delete_returns_object(&self) -> bool {
         true
     }
@@ -399,7 +409,34 @@ pub(super) struct PersistentVolumeStrategy;
 
 impl Strategy for PersistentVolumeStrategy {
     fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
-        restrict_spec_update(stored, next, &["claimRef", "persistentVolumeReclaimPolicy"]);
+        if persistent_volume::is_provisioned(stored) {
+            restrict_spec_update(stored, next, &["claimRef", "persistentVolumeReclaimPolicy"]);
+        }
+    }
+
+    fn set_defaults(&self, object: &mut Object) {
+        if !persistent_volume::is_provisioned(object) {
+            defaults::set_at(object, "spec.persistentVolumeReclaimPolicy", "Retain");
+            defaults::set_at(object, "spec.volumeMode", "Filesystem");
+            defaults::set_at(object, "spec.hostPath.type", "");
+        }
+    }
+
+    fn prepare_for_create(&self, object: &mut Object) {
+        object.set(&["status", "phase"], "Pending");
+    }
+
+    fn validate_create(&self, object: &Object, errors: &mut Vec<FieldError>) {
+        if persistent_volume::is_provisioned(object) {
+            let problem = FieldError::new("metadata", "marks a volume that only the cluster can provision");
+            errors.push(problem.hint("create a PersistentVolumeClaim and reference it in the pod's `volumes`"));
+        }
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        if !persistent_volume::is_provisioned(object) {
+            check(object, errors, validation::storage::static_volume);
+        }
     }
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {

@@ -1,6 +1,6 @@
 //! Strategies of the `storage.k8s.io` group.
 
-use quorate_objects::object::Object;
+use quorate_objects::{kinds::Registry, object::Object, persistent_volume::PROVISIONER};
 
 use super::Strategy;
 use crate::{
@@ -9,24 +9,40 @@ use crate::{
         Column,
         columns::{self},
     },
-    validation::immutable_field,
+    validation::{field::check, immutable_field, names},
 };
 
 pub(super) struct StorageClassStrategy;
 
 impl Strategy for StorageClassStrategy {
     fn set_defaults(&self, object: &mut Object) {
-        // Kubernetes binds immediately by default, but here a volume is always provisioned on the
-        // node of its first consumer.
-        for (field, value) in [("reclaimPolicy", "Delete"), ("volumeBindingMode", "WaitForFirstConsumer")] {
+        // The built-in provisioner always creates a volume on the node of its first consumer.
+        let is_builtin = object.text(&["provisioner"]) == Some(PROVISIONER);
+        let binding_mode = if is_builtin { "WaitForFirstConsumer" } else { "Immediate" };
+        for (field, value) in [("reclaimPolicy", "Delete"), ("volumeBindingMode", binding_mode)] {
             if object.at(&[field]).is_none() {
                 object.set(&[field], value);
             }
         }
     }
 
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        check(object, errors, |class| {
+            class.get("provisioner").required().syntax(names::qualified);
+            class.get("reclaimPolicy").one_of(&["Delete", "Retain"]);
+            if class.get("provisioner").text() != Some(PROVISIONER) {
+                return class.get("volumeBindingMode").one_of(&["Immediate", "WaitForFirstConsumer"]);
+            }
+            class.get("volumeBindingMode").one_of(&["WaitForFirstConsumer"]);
+            let parameters = (!object.strings(&["parameters"]).is_empty()).then_some("parameters");
+            for field in parameters.into_iter().chain(["allowedTopologies", "mountOptions"]) {
+                class.get(field).forbidden(&format!("for the provisioner `{PROVISIONER}`"));
+            }
+        });
+    }
+
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
-        for field in ["provisioner", "reclaimPolicy"] {
+        for field in ["provisioner", "parameters", "reclaimPolicy", "volumeBindingMode"] {
             immutable_field(stored, next, &[field], errors);
         }
     }

@@ -7,6 +7,7 @@ use quorate_objects::{
         batch::v1::{CronJob, Job, JobSpec},
         core::v1::PodTemplateSpec,
     },
+    meta::selector::Selector,
     object::Object,
     workload::{
         cron_schedule::{Schedule, ScheduleError},
@@ -95,6 +96,9 @@ pub(crate) fn job_template(cron: &Object, errors: &mut Vec<FieldError>) {
 
 /// Rejects fields in a new job that the API server generates.
 pub(crate) fn new_job(job: &Object, errors: &mut Vec<FieldError>) {
+    if job.at(&["spec", "manualSelector"]).is_some_and(|manual| *manual == true) {
+        return manual_selector(job, errors);
+    }
     generated_fields(job, "spec", errors);
     let labels = job.strings(&["spec", "template", "metadata", "labels"]);
     let [old_name, _] = OLD_LABELS;
@@ -106,6 +110,14 @@ pub(crate) fn new_job(job: &Object, errors: &mut Vec<FieldError>) {
             );
             errors.push(problem.hint("remove it"));
         }
+    }
+}
+
+fn manual_selector(job: &Object, errors: &mut Vec<FieldError>) {
+    let labels = job.strings(&["spec", "template", "metadata", "labels"]);
+    let selector = Selector::of_workload(job).unwrap_or_default();
+    if selector.is_empty() || !selector.matches(|label| labels.get(label).copied()) {
+        errors.push(FieldError::new("spec.selector", "must be a valid selector that matches the template's labels"));
     }
 }
 
@@ -151,8 +163,67 @@ fn spec(path: &str, spec: &JobSpec, errors: &mut Vec<FieldError>) {
     let policies = ["TerminatingOrFailed", "Failed"];
     let policy = spec.pod_replacement_policy.as_deref();
     rules::one_of(&format!("{path}.podReplacementPolicy"), policy, &policies, errors);
+    per_index(path, spec, errors);
     pod_failure_policy::policy(path, spec, errors);
     template(&format!("{path}.template"), &spec.template, errors);
+}
+
+/// Validates the fields that apply only to an indexed job.
+fn per_index(path: &str, spec: &JobSpec, errors: &mut Vec<FieldError>) {
+    let completions = spec.completions.unwrap_or_default();
+    let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
+    let never_restarts = spec.template.spec.as_ref().is_some_and(|pod| pod.restart_policy.as_deref() == Some("Never"));
+    let has_limit = spec.backoff_limit_per_index.is_some();
+    for (field, is_violated, requirement) in [
+        ("backoffLimitPerIndex", has_limit && !is_indexed, "`completionMode: Indexed`"),
+        ("backoffLimitPerIndex", has_limit && !never_restarts, "`restartPolicy: Never`"),
+        ("maxFailedIndexes", spec.max_failed_indexes.is_some() && !has_limit, "`backoffLimitPerIndex`"),
+        ("successPolicy", spec.success_policy.is_some() && !is_indexed, "`completionMode: Indexed`"),
+    ] {
+        errors.extend(
+            is_violated.then(|| FieldError::new(&format!("{path}.{field}"), format!("requires {requirement}"))),
+        );
+    }
+    rules::not_negative(&format!("{path}.backoffLimitPerIndex"), spec.backoff_limit_per_index.map(i64::from), errors);
+    if let Some(limit) = spec.max_failed_indexes {
+        rules::number(&format!("{path}.maxFailedIndexes"), limit, 0..=completions, errors);
+    }
+    let Some(policy) = &spec.success_policy else { return };
+    if !(1..=20).contains(&policy.rules.len()) {
+        errors.push(FieldError::new(&format!("{path}.successPolicy.rules"), "must have between 1 and 20 rules"));
+    }
+    for (index, rule) in policy.rules.iter().enumerate() {
+        let path = format!("{path}.successPolicy.rules[{index}]");
+        match (rule.succeeded_indexes.as_deref().map(|text| count_indexes(text, completions)), rule.succeeded_count) {
+            (None, None) => errors.push(FieldError::new(&path, "must specify `succeededIndexes` or `succeededCount`")),
+            (Some(None), _) => {
+                let message =
+                    format!("must list increasing indexes below {completions} in at most 4096 bytes, such as `0,2-3`");
+                errors.push(FieldError::new(&format!("{path}.succeededIndexes"), message));
+            }
+            (listed, Some(count)) => {
+                rules::number(
+                    &format!("{path}.succeededCount"),
+                    count,
+                    1..=listed.flatten().unwrap_or(completions),
+                    errors,
+                );
+            }
+            (Some(Some(_)), None) => {}
+        }
+    }
+}
+
+/// Counts the indexes in a list such as `0,2-3`. Returns `None` if it is invalid.
+fn count_indexes(text: &str, completions: i32) -> Option<i32> {
+    let (mut count, mut next) = (0, 0);
+    for range in Some(text).filter(|text| text.len() <= 4096)?.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let first = first.parse::<i32>().ok().filter(|first| *first >= next)?;
+        let last = last.parse::<i32>().ok().filter(|last| (first..completions).contains(last))?;
+        (count, next) = (count + (last - first) + 1, last + 1);
+    }
+    Some(count)
 }
 
 fn template(path: &str, template: &PodTemplateSpec, errors: &mut Vec<FieldError>) {

@@ -1,6 +1,6 @@
 //! Validation for the core group, except pods.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use quorate_objects::{
     k8s::{
@@ -32,7 +32,16 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
     ] {
         rules::one_of(&format!("spec.{field}"), value.as_deref(), &known, errors);
     }
-    if spec.external_traffic_policy.as_deref() == Some("Local") && !is_outside {
+    let external_ips = spec.external_ips.as_deref().unwrap_or_default();
+    for (index, text) in external_ips.iter().enumerate() {
+        let is_special =
+            |ip: Ipv4Addr| ip.is_loopback() || ip.is_unspecified() || ip.is_link_local() || ip.is_multicast();
+        if text.parse().ok().is_none_or(is_special) {
+            let message = format!("must be a routable IPv4 address, not `{}`", truncate(text));
+            errors.push(FieldError::new(&format!("spec.externalIPs[{index}]"), message));
+        }
+    }
+    if spec.external_traffic_policy.as_deref() == Some("Local") && !is_outside && external_ips.is_empty() {
         let message = "is `Local`, which requires the type `NodePort` or `LoadBalancer`";
         errors.push(FieldError::new("spec.externalTrafficPolicy", message));
     }
@@ -115,12 +124,6 @@ pub(crate) fn limitation_warning(service: &Object) -> Option<String> {
         return Some(
             "`spec.clusterIP: None` resolves to pod addresses, and UDP reaches only pods on the same node".to_owned(),
         );
-    }
-    let is_outside = service.text(&["spec", "type"]) == Some("ExternalName");
-    if !is_outside && service.strings(&["spec", "selector"]).is_empty() {
-        let message = "the service has no endpoints without `spec.selector`: for a target outside the cluster, use \
-            the type `ExternalName` with its name or IPv4 address as `spec.externalName`";
-        return Some(message.to_owned());
     }
     let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
     is_local.then(|| {
@@ -213,23 +216,5 @@ fn data_key(field: &str, key: &str, errors: &mut Vec<FieldError>) {
 fn size(size: usize, errors: &mut Vec<FieldError>) {
     if size > MAX_DATA {
         errors.push(FieldError::new("data", format!("is {size} bytes, the limit is {MAX_DATA} (1 MiB)")));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn service_without_selector_suggests_external_name() {
-        let warning_for = |spec: Value| {
-            let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}, "spec": spec});
-            limitation_warning(&Object::from_value(service).unwrap())
-        };
-        assert!(warning_for(json!({"ports": [{"port": 5432}]})).unwrap().contains("use the type `ExternalName`"));
-        assert_eq!(warning_for(json!({"type": "ExternalName", "externalName": "192.168.1.20"})), None);
-        assert_eq!(warning_for(json!({"selector": {"app": "db"}, "ports": [{"port": 5432}]})), None);
     }
 }

@@ -79,6 +79,9 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::new(&format!("{path}.{field}"), message));
         }
     }
+    if spec.node_name.is_some() && spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()) {
+        errors.push(FieldError::new(&format!("{path}.nodeName"), "must not be set while the pod has scheduling gates"));
+    }
     if spec.host_pid == Some(true) && spec.share_process_namespace == Some(true) {
         errors
             .push(FieldError::new(&format!("{path}.shareProcessNamespace"), "must not be set together with `hostPID`"));

@@ -33,6 +33,9 @@ pub(super) fn policy(path: &str, spec: &JobSpec, errors: &mut Vec<FieldError>) {
     let path = format!("{path}.podFailurePolicy.rules");
     at_most(&path, policy.rules.len(), MAX_RULES, errors);
     for (index, found) in policy.rules.iter().enumerate() {
+        let per_index = spec.backoff_limit_per_index.map(|_| "FailIndex");
+        let actions: Vec<_> = ["FailJob", "Ignore", "Count"].into_iter().chain(per_index).collect();
+        rules::one_of(&format!("{path}[{index}].action"), Some(&found.action), &actions, errors);
         rule(&format!("{path}[{index}]"), found, pod, errors);
     }
 }
@@ -126,7 +129,7 @@ mod tests {
         let disrupted = json!([{"type": "DisruptionTarget"}]);
         assert_eq!(
             apply_error(&job_with_rules(&json!([{"action": "FailIndex", "onPodConditions": disrupted}]))),
-            format!("{path}.action: FailIndex` is not supported: failures are counted for the whole job")
+            format!("{path}.action` must be one of `FailJob`, `Ignore`, `Count`, not `FailIndex`")
         );
         let mut restarts = job_with_rules(&json!([{"action": "Ignore", "onPodConditions": disrupted}]));
         restarts["spec"]["template"]["spec"]["restartPolicy"] = json!("OnFailure");

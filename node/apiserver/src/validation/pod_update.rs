@@ -17,8 +17,8 @@ use serde_json::Value;
 
 use crate::errors::{FieldError, truncate};
 
-/// Allows changes to container images and resources, a shorter deadline, and additional
-/// tolerations.
+/// Allows changes to container images and resources, a shorter deadline, additional tolerations
+/// and the removal of scheduling gates.
 pub(crate) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     let mut allowed = stored.clone();
     for list in ["containers", "initContainers"] {
@@ -44,6 +44,13 @@ pub(crate) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError
         && let Some(tolerations) = next.at(&["spec", "tolerations"])
     {
         allowed.set(&["spec", "tolerations"], tolerations.clone());
+    }
+    const GATES: [&str; 2] = ["spec", "schedulingGates"];
+    if next.items(&GATES).iter().all(|gate| stored.items(&GATES).contains(gate)) {
+        match next.at(&GATES) {
+            Some(gates) => allowed.set(&GATES, gates.clone()),
+            None => allowed.unset(&GATES),
+        }
     }
     let deadline = |pod: &Object| pod.as_pod().spec().active_deadline_seconds();
     if let Some(after) = deadline(next).filter(|after| deadline(stored).is_none_or(|before| *after < before)) {

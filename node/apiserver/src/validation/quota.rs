@@ -11,13 +11,30 @@ use quorate_objects::{
     meta::quantity::Quantity,
 };
 
+use super::rules;
 use crate::errors::{FieldError, truncate};
+
+const SCOPES: [&str; 6] =
+    ["BestEffort", "NotBestEffort", "Terminating", "NotTerminating", "PriorityClass", "CrossNamespacePodAffinity"];
 
 type Amounts = Option<BTreeMap<String, Written>>;
 
 pub(crate) fn quota(quota: &ResourceQuota, errors: &mut Vec<FieldError>) {
     let spec = quota.spec.as_ref();
-    let scopes = spec.and_then(|spec| spec.scopes.as_deref()).unwrap_or_default();
+    let selector = spec.and_then(|spec| spec.scope_selector.as_ref()?.match_expressions.as_deref()).unwrap_or_default();
+    let mut scopes = spec.and_then(|spec| spec.scopes.clone()).unwrap_or_default();
+    scopes.iter().for_each(|scope| rules::one_of("spec.scopes", Some(scope), &SCOPES, errors));
+    for (index, expression) in selector.iter().enumerate() {
+        let path = |field: &str| format!("spec.scopeSelector.matchExpressions[{index}].{field}");
+        let has_values = expression.scope_name == "PriorityClass";
+        let operators: &[&str] = if has_values { &["In", "NotIn", "Exists", "DoesNotExist"] } else { &["Exists"] };
+        rules::one_of(&path("scopeName"), Some(&expression.scope_name), &SCOPES, errors);
+        rules::one_of(&path("operator"), Some(&expression.operator), operators, errors);
+        if expression.operator.ends_with("In") == expression.values.as_deref().unwrap_or_default().is_empty() {
+            errors.push(FieldError::new(&path("values"), "must be set exactly if the operator is `In` or `NotIn`"));
+        }
+        scopes.push(expression.scope_name.clone());
+    }
     for (name, amount) in spec.and_then(|spec| spec.hard.as_ref()).into_iter().flatten() {
         if !is_quota_resource(name) {
             let problem = FieldError::new(

@@ -2,15 +2,21 @@
 
 use quorate_objects::{
     k8s::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
-    meta::{quantity::Quantity, resource_list::ResourceList},
+    meta::{quantity::Quantity, resource_list::ResourceList, selector::Selector},
     object::Object,
+    persistent_volume,
 };
 
-use super::names;
+use super::{field::Field, immutable_field, names, rules};
 use crate::errors::FieldError;
 
 /// The access mode that cannot be combined with any other.
 const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
+
+const ACCESS_MODES: [&str; 4] = ["ReadWriteOnce", READ_WRITE_ONCE_POD, "ReadOnlyMany", "ReadWriteMany"];
+
+/// The types of static volumes.
+const SOURCES: [&str; 4] = ["hostPath", "local", "nfs", "csi"];
 
 pub(crate) fn claim(claim: &PersistentVolumeClaim, errors: &mut Vec<FieldError>) {
     claim_spec("spec", claim.spec.as_ref(), errors);
@@ -25,6 +31,12 @@ pub(crate) fn claim_spec(path: &str, spec: Option<&PersistentVolumeClaimSpec>, e
     if modes.is_empty() {
         let problem = FieldError::new(&format!("{path}.accessModes"), "must have at least one mode");
         errors.push(problem.hint("use `accessModes: [ReadWriteOnce]`"));
+    }
+    for mode in modes {
+        rules::one_of(&format!("{path}.accessModes"), Some(mode), &ACCESS_MODES, errors);
+    }
+    if let Some(Err(error)) = spec.selector.as_ref().map(Selector::from_label_selector) {
+        errors.push(FieldError::new(&format!("{path}.selector"), format!("is not a valid selector: {error}")));
     }
     if modes.len() > 1 && modes.iter().any(|mode| mode == READ_WRITE_ONCE_POD) {
         let message = format!("must not combine `{READ_WRITE_ONCE_POD}` with other modes");
@@ -52,6 +64,12 @@ pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<Fiel
     if let Some(requests) = next.at(&REQUESTS) {
         allowed.set(&REQUESTS, requests.clone());
     }
+    // Binding sets these fields once.
+    for path in [["spec", "volumeName"], ["spec", "storageClassName"]] {
+        if let Some(name) = next.text(&path).filter(|_| stored.at(&path).is_none()) {
+            allowed.set(&path, name);
+        }
+    }
     if allowed.at(&["spec"]) != next.at(&["spec"]) {
         let problem =
             FieldError::new("spec", "of a claim is immutable, except for increasing `resources.requests.storage`");
@@ -78,14 +96,51 @@ pub(crate) fn templates_change(stored: &Object, next: &Object, errors: &mut Vec<
     }
 }
 
-/// Allows `claimRef` to be removed so that another claim can bind the volume, but never to be set.
+/// Validates a volume that a user or an external provisioner writes.
+pub(crate) fn static_volume(volume: &Field<'_>) {
+    let spec = volume.get("spec");
+    spec.get("capacity.storage").required();
+    spec.get("accessModes").required();
+    spec.each("accessModes").iter().for_each(|mode| mode.one_of(&ACCESS_MODES));
+    spec.get("storageClassName").syntax(names::subdomain);
+    spec.exactly_one(&SOURCES);
+    for source in ["hostPath", "local", "nfs"].map(|source| spec.get(source)).iter().filter(|source| source.is_set()) {
+        source.get("path").required().syntax(|path| {
+            match path.starts_with('/') && !path.split('/').any(|part| part == "..") {
+                true => Ok(()),
+                false => Err("must begin with `/` and not contain `..`".to_owned()),
+            }
+        });
+    }
+    let types = ["DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice"];
+    spec.get("hostPath.type").one_of(&types);
+    if spec.get("local").is_set() {
+        spec.get("nodeAffinity.required.nodeSelectorTerms").required();
+    }
+    if spec.get("nfs").is_set() {
+        let host = |text: &str| names::ip_address(text).map(drop).or_else(|_| names::subdomain(&text.to_lowercase()));
+        spec.get("nfs.server").required().syntax(host);
+    } else if !spec.get("csi").is_set() {
+        spec.get("mountOptions").forbidden("for a directory on the node");
+    }
+}
+
+/// Keeps the source of a volume immutable. The `claimRef` of a provisioned volume can be removed so
+/// that another claim can bind it, but never set.
 pub(crate) fn volume_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     const CLAIM: [&str; 2] = ["spec", "claimRef"];
     if next.at(&CLAIM).is_none() && stored.text(&["status", "phase"]) == Some("Bound") {
         let message = "cannot be removed while the claim exists: the data may be in use";
         errors.push(FieldError::new(&CLAIM.join("."), message).hint("delete the claim first"));
     }
-    if next.at(&CLAIM).is_some() && next.at(&CLAIM) != stored.at(&CLAIM) {
+    if !persistent_volume::is_provisioned(stored) {
+        if persistent_volume::is_provisioned(next) {
+            errors.push(FieldError::new("metadata", "must not mark a static volume as provisioned by the cluster"));
+        }
+        for field in SOURCES.into_iter().chain(["nodeAffinity", "volumeMode"]) {
+            immutable_field(stored, next, &["spec", field], errors);
+        }
+    } else if next.at(&CLAIM).is_some() && next.at(&CLAIM) != stored.at(&CLAIM) {
         let problem =
             FieldError::new(&CLAIM.join("."), "can only be removed, to make the volume available to another claim");
         errors.push(problem.hint("set `volumeName` in the claim instead"));

@@ -57,10 +57,10 @@ fn failing_proposals_do_not_starve_later_tasks() {
         cluster.apply(deployment(&format!("d{number}"), 1, "web:1"));
     }
     let mut locked = BTreeSet::new();
-    for _ in 0..2 {
+    for _ in 0..3 {
         manager.enqueue(&cluster.state(), &cluster.context());
         let operations = manager.reconcile(&cluster.state(), &cluster.context()).operations;
-        assert_eq!(operations.len(), MAX_WRITES / 2, "each writes a Deployment and its set");
+        assert_eq!(operations.len(), MAX_WRITES.div_ceil(3), "each writes a Deployment, its set and an event");
         locked.extend(operations.iter().map(|txn| txn.compares[0].key.clone()));
     }
     assert_eq!(locked.len(), MAX_WRITES);

@@ -247,3 +247,6 @@ fn labels<'a, const N: usize>(service: &Object, source: &'a Object, own: [(&'a s
 fn pick(source: &Value, fields: &[&str]) -> Map<String, Value> {
     fields.iter().filter_map(|field| Some(((*field).to_owned(), source.get(field)?.clone()))).collect()
 }
+
+#[cfg(test)]
+mod tests;

@@ -34,7 +34,12 @@ use crate::{
         event,
     },
     state::ClusterState,
-    workload::{displacement, owner_index::namespace_accepts_objects, pod_template::TxnBudget},
+    workload::{
+        adoption::{Adopter, selector},
+        displacement,
+        owner_index::namespace_accepts_objects,
+        pod_template::TxnBudget,
+    },
 };
 
 mod backoff;
@@ -50,6 +55,9 @@ mod status;
 /// mistake early and keeps the transaction small.
 const MAX_PODS_PER_STEP: usize = 40;
 
+/// The pod annotation that holds the number of earlier failures of its index.
+const INDEX_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
+
 /// Reconciles a Job: creates, deletes and counts its pods.
 pub(crate) fn reconcile(
     state: &ClusterState<'_>,
@@ -62,7 +70,15 @@ pub(crate) fn reconcile(
     }
     match completion::finished_at(&job.object) {
         Some(finished) => delete_after_ttl(job, finished, context, decision),
-        None => reconcile_job(state, context, job, &state.objects.controlled_by(&PODS, &job.object), decision),
+        None => {
+            if let Ok(selector) = selector(&job.object) {
+                Adopter { objects: state.objects, owner: job, selector: &selector }.claim(&PODS, decision);
+            }
+            // An adoption or a release triggers another reconcile.
+            if decision.operations.is_empty() {
+                reconcile_job(state, context, job, &state.objects.controlled_by(&PODS, &job.object), decision);
+            }
+        }
     }
 }
 
@@ -124,16 +140,20 @@ fn reconcile_job(
         Outcome::recorded(&job.object).or_else(|| Outcome::evaluate(&job.object, &spec, &pods, &tally, context.wall));
     let unfinished = || [pods.active.as_slice(), &pods.displaced].concat();
     let plan = match &outcome {
-        Some(outcome) => {
-            Plan { delete: unfinished(), count_as_failed: *outcome != Outcome::Completed, create: Vec::new() }
-        }
+        Some(outcome) => Plan { delete: unfinished(), count_as_failed: !outcome.is_success(), create: Vec::new() },
         None if spec.suspended => Plan { delete: unfinished(), ..Plan::default() },
         None => {
             if let Some(left) = completion::time_left(&job.object, &spec, context.wall) {
                 decision.wake_at(context.now + left);
             }
             let mut plan = plan_pods(&spec, &pods, &tally, owned);
-            if !plan.create.is_empty() && !may_create_pods(state, context, job, owned, decision) {
+            if spec.backoff_limit_per_index.is_some() {
+                // Each index has its own backoff.
+                plan.create.retain(|new| {
+                    let earlier: Vec<_> = owned.iter().copied().filter(|pod| index(&pod.object) == *new).collect();
+                    may_create_pods(state, context, job, &earlier, decision)
+                });
+            } else if !plan.create.is_empty() && !may_create_pods(state, context, job, owned, decision) {
                 plan.create.clear();
             }
             plan
@@ -164,7 +184,12 @@ fn reconcile_job(
     left -= deleted.len();
     let mut created = 0;
     for index in plan.create.iter().take(left) {
-        if let Err(reason) = budget.create_pod(&mut txn, new_pod::build(&job.object, *index, context)) {
+        let mut pod = new_pod::build(&job.object, *index, context);
+        if let (Some(pod), Some(index), Some(_)) = (&mut pod, index, spec.backoff_limit_per_index) {
+            let failures = tally.retries.get(index).copied().unwrap_or_default();
+            pod.set(&["metadata", "annotations", INDEX_FAILURE_COUNT], failures.to_string());
+        }
+        if let Err(reason) = budget.create_pod(&mut txn, pod) {
             // With other writes, the transaction may only have been full. The next decision reports
             // a real rejection.
             if txn.writes.is_empty() {
@@ -201,7 +226,7 @@ fn reconcile_job(
 
 /// Plans the deletion of surplus pods and the creation of missing ones.
 fn plan_pods<'a>(spec: &Spec, pods: &JobPods<'a>, tally: &CompletionCounts, owned: &[&'a Stored]) -> Plan<'a> {
-    let mut used = tally.completed.clone();
+    let mut used = tally.finished_indexes();
     let (mut useful, mut surplus): (Vec<&Stored>, Vec<&Stored>) = pods.active.iter().partition(|pod| {
         let Some(index) = index(&pod.object).filter(|_| spec.indexed) else { return !spec.indexed };
         let spec = index < spec.indexes() && !used.contains(index);
@@ -209,7 +234,7 @@ fn plan_pods<'a>(spec: &Spec, pods: &JobPods<'a>, tally: &CompletionCounts, owne
         spec
     });
     let count = |pods: usize| i64::try_from(pods).unwrap_or(i64::MAX);
-    let target = spec.desired_active(count(useful.len()), tally.succeeded);
+    let target = spec.desired_active(count(useful.len()), tally.succeeded + tally.failed_indexes.len());
     // Sort the pods to keep first: bound, then ready, then older.
     useful.sort_by_key(|pod| {
         (pod.object.as_pod().node_name().is_none(), !pod.object.as_pod().is_ready(), pod.created, pod.key.clone())
@@ -229,7 +254,7 @@ fn plan_pods<'a>(spec: &Spec, pods: &JobPods<'a>, tally: &CompletionCounts, owne
 
 /// Returns the indexes that need no new pod, because they are complete or have a running pod.
 fn covered_indexes(spec: &Spec, tally: &CompletionCounts, active: &[&Stored], owned: &[&Stored]) -> Indexes {
-    let mut taken = tally.completed.clone();
+    let mut taken = tally.finished_indexes();
     active.iter().filter_map(|pod| index(&pod.object)).for_each(|index| taken.insert(index));
     if spec.replace_only_terminated {
         let ending = owned.iter().filter(|pod| pod.object.is_terminating() && !pod.object.as_pod().is_terminated());

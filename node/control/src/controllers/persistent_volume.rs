@@ -5,6 +5,8 @@
 //! is bound to a claim. The volume is then deleted or retained according to its reclaim policy. Its
 //! node removes the data.
 //!
+//! A claim can instead bind to a static volume, or wait for an external provisioner to create one.
+//!
 //! Invariant: a volume is released only if the snapshot has no claim with the UID that it is bound
 //! to.
 
@@ -15,13 +17,18 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 
-pub(crate) use self::{claim::data_loss_reason, provision::provision};
+pub(crate) use self::{
+    claim::data_loss_reason,
+    matching::{Provisioner, SELECTED_NODE, matching_volumes, waits_for_consumer},
+    provision::{bind_static, provision},
+};
 use crate::{
     decision::{Decision, ReconcileContext},
     state::ClusterState,
 };
 
 mod claim;
+mod matching;
 mod provision;
 mod reclaim;
 

@@ -12,12 +12,12 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
-    kv::txn::Txn,
+    kv::txn::{MAX_TXN, Txn},
 };
 use serde_json::json;
 
 use crate::{
-    decision::{Decision, ReconcileContext},
+    decision::{Decision, ReconcileContext, add_step},
     object::edit::{number, time, update},
     state::ClusterState,
 };
@@ -41,12 +41,18 @@ pub(crate) struct Event<'a> {
 
 impl Event<'_> {
     /// Builds the Event object that refers to `object`.
-    fn to_object(self, object: &Object, name: &str, context: &ReconcileContext<'_>) -> Result<Object, ObjectError> {
+    fn to_object(
+        self,
+        object: &Object,
+        name: &str,
+        uid: &str,
+        context: &ReconcileContext<'_>,
+    ) -> Result<Object, ObjectError> {
         let now = rfc3339(context.wall);
         Object::from_value(json!({
             "apiVersion": EVENTS.api_version(),
             "kind": EVENTS.kind,
-            "metadata": {"name": name, "namespace": object.namespace(), "uid": context.random.uid(), "creationTimestamp": now},
+            "metadata": {"name": name, "namespace": object.namespace(), "uid": uid, "creationTimestamp": now},
             "involvedObject": {
                 "apiVersion": object.api_version(),
                 "kind": object.kind(),
@@ -68,10 +74,24 @@ impl Event<'_> {
 /// Adds the creation of an event about `object` to a transaction.
 pub(crate) fn record(txn: Txn, object: &Object, event: Event<'_>, context: &ReconcileContext<'_>) -> Txn {
     let name = format!("{}.{:016x}", object.name(), context.random.number());
-    match (event.to_object(object, &name, context), EVENTS.key(object.namespace(), &name)) {
+    match (event.to_object(object, &name, &context.random.uid(), context), EVENTS.key(object.namespace(), &name)) {
         (Ok(event), Ok(key)) => txn.create(key, event.to_document()),
         _ => txn,
     }
+}
+
+/// Adds an event about an object to a transaction that compares this object. The event is dropped
+/// if it does not fit. Its name and UID derive from the object's revision, so it needs no compare.
+pub(crate) fn attach(mut txn: Txn, stored: &Stored, event: Event<'_>, context: &ReconcileContext<'_>) -> Txn {
+    let (object, serial) = (&stored.object, format!("{:010x}{:02x}", stored.modified.0, txn.writes.len()));
+    let uid = format!("{}{serial}", object.uid().get(..24).unwrap_or_default());
+    let name = format!("{}.{serial}", object.name());
+    if let (Ok(event), Ok(key), false) =
+        (event.to_object(object, &name, &uid, context), EVENTS.key(object.namespace(), &name), txn.writes.is_empty())
+    {
+        add_step(&mut txn, Txn::new().put(key, event.to_document()), MAX_TXN);
+    }
+    txn
 }
 
 /// Records a `FailedCreate` event for an owner whose pods cannot be created. A single event per
@@ -105,7 +125,7 @@ pub(crate) fn record_failed_create(
     }
     let component = format!("{}-controller", owner.kind().to_lowercase());
     let event = Event { kind: "Warning", reason: "FailedCreate", message: &message, component: &component };
-    if let Ok(event) = event.to_object(owner, &name, context) {
+    if let Ok(event) = event.to_object(owner, &name, &context.random.uid(), context) {
         decision.propose(Txn::new().create(key, event.to_document()));
     }
 }

@@ -1,7 +1,7 @@
 //! Volume binding for pending pods.
 //!
-//! Restricts a pod to the node that holds its persistent volumes. Volumes that do not exist yet are
-//! provisioned on the node that the pod is bound to.
+//! Restricts a pod to the nodes that can mount its persistent volumes. An unbound claim gets a static
+//! volume that the chosen node can mount, or else a new one from its provisioner.
 //!
 //! Invariant: the binding compares the pod's claims, so it is stale if one of them has changed or
 //! been deleted.
@@ -18,8 +18,12 @@ use quorate_proto::kv::{key::Key, txn::Txn};
 
 use super::filter::FitError;
 use crate::{
-    controllers::persistent_volume::{claim_users, data_loss_reason, provision, storage_class},
+    controllers::persistent_volume::{
+        Provisioner, SELECTED_NODE, bind_static, claim_users, data_loss_reason, matching_volumes, provision,
+        storage_class, waits_for_consumer,
+    },
     decision::ReconcileContext,
+    object::edit::update,
 };
 
 /// The claims of one pod.
@@ -32,7 +36,23 @@ struct Claim<'a> {
     claim: &'a Stored,
     /// Whether the claim is `ReadWriteOncePod`.
     exclusive: bool,
-    volume: Result<&'a Object, &'a Object>,
+    volume: Source<'a>,
+}
+
+/// The possible volumes of a claim.
+#[derive(Debug)]
+enum Source<'a> {
+    Bound(&'a Object),
+    Unbound { class: &'a Object, candidates: Vec<&'a Stored>, provisioner: Option<Provisioner<'a>> },
+}
+
+/// The way in which a claim gets its volume on one node.
+enum Choice<'a> {
+    Bound,
+    Static(&'a Stored),
+    /// The built-in provisioner creates a volume of this class.
+    Provision(&'a Object),
+    External,
 }
 
 impl<'a> PodVolumes<'a> {
@@ -59,21 +79,56 @@ impl<'a> PodVolumes<'a> {
         self.0.iter().map(|claim| &claim.claim.key)
     }
 
-    /// Returns an error if one of the pod's volumes is on another node.
+    /// Chooses a volume for each claim, or returns a claim that has none on this node.
+    fn choose(&self, node: &Object) -> Result<Vec<Choice<'a>>, &'a Stored> {
+        let mut taken = BTreeSet::new();
+        let choices = self.0.iter().map(|Claim { claim, volume, .. }| {
+            let (class, candidates, provisioner) = match volume {
+                Source::Bound(volume) if persistent_volume::is_accessible_from(volume, node) => {
+                    return Ok(Choice::Bound);
+                }
+                Source::Bound(_) => return Err(*claim),
+                Source::Unbound { class, candidates, provisioner } => (*class, candidates, provisioner),
+            };
+            let mut accessible =
+                candidates.iter().filter(|volume| persistent_volume::is_accessible_from(&volume.object, node));
+            match (accessible.find(|volume| taken.insert(volume.key.clone())), provisioner) {
+                (Some(volume), _) => Ok(Choice::Static(volume)),
+                (None, Some(Provisioner::Builtin)) => Ok(Choice::Provision(class)),
+                (None, Some(Provisioner::External(_))) if is_allowed_topology(class, node) => Ok(Choice::External),
+                (None, _) => Err(*claim),
+            }
+        });
+        choices.collect()
+    }
+
+    /// Returns an error if a node cannot mount one of the pod's volumes.
     pub(super) fn fit_error(&self, node: &Object) -> Option<FitError> {
-        let elsewhere = |claim: &&Claim<'_>| claim.volume.is_ok_and(|volume| !persistent_volume::is_on(volume, node));
-        self.0.iter().find(elsewhere).map(|claim| FitError::VolumeNodeConflict(claim.claim.object.name().to_owned()))
+        self.choose(node).err().map(|claim| FitError::VolumeNodeConflict(claim.object.name().to_owned()))
+    }
+
+    /// Returns the transaction that requests volumes on `node` from external provisioners. The pod
+    /// is bound only after they exist. It is empty if the pod needs none.
+    pub(super) fn request_external(&self, node: &Object) -> Txn {
+        let choices = self.0.iter().zip(self.choose(node).unwrap_or_default());
+        choices.filter(|(_, choice)| matches!(choice, Choice::External)).fold(Txn::new(), |txn, (claim, _)| {
+            let mut annotated = claim.claim.object.clone();
+            annotated.set(&["metadata", "annotations", SELECTED_NODE], node.name());
+            update(txn, claim.claim, &annotated)
+        })
     }
 
     /// Adds the compares on the claims, and the provisioning of missing volumes, to a pod's
     /// binding.
     pub(super) fn bind(&self, txn: Txn, node: &Object, context: &ReconcileContext<'_>) -> Txn {
-        self.0.iter().fold(txn, |txn, Claim { claim, exclusive, volume }| match volume {
+        let choices = self.0.iter().zip(self.choose(node).unwrap_or_default());
+        choices.fold(txn, |txn, (Claim { claim, exclusive, .. }, choice)| match choice {
             // Write the claim unchanged, so that a concurrent binding of a second pod fails its
             // compare.
-            Ok(_) if *exclusive => txn.update(claim.key.clone(), claim.modified, claim.object.to_document()),
-            Ok(_) => txn.expect(claim.key.clone(), Some(claim.modified)),
-            Err(class) => provision(txn, claim, class, node, context),
+            Choice::Bound if *exclusive => txn.update(claim.key.clone(), claim.modified, claim.object.to_document()),
+            Choice::Bound | Choice::External => txn.expect(claim.key.clone(), Some(claim.modified)),
+            Choice::Static(volume) => bind_static(txn, claim, volume),
+            Choice::Provision(class) => provision(txn, claim, class, node, context),
         })
     }
 }
@@ -92,14 +147,14 @@ impl<'a> Claim<'a> {
             return Err(format!("has access mode ReadWriteOncePod and is already used by pod {}", other.name()));
         }
         let Some(volume) = object.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
-            let class = storage_class(objects, object).map_err(|reason| format!("is not bound: {reason}"))?;
-            return Ok(Self { claim, exclusive, volume: Err(&class.object) });
+            let volume = Source::unbound(objects, object).map_err(|reason| format!("is not bound: {reason}"))?;
+            return Ok(Self { claim, exclusive, volume });
         };
         let volume = objects.find(&PERSISTENTVOLUMES, None, volume).map(|volume| &volume.object);
         match volume.filter(|volume| persistent_volume::is_bound_to(volume, object)) {
             None => Err("is not bound to the volume that it names".to_owned()),
             Some(volume) => match data_loss_reason(objects, volume) {
-                None => Ok(Self { claim, exclusive, volume: Ok(volume) }),
+                None => Ok(Self { claim, exclusive, volume: Source::Bound(volume) }),
                 Some(reason) => Err(format!(
                     "is lost: {reason}; join a machine that has the data, or delete the claim and the pod to \
                          start with an empty volume"
@@ -107,4 +162,30 @@ impl<'a> Claim<'a> {
             },
         }
     }
+}
+
+impl<'a> Source<'a> {
+    fn unbound(objects: &'a Snapshot, claim: &Object) -> Result<Self, String> {
+        let class = &storage_class(objects, claim)?.object;
+        if !waits_for_consumer(class) || claim.annotation(SELECTED_NODE).is_some() {
+            return Err(format!("waiting for a volume of class `{}`", class.name()));
+        }
+        let candidates = matching_volumes(objects, claim);
+        match Provisioner::of(class, claim) {
+            Err(reason) if candidates.is_empty() => Err(reason),
+            provisioner => Ok(Self::Unbound { class, candidates, provisioner: provisioner.ok() }),
+        }
+    }
+}
+
+/// Returns whether a node is within the `allowedTopologies` of a storage class.
+fn is_allowed_topology(class: &Object, node: &Object) -> bool {
+    let terms = class.items(&["allowedTopologies"]);
+    terms.is_empty()
+        || terms.iter().any(|term| {
+            term["matchLabelExpressions"].as_array().into_iter().flatten().all(|rule| {
+                let label = rule["key"].as_str().and_then(|key| node.label(key));
+                label.is_some_and(|label| rule["values"].as_array().into_iter().flatten().any(|value| value == label))
+            })
+        })
 }

@@ -8,10 +8,11 @@
 //! revision, so a deleted controller adopts nothing.
 
 use quorate_objects::{
-    kinds::Kind,
+    kinds::{JOBS, Kind},
     meta::selector::Selector,
     object::Object,
     snapshot::{Snapshot, Stored},
+    workload::job::TRACKING,
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
@@ -72,6 +73,10 @@ fn adopt(pod: &Stored, owner: &Stored) -> Txn {
     let mut owners = adopted.items(&["metadata", "ownerReferences"]).to_vec();
     owners.push(controlled_by(&owner.object));
     adopted.set(&["metadata", "ownerReferences"], owners);
+    if JOBS.matches_key(&owner.key) {
+        // A Job counts only the pods that have this finalizer.
+        adopted.add_finalizer(TRACKING);
+    }
     update(Txn::new(), pod, &adopted).expect(owner.key.clone(), Some(owner.modified))
 }
 

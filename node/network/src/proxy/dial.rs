@@ -175,7 +175,7 @@ impl Dialler {
     async fn dial(&self, protocol: Protocol, target: &PodPort, flow: Flow) -> Result<Backend, DialError> {
         let endpoint = flow.endpoint;
         let node = &target.endpoint.node;
-        if *node == self.config.node {
+        if node.is_empty() || *node == self.config.node {
             let limit = self.config.limits.dial;
             let deadline = |_| DialError::Timeout { node: node.clone(), endpoint, limit };
             let dialled = timeout(limit, dial_pod(protocol, endpoint)).await.map_err(deadline)?;

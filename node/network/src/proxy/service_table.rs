@@ -57,10 +57,13 @@ impl ServiceTable {
         host_ports: &[HostPort],
     ) -> Self {
         let mut table = Self::default();
-        let mut on_nodes = Vec::new();
+        let (mut on_nodes, mut on_external_ips) = (Vec::new(), Vec::new());
         for service in services {
             for port in &service.ports {
                 let from_outside = table.add(config, addresses, service, port);
+                let own: Vec<_> = service.external_ips.iter().copied().filter(|ip| addresses.contains(ip)).collect();
+                on_external_ips
+                    .extend(from_outside.clone().filter(|_| !own.is_empty()).map(|entry| (own, port, entry)));
                 on_nodes.extend(from_outside.filter(|_| port.on_nodes).map(|entry| (port, entry)));
             }
         }
@@ -79,6 +82,14 @@ impl ServiceTable {
             table.claim(addresses, (port.protocol, port.port), &entry, "service");
         }
         behind.into_iter().for_each(|port| table.add_host_port(addresses, port));
+        for (mut own, port, entry) in on_external_ips {
+            // A `LoadBalancer` Service may already have the port.
+            own.retain(|ip| {
+                let listen = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(*ip, port.port) };
+                !table.ports.get(&listen).is_some_and(|owner| Arc::ptr_eq(owner, &entry))
+            });
+            table.claim(&own, (port.protocol, port.port), &entry, "service");
+        }
         table
     }
 
@@ -145,6 +156,9 @@ impl ServiceTable {
         // With a `Local` traffic policy, only this node's endpoints are used.
         let entry = |local_only: bool| {
             let open = port.endpoints.iter().filter(|end| !local_only || end.endpoint.node == config.node).cloned();
+            // An endpoint in the service range would make the proxy connect to itself.
+            let open = open
+                .filter(|end| !end.endpoint.node.is_empty() || !config.service_range.contains(&end.endpoint.address));
             // A terminating pod gets no new connections, even with `publishNotReadyAddresses`.
             let open = open.map(|mut end| {
                 end.endpoint.ready |= service.publish_not_ready && !end.endpoint.terminating;

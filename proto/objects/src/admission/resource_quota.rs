@@ -15,9 +15,10 @@ use crate::{
 };
 
 /// Resources that a quota may also name without the `count/` prefix.
-const LEGACY_COUNT_NAMES: [&str; 7] = [
+const LEGACY_COUNT_NAMES: [&str; 8] = [
     "configmaps",
     "persistentvolumeclaims",
+    "replicationcontrollers",
     "resourcequotas",
     "secrets",
     "services",
@@ -146,6 +147,10 @@ fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceLi
             .get("storage")
             .unwrap_or_default();
         amounts.add("requests.storage", requested);
+        if let Some(class) = object.text(&["spec", "storageClassName"]) {
+            amounts.add(&format!("{class}{STORAGE_CLASS_INFIX}requests.storage"), requested);
+            amounts.add(&format!("{class}{STORAGE_CLASS_INFIX}persistentvolumeclaims"), 1);
+        }
     }
     amounts.0.retain(|name, _| hard.0.contains_key(name));
     amounts
@@ -158,18 +163,26 @@ fn count_resource_name(kind: &Kind) -> String {
 
 /// Returns whether any resource in `hard` applies to `kind`.
 fn applies_to(hard: &ResourceList, kind: &Kind) -> bool {
-    let storage = kind == &PERSISTENTVOLUMECLAIMS && hard.0.contains_key("requests.storage");
+    let storage = kind == &PERSISTENTVOLUMECLAIMS && hard.0.keys().any(|name| is_storage(name));
     let own = |name: &String| *name == count_resource_name(kind) || name.split('.').next() == Some(&*kind.plural);
     storage || hard.0.keys().any(|name| own(name) || kind == &PODS && is_compute(name))
 }
 
-/// Infix of per-storage-class resource names. Claims are counted regardless of their class.
+/// Infix of per-storage-class resource names.
 const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
+
+/// Returns whether `name` limits the size of claims, or the claims of one storage class.
+fn is_storage(name: &str) -> bool {
+    let of_class = name.split_once(STORAGE_CLASS_INFIX).map(|(_, resource)| resource);
+    name == "requests.storage" || matches!(of_class, Some("requests.storage" | "persistentvolumeclaims"))
+}
 
 /// Returns whether `name` is a compute resource that pods request.
 fn is_compute(name: &str) -> bool {
     let extended = name.contains('/') && !name.starts_with("count/") && !name.contains(STORAGE_CLASS_INFIX);
-    extended || matches!(base_resource(name), "cpu" | "memory" | "ephemeral-storage")
+    extended
+        || base_resource(name).starts_with("hugepages-")
+        || matches!(base_resource(name), "cpu" | "memory" | "ephemeral-storage")
 }
 
 /// Strips the `requests.` or `limits.` prefix from a resource name.
@@ -181,7 +194,8 @@ fn base_resource(name: &str) -> &str {
 #[must_use]
 pub fn is_quota_resource(name: &str) -> bool {
     is_compute(name)
-        || ["pods", "requests.storage"].contains(&name)
+        || name == "pods"
+        || is_storage(name)
         || LEGACY_COUNT_NAMES.contains(&name)
         || Registry::builtin().namespaced().any(|kind| count_resource_name(kind) == name)
         // A quota may be created before the CustomResourceDefinition whose objects it counts.
@@ -211,19 +225,48 @@ fn unspecified_resource(hard: &ResourceList, kind: &Kind, pod: &Object) -> Optio
 
 /// Returns whether a quota applies to an object. A scoped quota applies only to matching pods.
 fn in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
-    let scopes = quota.items(&["spec", "scopes"]).iter();
-    let mut scopes = scopes.filter_map(Value::as_str).peekable();
-    if scopes.peek().is_none() {
-        return true;
+    let scopes = quota.items(&["spec", "scopes"]);
+    let expressions = quota.items(&["spec", "scopeSelector", "matchExpressions"]);
+    let selects = |expression: &Value| {
+        let value = scope_value(&expression["scopeName"], object);
+        let is_listed = || expression["values"].as_array().into_iter().flatten().any(|listed| listed.as_str() == value);
+        match expression["operator"].as_str() {
+            Some("In") => is_listed(),
+            Some("NotIn") => !is_listed(),
+            Some("DoesNotExist") => value.is_none(),
+            _ => value.is_some(),
+        }
+    };
+    scopes.is_empty() && expressions.is_empty()
+        || kind == &PODS
+            && scopes.iter().all(|scope| scope_value(scope, object).is_some())
+            && expressions.iter().all(selects)
+}
+
+/// Returns `None` if a pod is outside a scope. Only the scope `PriorityClass` has a non-empty value.
+fn scope_value<'a>(scope: &Value, pod: &'a Object) -> Option<&'a str> {
+    let has_deadline = pod.as_pod().spec().active_deadline_seconds().is_some();
+    let is_member = match scope.as_str()? {
+        "PriorityClass" => return pod.text(&["spec", "priorityClassName"]).filter(|name| !name.is_empty()),
+        "BestEffort" => is_best_effort(pod),
+        "NotBestEffort" => !is_best_effort(pod),
+        "Terminating" => has_deadline,
+        "NotTerminating" => !has_deadline,
+        "CrossNamespacePodAffinity" => pod.at(&["spec", "affinity"]).is_some_and(names_namespaces),
+        _ => false,
+    };
+    is_member.then_some("")
+}
+
+/// Returns whether any affinity term below `value` refers to other namespaces.
+fn names_namespaces(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(names_namespaces),
+        Value::Object(fields) => {
+            value["namespaceSelector"].is_object()
+                || value["namespaces"][0].is_string()
+                || fields.values().any(names_namespaces)
+        }
+        _ => false,
     }
-    let best_effort = is_best_effort(object);
-    let terminating = object.as_pod().spec().active_deadline_seconds().is_some();
-    kind == &PODS
-        && scopes.all(|scope| match scope {
-            "BestEffort" => best_effort,
-            "NotBestEffort" => !best_effort,
-            "Terminating" => terminating,
-            "NotTerminating" => !terminating,
-            _ => false,
-        })
 }

@@ -229,7 +229,8 @@ fn recognises_supported_quota_resources() {
         assert!(is_quota_resource(name), "{name}");
     }
     let of_class = "gold.storageclass.storage.k8s.io/requests.storage";
-    for name in ["pod", "count/nodes", "limits", "memroy", of_class] {
+    assert!(is_quota_resource(of_class));
+    for name in ["pod", "count/nodes", "limits", "memroy"] {
         assert!(!is_quota_resource(name), "{name}");
     }
 }

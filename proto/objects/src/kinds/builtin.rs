@@ -178,11 +178,11 @@ builtin_kinds! {
         namespaced: false, access: Full,
     }
 
-    /// Persistent volumes, provisioned when a claim is first used.
+    /// Persistent volumes, written by users or provisioned when a claim is first used.
     PERSISTENTVOLUMES {
         group: "", version: "v1", kind: "PersistentVolume",
         plural: "persistentvolumes", singular: "persistentvolume", short: ["pv"],
-        namespaced: false, access: NoCreate,
+        namespaced: false, access: Full,
     }
 
     /// Persistent volume claims.
@@ -486,9 +486,16 @@ pub const ALL: [&Kind; 10] = [
     &JOBS,
 ];
 
-/// The older API versions that are also served. See [`crate::meta::version_conversion`].
-pub static OLDER_VERSIONS: LazyLock<[Kind; 2]> = LazyLock::new(|| {
-    [Kind { version: "v1".into(), ..HORIZONTALPODAUTOSCALERS }, Kind { version: "v1beta1".into(), ..CRONJOBS }]
+/// The second API group in which Events are served.
+pub const EVENTS_GROUP: &str = "events.k8s.io";
+
+/// The API versions that are served but not stored. See [`crate::meta::version_conversion`].
+pub static OLDER_VERSIONS: LazyLock<[Kind; 3]> = LazyLock::new(|| {
+    [
+        Kind { version: "v1".into(), ..HORIZONTALPODAUTOSCALERS },
+        Kind { version: "v1beta1".into(), ..CRONJOBS },
+        Kind { group: EVENTS_GROUP.into(), ..EVENTS },
+    ]
 });
 
 /// Returns the [`ADDRESSES`] name of a node's pod CIDR, such as `10.214.1.0-24` for

@@ -63,7 +63,7 @@ fn invalid_manifests() -> Vec<(&'static str, String)> {
         ("no name", "apiVersion: v1\nkind: Pod\nmetadata:\n  namespace: shop\n".to_owned()),
         (
             "a kind that is not served",
-            "apiVersion: networking.k8s.io/v1\nkind: Ingress\nmetadata: { name: shop }\n".to_owned(),
+            "apiVersion: extensions/v1beta1\nkind: Ingress\nmetadata: { name: shop }\n".to_owned(),
         ),
         ("a terminal escape sequence", "apiVersion: v1\nkind: \"\\e[31mPod\"\nmetadata: { name: web }\n".to_owned()),
         (

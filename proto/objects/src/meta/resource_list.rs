@@ -52,7 +52,7 @@ impl ResourceList {
     }
 
     /// Computes a pod's effective `requests` or `limits`: the sum over the containers that run
-    /// concurrently, or the peak during initialisation if that is larger.
+    /// concurrently, or the peak during initialisation if that is larger, plus the overhead.
     #[must_use]
     pub fn from_pod(pod: &Object, field: &str) -> Self {
         let resources_of = |container: Container<'_>| {
@@ -74,6 +74,12 @@ impl ResourceList {
         }
         total.add_all(&sidecars);
         total.raise_to(&largest);
+        for (name, amount) in Self::from_quantities(spec.overhead()).0 {
+            // A resource without a limit stays unlimited.
+            if field == "requests" || total.get(&name).is_some() {
+                total.add(&name, amount);
+            }
+        }
         total
     }
 }

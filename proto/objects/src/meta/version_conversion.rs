@@ -1,18 +1,49 @@
 //! Conversion between older API versions and the storage version.
 //!
 //! `kubectl autoscale` up to 1.32 uses `autoscaling/v1`, and `kubectl` 1.20 creates CronJobs as
-//! `batch/v1beta1`.
+//! `batch/v1beta1`. `events.k8s.io/v1` has the core Event under other field names.
 //!
 //! Invariant: objects are stored only in the newest version. A write in an older version preserves
 //! the fields that it cannot express.
 
-use quorate_proto::kv::txn::Document;
+use quorate_proto::{clock::Timestamp, kv::txn::Document};
 use serde_json::{Map, Value, json};
 
-use crate::kinds::{HORIZONTALPODAUTOSCALERS, KINDS, Kind, OLDER_VERSIONS};
+use crate::kinds::{EVENTS_GROUP, HORIZONTALPODAUTOSCALERS, KINDS, Kind, OLDER_VERSIONS};
 
 /// The `autoscaling/v1` field for target CPU usage as a percentage of the request.
 const CPU_TARGET_FIELD: &str = "targetCPUUtilizationPercentage";
+
+/// The Event fields that differ between `events.k8s.io` and the core group, in this order.
+const EVENT_FIELDS: [(&str, &str); 7] = [
+    ("regarding", "involvedObject"),
+    ("note", "message"),
+    ("reportingController", "reportingComponent"),
+    ("deprecatedSource", "source"),
+    ("deprecatedFirstTimestamp", "firstTimestamp"),
+    ("deprecatedLastTimestamp", "lastTimestamp"),
+    ("deprecatedCount", "count"),
+];
+
+/// Converts a field selector from the API version of `kind` to the storage version.
+#[must_use]
+pub fn field_selector(kind: &Kind, selector: &str) -> String {
+    if kind.group != EVENTS_GROUP {
+        return selector.to_owned();
+    }
+    let convert = |term: &str| {
+        let renamed =
+            EVENT_FIELDS.iter().find_map(|(served, stored)| Some([*stored, term.strip_prefix(served)?].concat()));
+        renamed.unwrap_or_else(|| term.to_owned())
+    };
+    selector.split(',').map(convert).collect::<Vec<_>>().join(",")
+}
+
+fn rename(fields: &mut Map<String, Value>, from: &str, to: &str) {
+    if let Some(value) = fields.remove(from) {
+        fields.insert(to.to_owned(), value);
+    }
+}
 
 /// Returns the storage version of a kind.
 #[must_use]
@@ -40,6 +71,16 @@ pub fn to_served_version(kind: &Kind, mut object: Value) -> Value {
     }
     let Value::Object(fields) = &mut object else { return object };
     fields.insert("apiVersion".to_owned(), kind.api_version().into());
+    if kind.group == EVENTS_GROUP {
+        EVENT_FIELDS.iter().for_each(|(served, stored)| rename(fields, stored, served));
+        // Generated clients require the field, and the cluster's own events have no `eventTime`.
+        if let (None, Some(Ok(time))) = (
+            fields.get("eventTime"),
+            fields.get("deprecatedFirstTimestamp").and_then(Value::as_str).map(str::parse::<Timestamp>),
+        ) {
+            fields.insert("eventTime".to_owned(), format!("{time:.6}").into());
+        }
+    }
     if kind.kind == HORIZONTALPODAUTOSCALERS.kind {
         for (part, metrics, other, name, path) in [
             ("spec", "metrics", "behavior", CPU_TARGET_FIELD, "/resource/target/averageUtilization"),
@@ -71,6 +112,12 @@ pub fn to_storage_version(kind: &Kind, mut object: Value, live: Option<&Value>) 
     }
     let Value::Object(fields) = &mut object else { return object };
     fields.insert("apiVersion".to_owned(), storage_version(kind).api_version().into());
+    if kind.group == EVENTS_GROUP {
+        EVENT_FIELDS.iter().for_each(|(served, stored)| rename(fields, served, stored));
+        if live.is_some_and(|live| live.get("eventTime").is_none()) {
+            fields.remove("eventTime");
+        }
+    }
     if kind.kind == HORIZONTALPODAUTOSCALERS.kind {
         // Only the cluster writes the status.
         fields.remove("status");
@@ -152,6 +199,18 @@ mod tests {
     }
 
     #[test]
+    fn event_round_trips_through_the_events_group() {
+        let kind = OLDER_VERSIONS.iter().find(|kind| kind.group == EVENTS_GROUP).unwrap();
+        let stored =
+            json!({"apiVersion": "v1", "kind": "Event", "message": "m", "firstTimestamp": "2027-01-15T08:00:00Z"});
+        let served = to_served_version(kind, stored.clone());
+        assert_eq!([&served["note"], &served["eventTime"]], ["m", "2027-01-15T08:00:00.000000Z"]);
+        assert_eq!(to_storage_version(kind, served, Some(&stored)), stored);
+        assert_eq!(kind.key(None, "e"), crate::kinds::EVENTS.key(None, "e"));
+        assert_eq!(field_selector(kind, "regarding.name=a,type=Normal"), "involvedObject.name=a,type=Normal");
+    }
+
+    #[test]
     fn v1_cpu_target_is_stored_as_metric() {
         let sent = json!({
             "apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},
@@ -180,7 +239,7 @@ mod tests {
     #[test]
     fn cron_job_conversion_changes_only_api_version() {
         let job = json!({"apiVersion": "batch/v1", "kind": "CronJob", "spec": {"schedule": "@daily"}});
-        let [_, older] = &*OLDER_VERSIONS;
+        let [_, older, _] = &*OLDER_VERSIONS;
         let served = to_served_version(older, job.clone());
         assert_eq!(served["apiVersion"], "batch/v1beta1");
         assert_eq!(

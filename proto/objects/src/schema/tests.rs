@@ -278,14 +278,10 @@ fn unsupported_field_is_rejected_with_reason() {
 
 #[test]
 fn unsupported_feature_suggests_alternative() {
-    let mut claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "c"}});
-    claim["spec"]["accessModes"] = json!(["ReadWriteMany"]);
-    let refused = [errors(&pod(&json!({"containers": [], "runtimeClassName": "nvidia"}))), errors(&object(claim))];
     assert_eq!(
-        refused.concat(),
+        errors(&pod(&json!({"containers": [], "hostnameOverride": "db"}))),
         [
-            "`spec.runtimeClassName` is not supported: there is only one container runtime\n  hint: remove the field; to use GPUs, set `nvidia.com/gpu` in the container's limits",
-            "`spec.accessModes: ReadWriteMany` is not supported: a volume is a directory on one node and is not accessible from other nodes\n  hint: to share files, mount the share on every node and use `hostPath`",
+            "`spec.hostnameOverride` is not supported: the field is an alpha feature of Kubernetes\n  hint: use `hostname`"
         ]
     );
 }
@@ -424,7 +420,7 @@ fn field_list_stops_at_unsupported_fields() {
     assert_eq!(listed["spec.containers[].image"].label, SupportLevel::Honoured);
     assert_eq!(listed["spec.containers"].type_name, "[Container]");
     assert!(listed["spec.containers"].required);
-    assert_eq!(listed["spec.schedulerName"].unless, ["default-scheduler", "bin-packing-scheduler"]);
+    assert_eq!(listed["spec.os.name"].unless, ["linux"]);
     assert_eq!(listed["spec.containers[].volumeDevices"].reason, "raw block volumes are not implemented");
     assert!(!listed.contains_key("spec.containers[].volumeDevices[].name"));
     assert_eq!(listed["metadata.labels[pod-security.kubernetes.io/enforce…]"].label, SupportLevel::Refused);

@@ -1,7 +1,7 @@
 //! Job defaults, labels, selectors and finalizers, and the creation of Jobs from a CronJob.
 //!
-//! Invariant: a Job's selector matches its UID, so it never adopts the pods of another Job, even an
-//! earlier one with the same name.
+//! Invariant: a generated selector matches the Job's UID, so it never adopts the pods of another
+//! Job, even an earlier one with the same name.
 
 use serde_json::{Map, Value, json};
 
@@ -53,9 +53,10 @@ pub fn set_spec_defaults(spec: &mut Map<String, Value>) {
         spec.entry("completions").or_insert(json!(1));
     }
     let replacement = if spec.contains_key("podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" };
+    let backoff_limit = if spec.contains_key("backoffLimitPerIndex") { i32::MAX } else { 6 };
     for (field, value) in [
         ("parallelism", json!(1)),
-        ("backoffLimit", json!(6)),
+        ("backoffLimit", json!(backoff_limit)),
         ("completionMode", json!("NonIndexed")),
         ("suspend", json!(false)),
         ("podReplacementPolicy", json!(replacement)),
@@ -68,6 +69,9 @@ pub fn set_spec_defaults(spec: &mut Map<String, Value>) {
 /// Generates the selector and template labels of a Job that already has its name and UID. Existing
 /// values are preserved.
 pub fn generate_selector(job: &mut Object) {
+    if job.at(&["spec", "manualSelector"]) == Some(&Value::Bool(true)) {
+        return;
+    }
     let (name, uid) = (job.name().to_owned(), job.uid().to_owned());
     if job.at(&["spec", "selector"]).is_none() {
         job.set(&["spec", "selector"], json!({"matchLabels": {CONTROLLER_UID: uid}}));

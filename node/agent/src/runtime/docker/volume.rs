@@ -12,6 +12,7 @@
 
 pub(crate) mod disk_usage;
 pub(crate) mod fs_group;
+mod nfs;
 pub(crate) mod recursive_read_only;
 mod submounts;
 pub(crate) mod subpath;
@@ -180,6 +181,11 @@ fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf
     let path = pod.join(component(&volume.name)?);
     match &volume.source {
         VolumeSource::Host { path, kind } => return check_host_path(Path::new(path), kind),
+        VolumeSource::Local(directory) => {
+            let directory = check_host_path(Path::new(directory), "Directory")?;
+            return apply_fs_group_once(pod, volume, &directory).map(|()| directory);
+        }
+        VolumeSource::Nfs { export, options } => nfs::mount(export, options, &path)?,
         VolumeSource::Persistent { .. } => {
             return Err(io::Error::other("a persistent volume cannot be created in the pod directory"));
         }

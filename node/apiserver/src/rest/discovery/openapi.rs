@@ -118,7 +118,6 @@ mod tests {
         let text = String::from_utf8_lossy(&document);
         assert!(text.contains("/apis/apps/v1/namespaces/{namespace}/deployments/{name}"));
         assert!(text.contains(r#"{"group":"apps","kind":"Deployment","version":"v1"}"#));
-        assert!(!text.contains("/events/"), "events are read-only");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! An unsupported parameter that would change the response is rejected, not ignored.
 
+use quorate_objects::meta::version_conversion;
 use quorate_proto::{
     clock::Timestamp,
     kv::{query::ReadConsistency, txn::Revision},
@@ -132,7 +133,7 @@ pub(crate) fn selection(target: &Target, query: &Query, format: OutputFormat, re
         kind: target.kind.qualified(),
         namespace: target.namespace.clone(),
         labels: query.text("labelSelector").to_owned(),
-        fields: query.text("fieldSelector").to_owned(),
+        fields: version_conversion::field_selector(&target.kind, query.text("fieldSelector")),
         format,
         read,
     }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::kinds::{DEPLOYMENTS, EVENTS, PODS};
+use quorate_objects::kinds::{DEPLOYMENTS, PODS};
 use quorate_proto::{kv::key::Key, rpc::metrics::ContainerUsage};
 use serde_json::{Value, json};
 
@@ -94,7 +94,8 @@ fn scales_up_with_load_and_down_after_five_minutes() {
     assert_eq!(run_load(&mut cluster, 540, 2), [2, 2], "usage within the 10% tolerance must not scale");
     assert_eq!(conditions(&cluster, &key), "ReadyForNewScale ValidMetricFound DesiredWithinRange");
     assert_eq!(run_load(&mut cluster, 1400, 3), [6, 6, 6], "1400m at 250m per pod");
-    let reported = cluster.objects.list(&EVENTS).map(|event| event.object.text(&["message"]).unwrap().to_owned());
+    let reported =
+        cluster.events("SuccessfulRescale").into_iter().map(|event| event.text(&["message"]).unwrap().to_owned());
     let why = "New size: 6; reason: cpu resource utilization (percentage of request) above target";
     assert_eq!(reported.collect::<Vec<_>>(), [why]);
 

@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 use quorate_objects::kinds::CRONJOBS;
-use quorate_objects::kinds::{EVENTS, NAMESPACES, PODS};
+use quorate_objects::kinds::{NAMESPACES, PODS};
 use quorate_proto::kv::key::Key;
 use serde_json::{Value, json};
 
@@ -111,11 +111,11 @@ fn runs_only_latest_missed_time_and_warns_of_many() {
         (runs(&cluster), text(&cluster, &key, "lastScheduleTime")),
         (vec!["30000026 Running".to_owned()], "2027-01-15T08:26:00Z".into())
     );
-    assert_eq!(cluster.objects.list(&EVENTS).count(), 0);
+    assert_eq!(cluster.events("TooManyMissedTimes").len(), 0);
     sleep(&mut cluster, 3 * 60 * 60);
     cluster.advance(1);
     assert_eq!(runs(&cluster), ["30000026 Running", "30000206 Running"]);
-    let event = cluster.objects.list(&EVENTS).next().unwrap().object.clone();
+    let event = cluster.events("TooManyMissedTimes")[0];
     assert_eq!(event.text(&["reason"]), Some("TooManyMissedTimes"));
     assert!(
         event
@@ -170,7 +170,7 @@ fn future_creation_time_counts_no_missed_runs() {
     cluster.advance(199);
     assert_eq!(runs(&cluster), [""; 0]);
     cluster.advance(1);
-    assert_eq!((runs(&cluster), cluster.objects.list(&EVENTS).count()), (vec!["30000020 Running".to_owned()], 0));
+    assert_eq!((runs(&cluster), cluster.events("TooManyMissedTimes").len()), (vec!["30000020 Running".to_owned()], 0));
 }
 
 #[test]

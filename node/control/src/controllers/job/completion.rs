@@ -8,11 +8,12 @@
 
 use std::time::Duration;
 
-use quorate_objects::object::Object;
+use quorate_objects::{k8s::api::batch::v1::SuccessPolicyRule, object::Object};
 use quorate_proto::clock::Timestamp;
 
 use super::{
     failure_policy::{self, Verdict},
+    indexes::Indexes,
     pod_counts::{CompletionCounts, JobPods, has_succeeded, restarts},
     spec::Spec,
 };
@@ -24,6 +25,11 @@ pub(super) enum Outcome {
     Completed,
     BackoffLimitExceeded,
     DeadlineExceeded,
+    MaxFailedIndexesExceeded,
+    /// All indexes have finished, and some have failed.
+    FailedIndexes,
+    /// A rule of `successPolicy` is met. Holds the message.
+    SuccessPolicy(String),
     /// A pod matched a `FailJob` rule. Holds the message.
     PodFailurePolicy(String),
 }
@@ -32,11 +38,15 @@ impl Outcome {
     /// Returns the outcome that the Job's conditions already record, if any.
     pub(super) fn recorded(job: &Object) -> Option<Self> {
         if job.is_true("SuccessCriteriaMet") {
-            return Some(Self::Completed);
+            let get = |field: &str| condition_field(job, "SuccessCriteriaMet", field).unwrap_or_default();
+            let by_policy = get("reason") == "SuccessPolicy";
+            return Some(if by_policy { Self::SuccessPolicy(get("message").to_owned()) } else { Self::Completed });
         }
         let get = |field: &str| condition_field(job, "FailureTarget", field).filter(|_| job.is_true("FailureTarget"));
         Some(match get("reason")? {
             "DeadlineExceeded" => Self::DeadlineExceeded,
+            "MaxFailedIndexesExceeded" => Self::MaxFailedIndexesExceeded,
+            "FailedIndexes" => Self::FailedIndexes,
             "PodFailurePolicy" => Self::PodFailurePolicy(get("message").unwrap_or_default().to_owned()),
             _ => Self::BackoffLimitExceeded,
         })
@@ -53,7 +63,7 @@ impl Outcome {
         let mut failed = pods.uncounted.iter().map(|pod| &pod.object).filter(|pod| !has_succeeded(pod));
         let fatal = failed.find_map(|pod| match failure_policy::evaluate(&spec.rules, pod) {
             Verdict::FailsJob(message) => Some(message),
-            Verdict::Counts | Verdict::Ignored => None,
+            Verdict::Counts | Verdict::Ignored | Verdict::FailsIndex => None,
         });
         if let Some(message) = fatal {
             return Some(Self::PodFailurePolicy(message));
@@ -63,6 +73,16 @@ impl Outcome {
         }
         if time_left(job, spec, wall).is_some_and(|left| left.is_zero()) {
             return Some(Self::DeadlineExceeded);
+        }
+        let failed_indexes = tally.failed_indexes.len();
+        if spec.max_failed_indexes.is_some_and(|limit| failed_indexes > limit) {
+            return Some(Self::MaxFailedIndexesExceeded);
+        }
+        if failed_indexes > 0 && tally.finished_indexes().len() >= spec.indexes().into() {
+            return Some(Self::FailedIndexes);
+        }
+        if let Some(index) = spec.success_rules.iter().position(|rule| is_met(rule, &tally.completed)) {
+            return Some(Self::SuccessPolicy(format!("Matched rules at index {index}")));
         }
         let done = match spec.completions {
             None => tally.succeeded > 0 && pods.active.is_empty(),
@@ -74,12 +94,12 @@ impl Outcome {
     /// Returns the interim condition type and the final one, which is set after the last pod has
     /// terminated.
     pub(super) const fn conditions(&self) -> (&'static str, &'static str) {
-        match self {
-            Self::Completed => ("SuccessCriteriaMet", "Complete"),
-            Self::BackoffLimitExceeded | Self::DeadlineExceeded | Self::PodFailurePolicy(_) => {
-                ("FailureTarget", "Failed")
-            }
-        }
+        if self.is_success() { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") }
+    }
+
+    /// Returns whether the Job has succeeded.
+    pub(super) const fn is_success(&self) -> bool {
+        matches!(self, Self::Completed | Self::SuccessPolicy(_))
     }
 
     /// Returns the condition reason.
@@ -88,6 +108,9 @@ impl Outcome {
             Self::Completed => "CompletionsReached",
             Self::BackoffLimitExceeded => "BackoffLimitExceeded",
             Self::DeadlineExceeded => "DeadlineExceeded",
+            Self::MaxFailedIndexesExceeded => "MaxFailedIndexesExceeded",
+            Self::FailedIndexes => "FailedIndexes",
+            Self::SuccessPolicy(_) => "SuccessPolicy",
             Self::PodFailurePolicy(_) => "PodFailurePolicy",
         }
     }
@@ -98,7 +121,9 @@ impl Outcome {
             Self::Completed => "Reached expected number of succeeded pods",
             Self::BackoffLimitExceeded => "Job has reached the specified backoff limit",
             Self::DeadlineExceeded => "Job was active longer than specified deadline",
-            Self::PodFailurePolicy(message) => message.as_str(),
+            Self::MaxFailedIndexesExceeded => "Job has exceeded the specified maximal number of failed indexes",
+            Self::FailedIndexes => "Job has failed indexes",
+            Self::SuccessPolicy(message) | Self::PodFailurePolicy(message) => message.as_str(),
         }
     }
 }
@@ -115,6 +140,14 @@ pub(super) fn time_left(job: &Object, spec: &Spec, wall: Timestamp) -> Option<Du
     let deadline = spec.deadline.filter(|_| !spec.suspended)?;
     let started = time(job, &["status", "startTime"])?;
     Some(deadline.saturating_sub(Duration::try_from(wall.duration_since(started)).unwrap_or_default()))
+}
+
+/// Returns whether the completed indexes satisfy a rule of `successPolicy`.
+fn is_met(rule: &SuccessPolicyRule, completed: &Indexes) -> bool {
+    let listed = rule.succeeded_indexes.as_deref().map(Indexes::parse);
+    let succeeded = listed.as_ref().map_or_else(|| completed.len(), |listed| listed.overlap(completed));
+    let required = rule.succeeded_count.map(i64::from).or_else(|| listed.as_ref().map(Indexes::len));
+    required.is_some_and(|required| succeeded >= required)
 }
 
 fn restarted_too_often(spec: &Spec, pods: &JobPods<'_>) -> bool {

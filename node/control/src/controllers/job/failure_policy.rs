@@ -18,6 +18,8 @@ pub(super) enum Verdict {
     Counts,
     /// The pod is replaced without being counted.
     Ignored,
+    /// The pod's index fails without further retries.
+    FailsIndex,
     /// The Job fails. Holds the message.
     FailsJob(String),
 }
@@ -27,6 +29,7 @@ pub(super) fn evaluate(rules: &[PodFailurePolicyRule], pod: &Object) -> Verdict 
     let matching = rules.iter().enumerate().find_map(|(index, rule)| Some((index, rule, match_rule(rule, pod)?)));
     match matching {
         Some((_, rule, _)) if rule.action == "Ignore" => Verdict::Ignored,
+        Some((_, rule, _)) if rule.action == "FailIndex" => Verdict::FailsIndex,
         Some((index, rule, message)) if rule.action == "FailJob" => {
             Verdict::FailsJob(format!("{message} matching FailJob rule at index {index}"))
         }

@@ -51,6 +51,20 @@ impl Indexes {
         self.0.iter().map(|(first, last)| i64::from(*last) - i64::from(*first) + 1).sum()
     }
 
+    /// Returns the number of indexes that are in both sets.
+    pub(super) fn overlap(&self, other: &Self) -> i64 {
+        let pairs =
+            self.0.iter().flat_map(|own| other.0.iter().map(move |other| (own.0.max(other.0), own.1.min(other.1))));
+        pairs.map(|(first, last)| (i64::from(last) - i64::from(first) + 1).max(0)).sum()
+    }
+
+    /// Returns the indexes that are in either set.
+    pub(super) fn union(&self, other: &Self) -> Self {
+        let mut union = self.clone();
+        other.0.iter().for_each(|(first, last)| union.add(*first, *last));
+        union
+    }
+
     /// Returns the indexes below `end` that are not in the set, in ascending order.
     pub(super) fn missing(&self, end: u32) -> impl Iterator<Item = u32> + '_ {
         let starts = std::iter::once(0).chain(self.0.iter().map(|(_, last)| last.saturating_add(1)));

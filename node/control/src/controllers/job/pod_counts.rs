@@ -3,6 +3,8 @@
 //! Invariant: each pod is counted once. The transaction that counts it also removes its finalizer.
 //! A counted pod is never read again, so it can be deleted at any time afterwards.
 
+use std::collections::BTreeMap;
+
 use quorate_objects::{
     object::Object,
     snapshot::Stored,
@@ -15,6 +17,10 @@ use super::{
     spec::Spec,
 };
 use crate::object::edit::number;
+
+/// The Job annotation that holds [`CompletionCounts::retries`] as JSON. Counted pods can be deleted,
+/// so they cannot hold it.
+pub(super) const INDEX_FAILURES: &str = "quorate.dev/index-failures";
 
 /// The pods of one Job, by state.
 #[derive(Debug, Default)]
@@ -38,6 +44,10 @@ pub(super) struct CompletionCounts {
     pub(super) failed: i64,
     /// The completed indexes of an indexed Job.
     pub(super) completed: Indexes,
+    /// The indexes that have exceeded `backoffLimitPerIndex`.
+    pub(super) failed_indexes: Indexes,
+    /// With `backoffLimitPerIndex`, the number of failures of each index that is still retried.
+    pub(super) retries: BTreeMap<u32, i64>,
 }
 
 impl<'a> JobPods<'a> {
@@ -71,13 +81,28 @@ impl CompletionCounts {
     pub(super) fn from_status(job: &Object, spec: &Spec) -> Self {
         let count = |field: &str| number(job, &["status", field]).unwrap_or_default();
         let completed = job.text(&["status", "completedIndexes"]).filter(|_| spec.indexed).unwrap_or_default();
-        Self { succeeded: count("succeeded"), failed: count("failed"), completed: Indexes::parse(completed) }
+        Self {
+            succeeded: count("succeeded"),
+            failed: count("failed"),
+            completed: Indexes::parse(completed),
+            failed_indexes: Indexes::parse(job.text(&["status", "failedIndexes"]).unwrap_or_default()),
+            retries: job
+                .annotation(INDEX_FAILURES)
+                .and_then(|text| serde_json::from_str(text).ok())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Returns the indexes that have completed or failed for good.
+    pub(super) fn finished_indexes(&self) -> Indexes {
+        self.completed.union(&self.failed_indexes)
     }
 
     /// Counts a finished pod, unless the failure policy ignores its failure.
     pub(super) fn add(&mut self, pod: &Object, spec: &Spec) {
         let succeeded = has_succeeded(pod);
-        if !succeeded && failure_policy::evaluate(&spec.rules, pod) == Verdict::Ignored {
+        let verdict = failure_policy::evaluate(&spec.rules, pod);
+        if !succeeded && verdict == Verdict::Ignored {
             return;
         }
         if !spec.indexed {
@@ -94,6 +119,16 @@ impl CompletionCounts {
             self.succeeded = self.completed.len();
         } else {
             self.failed += 1;
+        }
+        let Some(limit) = spec.backoff_limit_per_index else { return };
+        let failures = self.retries.remove(&index).unwrap_or_default() + 1;
+        if self.completed.contains(index) || self.failed_indexes.contains(index) {
+            return;
+        }
+        if failures > limit || verdict == Verdict::FailsIndex {
+            self.failed_indexes.insert(index);
+        } else {
+            self.retries.insert(index, failures);
         }
     }
 }

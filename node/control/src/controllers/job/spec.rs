@@ -4,7 +4,10 @@
 
 use std::time::Duration;
 
-use quorate_objects::{k8s::api::batch::v1::PodFailurePolicyRule, object::Object};
+use quorate_objects::{
+    k8s::api::batch::v1::{PodFailurePolicyRule, SuccessPolicyRule},
+    object::Object,
+};
 use serde_json::Value;
 
 use crate::object::edit::{number, view};
@@ -21,6 +24,12 @@ pub(super) struct Spec {
     pub(super) indexed: bool,
     /// Number of pod failures that are tolerated.
     pub(super) backoff_limit: i64,
+    /// Number of failures that are tolerated for each index, if they are counted per index.
+    pub(super) backoff_limit_per_index: Option<i64>,
+    /// Number of failed indexes that are tolerated before the others have finished.
+    pub(super) max_failed_indexes: Option<i64>,
+    /// The rules of `successPolicy`. Any match completes the Job.
+    pub(super) success_rules: Vec<SuccessPolicyRule>,
     /// Maximum run time (`activeDeadlineSeconds`).
     pub(super) deadline: Option<Duration>,
     /// Retention period after the Job finishes (`ttlSecondsAfterFinished`).
@@ -48,6 +57,9 @@ impl Spec {
             completions: spec("completions").or_else(|| parallelism.is_none().then_some(1)),
             indexed: text("completionMode") == Some("Indexed"),
             backoff_limit: spec("backoffLimit").unwrap_or(6).max(0),
+            backoff_limit_per_index: spec("backoffLimitPerIndex"),
+            max_failed_indexes: spec("maxFailedIndexes"),
+            success_rules: view(job, &["spec", "successPolicy", "rules"]).unwrap_or_default(),
             deadline: seconds("activeDeadlineSeconds"),
             ttl: seconds("ttlSecondsAfterFinished"),
             suspended: job.at(&["spec", "suspend"]).and_then(Value::as_bool) == Some(true),

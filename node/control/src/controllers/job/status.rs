@@ -7,7 +7,11 @@ use quorate_objects::{object::Object, snapshot::Stored};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::json;
 
-use super::{completion::Outcome, pod_counts::CompletionCounts, spec::Spec};
+use super::{
+    completion::Outcome,
+    pod_counts::{CompletionCounts, INDEX_FAILURES},
+    spec::Spec,
+};
 use crate::object::edit::{Condition, set_condition, touch_condition};
 
 /// The pod counts of a Job after a decision.
@@ -41,6 +45,10 @@ pub(super) fn updated(
     if spec.indexed {
         changed.set(&["status", "completedIndexes"], tally.completed.to_string());
     }
+    if spec.backoff_limit_per_index.is_some() {
+        changed.set(&["status", "failedIndexes"], tally.failed_indexes.to_string());
+        changed.set(&["metadata", "annotations", INDEX_FAILURES], json!(tally.retries).to_string());
+    }
     match outcome {
         Some(outcome) => finish(&mut changed, outcome, counts, wall),
         None if spec.suspended => {
@@ -66,7 +74,7 @@ fn finish(job: &mut Object, outcome: &Outcome, counts: &Counts, wall: Timestamp)
         return;
     }
     set_job_condition(job, done, "True", outcome.reason(), outcome.message(), wall);
-    if *outcome == Outcome::Completed {
+    if outcome.is_success() {
         job.set(&["status", "completionTime"], rfc3339(wall));
     }
 }

@@ -1,5 +1,7 @@
 //! Job controller tests.
 
+mod per_index;
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -65,6 +67,8 @@ fn runs_one_pod_to_completion() {
     assert_eq!(done.text(&["status", "startTime"]), Some(started.as_str()));
     assert_eq!(done.text(&["status", "completionTime"]), Some("2027-01-15T08:16:45Z"));
     assert_eq!(cluster.show(), ["work n1 Succeeded"], "the finished pod is retained for inspection");
+    assert_eq!(cluster.events("Completed").len(), 1);
+    cluster.advance(3600); // The events expire.
     let revision = cluster.objects.revision();
     assert_eq!(
         (cluster.advance(3600).wake_at.is_some(), cluster.objects.revision()),

@@ -13,7 +13,11 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
-use super::{provision::claim_ref, storage_class};
+use super::{
+    matching::{Provisioner, SELECTED_NODE, is_reserved_for, matching_volumes, waits_for_consumer},
+    provision::claim_ref,
+    storage_class,
+};
 use crate::{
     decision::{Decision, ReconcileContext},
     object::edit::{Condition, set_condition, update, update_as_lock},
@@ -22,12 +26,18 @@ use crate::{
 /// The condition that explains why a claim is not bound.
 const BOUND: &str = "Bound";
 
+/// The annotations that name the external provisioner which must act on a claim.
+const PROVISIONER_ANNOTATIONS: [&str; 2] =
+    ["volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner"];
+
 /// The binding state of a claim.
 enum ClaimPhase<'a> {
     /// The claim is bound to this volume.
     Bound(&'a Object),
     /// The claim can bind to this available volume.
     Binding(&'a Stored),
+    /// The claim waits for the external provisioner with this name.
+    Provisioning(&'a str),
     /// The claim has no volume yet. Holds the condition's reason and message.
     Pending(&'static str, String),
     /// The data is permanently lost.
@@ -78,8 +88,13 @@ pub(super) fn reconcile(
         ClaimPhase::Binding(volume) => {
             let mut reserved = volume.object.clone();
             reserved.set(&["spec", "claimRef"], claim_ref(&next));
+            next.set(&["spec", "volumeName"], reserved.name());
             txn = update(txn, volume, &reserved);
             ("Pending", "Binding", format!("binding to volume {}", reserved.name()))
+        }
+        ClaimPhase::Provisioning(name) => {
+            PROVISIONER_ANNOTATIONS.into_iter().for_each(|key| next.set(&["metadata", "annotations", key], name));
+            ("Pending", "ExternalProvisioning", format!("waiting for the provisioner `{name}` to create a volume"))
         }
         ClaimPhase::Pending(reason, message) => ("Pending", reason, message),
         ClaimPhase::Lost(message) => ("Lost", "DataLost", message),
@@ -92,17 +107,7 @@ pub(super) fn reconcile(
 
 fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> ClaimPhase<'a> {
     let Some(name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
-        return match (storage_class(objects, claim), users.first()) {
-            (Err(reason), _) => ClaimPhase::Pending("NoStorageClass", reason),
-            (Ok(_), None) => ClaimPhase::Pending(
-                "WaitForFirstConsumer",
-                "waiting for first consumer to be created before binding".to_owned(),
-            ),
-            (Ok(_), Some(pod)) => {
-                let message = format!("waiting for pod {} to be scheduled", pod.name());
-                ClaimPhase::Pending("WaitForPodScheduled", message)
-            }
-        };
+        return unbound_phase(objects, claim, users);
     };
     let was_bound = matches!(claim.text(&["status", "phase"]), Some("Bound" | "Lost"));
     let Some(volume) = objects.find(&PERSISTENTVOLUMES, None, name) else {
@@ -116,7 +121,7 @@ fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> 
     if persistent_volume::is_bound_to(object, claim) {
         return data_loss_reason(objects, object).map_or(ClaimPhase::Bound(object), ClaimPhase::Lost);
     }
-    if object.at(&["spec", "claimRef"]).is_some() || object.is_terminating() {
+    if object.at(&["spec", "claimRef"]).is_some() && !is_reserved_for(object, claim) || object.is_terminating() {
         return ClaimPhase::Pending(
             "VolumeTaken",
             format!("volume {name} is bound to another claim or is being deleted"),
@@ -125,8 +130,38 @@ fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> 
     ClaimPhase::Binding(volume)
 }
 
-/// Returns a message if a volume's data is lost because its node was deleted.
+/// Returns the state of a claim that names no volume.
+fn unbound_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> ClaimPhase<'a> {
+    let class = storage_class(objects, claim).map(|class| &class.object);
+    let waits = class.as_ref().is_ok_and(|class| waits_for_consumer(class));
+    let best = matching_volumes(objects, claim).into_iter().next();
+    if let Some(volume) = best.filter(|volume| !waits || is_reserved_for(&volume.object, claim)) {
+        return ClaimPhase::Binding(volume);
+    }
+    let provisioner = match class {
+        Ok(class) => Provisioner::of(class, claim),
+        Err(reason) => return ClaimPhase::Pending("NoStorageClass", reason),
+    };
+    match (provisioner, users.first()) {
+        (Ok(Provisioner::External(name)), _) if !waits || claim.annotation(SELECTED_NODE).is_some() => {
+            ClaimPhase::Provisioning(name)
+        }
+        (Err(reason), _) if best.is_none() => ClaimPhase::Pending("FailedBinding", reason),
+        (_, None) => ClaimPhase::Pending(
+            "WaitForFirstConsumer",
+            "waiting for first consumer to be created before binding".to_owned(),
+        ),
+        (_, Some(pod)) => {
+            ClaimPhase::Pending("WaitForPodScheduled", format!("waiting for pod {} to be scheduled", pod.name()))
+        }
+    }
+}
+
+/// Returns a message if a provisioned volume's data is lost because its node was deleted.
 pub(crate) fn data_loss_reason(objects: &Snapshot, volume: &Object) -> Option<String> {
+    if !persistent_volume::is_provisioned(volume) {
+        return None;
+    }
     let node_exists = objects.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
     let node = persistent_volume::node_name(volume).unwrap_or_default();
     (!node_exists).then(|| format!("the data was on node {node}, which has been deleted"))

@@ -35,6 +35,15 @@ pub(crate) fn provision(
     }
 }
 
+/// Adds the binding of an unbound claim to a static volume to a transaction.
+pub(crate) fn bind_static(txn: Txn, claim: &Stored, volume: &Stored) -> Txn {
+    let (mut bound, mut reserved) = (claim.object.clone(), volume.object.clone());
+    reserved.set(&["spec", "claimRef"], claim_ref(&bound));
+    mark_bound(&mut bound, &reserved);
+    let txn = txn.update(volume.key.clone(), volume.modified, reserved.to_document());
+    txn.update(claim.key.clone(), claim.modified, bound.to_document())
+}
+
 /// Builds the `claimRef` that points to a claim.
 pub(super) fn claim_ref(claim: &Object) -> Value {
     json!({

@@ -23,10 +23,16 @@ use crate::{
 pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &ReconcileContext<'_>, decision: &mut Decision) {
     let mut next = volume.object.clone();
     let lost = data_loss_reason(objects, &next);
-    let claimed = next.at(&["spec", "claimRef"]).is_some();
+    let is_provisioned = persistent_volume::is_provisioned(&next);
+    // A `claimRef` without a UID only reserves the volume.
+    let claimed = next.text(&["spec", "claimRef", "uid"]).is_some_and(|uid| !uid.is_empty());
+    if !is_provisioned && !next.is_terminating() {
+        next.add_finalizer(VOLUME_IN_USE);
+    }
     let claim = bound_claim(objects, &next);
     let is_bound = claim.is_some();
-    let deletes = next.text(&["spec", "persistentVolumeReclaimPolicy"]) == Some("Delete");
+    // A static volume with the `Delete` policy is deleted by its external provisioner.
+    let deletes = is_provisioned && next.text(&["spec", "persistentVolumeReclaimPolicy"]) == Some("Delete");
     let (phase, reason) = match (&lost, claimed, is_bound) {
         (Some(_), ..) => ("Failed", Some("NodeDeleted")),
         (None, false, _) => ("Available", None),
@@ -34,7 +40,7 @@ pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &Reconcile
         (None, true, false) => ("Released", None),
     };
     next.merge(&json!({"status": {"phase": phase, "reason": reason, "message": lost}}));
-    if let Some(claim) = claim {
+    if let Some(claim) = claim.filter(|_| is_provisioned) {
         grow(&mut next, claim);
     }
     if claimed && !is_bound && deletes && !next.is_terminating() {

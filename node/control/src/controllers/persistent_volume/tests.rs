@@ -5,7 +5,7 @@ use quorate_objects::{
     persistent_volume,
 };
 use quorate_proto::kv::key::Key;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::testing::{Cluster, claim, pod, pod_with_claim};
 
@@ -232,5 +232,96 @@ fn claim_on_deleted_node_is_lost_and_not_reprovisioned() {
     assert!(claim_status(&cluster, &data).starts_with("Lost"), "a new node with the same name does not have the data");
     cluster.patch(&data, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     cluster.run();
+    assert_eq!(volume_phase(&cluster), None);
+}
+
+/// Returns a static volume of a class, restricted to one node.
+fn static_volume(name: &str, class: &str, size: &str, node: &str) -> Value {
+    let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+    json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
+        "storageClassName": class, "capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"],
+        "local": {"path": "/srv"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+        "persistentVolumeReclaimPolicy": "Delete",
+    }})
+}
+
+fn claim_of_class(name: &str, class: &str) -> Value {
+    let mut claim = claim(name);
+    claim["spec"]["storageClassName"] = class.into();
+    claim
+}
+
+fn waiting_class(provisioner: &str) -> Value {
+    json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "disk"},
+        "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"})
+}
+
+#[test]
+fn claim_binds_to_smallest_sufficient_static_volume() {
+    let mut cluster = cluster();
+    let [_, _, fitting] = [("a", "512Mi", "n1"), ("b", "9Gi", "n2"), ("c", "2Gi", "n3")]
+        .map(|(name, size, node)| cluster.apply(static_volume(name, "manual", size, node)));
+    let data = cluster.apply(claim_of_class("data", "manual"));
+    let user = cluster.apply(pod_with_claim("user", "data"));
+    cluster.run();
+    assert_eq!((claim_status(&cluster, &data), cluster.show()), ("Bound".into(), vec!["user n3 Ready".to_owned()]));
+
+    cluster.remove(&user);
+    cluster.remove(&data);
+    cluster.run();
+    let released = &cluster.get(&fitting).object;
+    assert_eq!((released.text(&["status", "phase"]), released.is_terminating()), (Some("Released"), false));
+}
+
+#[test]
+fn scheduler_binds_each_claim_to_its_own_volume_on_one_node() {
+    let mut cluster = cluster();
+    cluster.apply(waiting_class("kubernetes.io/no-provisioner"));
+    for (name, node) in [("a", "n1"), ("b", "n2"), ("c", "n2")] {
+        cluster.apply(static_volume(name, "disk", "1Gi", node));
+    }
+    let claims = ["data", "logs"].map(|name| cluster.apply(claim_of_class(name, "disk")));
+    cluster.run();
+    assert!(claim_status(&cluster, &claims[0]).starts_with("Pending waiting for first consumer"));
+    let mut user = pod("user");
+    user["spec"]["volumes"] =
+        json!(["data", "logs"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})));
+    cluster.apply(user);
+    cluster.run();
+    assert_eq!(cluster.show(), ["user n2 Ready"]);
+    assert_eq!(
+        claims.each_ref().map(|key| cluster.get(key).object.text(&["spec", "volumeName"])),
+        [Some("b"), Some("c")]
+    );
+}
+
+#[test]
+fn pod_waits_for_external_provisioner_on_selected_node() {
+    let mut cluster = cluster();
+    cluster.apply(waiting_class("example.com/disk"));
+    let data = cluster.apply(claim_of_class("data", "disk"));
+    cluster.apply(pod_with_claim("user", "data"));
+    cluster.run();
+    assert_eq!(cluster.show(), ["user - Pending"]);
+    let claim = cluster.get(&data).object.clone();
+    assert_eq!(claim.annotation("volume.kubernetes.io/storage-provisioner"), Some("example.com/disk"));
+    let node = claim.annotation(super::SELECTED_NODE).unwrap();
+
+    let mut volume = static_volume("new", "disk", "1Gi", node);
+    volume["spec"]["claimRef"] = json!({"namespace": "default", "name": "data", "uid": claim.uid()});
+    cluster.apply(volume);
+    cluster.run();
+    assert_eq!(cluster.show(), [format!("user {node} Ready")]);
+}
+
+#[test]
+fn local_class_provisions_no_shared_volume() {
+    let mut cluster = cluster();
+    let mut shared = claim("data");
+    shared["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    cluster.apply(shared);
+    let user = cluster.apply(pod_with_claim("user", "data"));
+    cluster.run();
+    assert!(unschedulable_message(&cluster, &user).ends_with("class `local` cannot share a volume between nodes"));
     assert_eq!(volume_phase(&cluster), None);
 }

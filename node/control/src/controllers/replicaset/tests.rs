@@ -180,3 +180,31 @@ fn empty_selector_is_rejected() {
     let key = cluster.apply(set);
     assert_eq!(cluster.settle().reasons[&key], "selector is empty and would match every pod");
 }
+
+#[test]
+fn replication_controller_scales_and_emits_events() {
+    let mut cluster = Cluster::with_nodes(1);
+    let mut controller = replicaset("web", 2);
+    (controller["apiVersion"], controller["kind"]) = ("v1".into(), "ReplicationController".into());
+    controller["spec"]["selector"] = controller["spec"]["selector"]["matchLabels"].clone();
+    let key = cluster.apply(controller);
+    cluster.run();
+    cluster.patch(&key, &json!({"spec": {"replicas": 1}}));
+    cluster.run();
+    assert_eq!(cluster.show(), ["web n1 Ready"]);
+    let events = cluster.objects.list(&quorate_objects::kinds::EVENTS);
+    let mut reasons: Vec<_> = events.filter_map(|event| event.object.text(&["reason"])).collect();
+    reasons.sort_unstable();
+    assert_eq!(reasons, ["Scheduled", "Scheduled", "SuccessfulCreate", "SuccessfulDelete"]);
+}
+
+#[test]
+fn pods_of_another_scheduler_wait_with_a_reason() {
+    let mut cluster = Cluster::with_nodes(1);
+    let mut set = replicaset("web", 1);
+    set["spec"]["template"]["spec"]["schedulerName"] = "volcano".into();
+    cluster.apply(set);
+    let reasons = cluster.run().reasons;
+    assert_eq!(cluster.show(), ["web - Pending"]);
+    assert_eq!(reasons[&cluster.active("web")[0].key], "waiting for the scheduler `volcano`");
+}

@@ -2,7 +2,7 @@
 
 use quorate_objects::kinds::STATEFULSETS;
 use quorate_objects::{
-    kinds::{EVENTS, NODES, PERSISTENTVOLUMECLAIMS},
+    kinds::{NODES, PERSISTENTVOLUMECLAIMS},
     persistent_volume,
 };
 use quorate_proto::{clock::rfc3339, kv::key::Key};
@@ -122,7 +122,7 @@ fn deferred_first_pod_is_not_reported_as_failure() {
     cluster.apply(large);
     cluster.run();
     assert_eq!(pod_lines(&cluster), ["web-0 n1 web:1"]);
-    assert_eq!(cluster.objects.list(&EVENTS).count(), 0);
+    assert_eq!(cluster.events("FailedCreate").len(), 0);
 }
 
 #[test]

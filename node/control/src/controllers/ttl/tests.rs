@@ -35,7 +35,8 @@ fn keeps_boot_events_with_early_timestamps() {
         let mut cluster = Cluster::with_nodes(0);
         cluster.leading_since = cluster.now;
         cluster.previous_leader = led_before.map(|leader| (leader.to_owned(), cluster.now));
-        cluster.apply(json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "lastTimestamp": "1970-01-01T00:00:20Z"}));
+        let event = cluster.apply(json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}}));
+        cluster.patch(&event, &json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:20Z"}}));
         [3599, 1].map(|seconds| {
             cluster.now = cluster.now + Duration::from_secs(seconds);
             cluster.settle();
@@ -43,4 +44,18 @@ fn keeps_boot_events_with_early_timestamps() {
         })
     };
     assert_eq!((left(None), left(Some("n1"))), ([1, 0], [0, 0]));
+}
+
+#[test]
+fn event_with_implausible_time_ages_from_its_creation() {
+    let mut cluster = Cluster::with_nodes(0);
+    for (name, time) in [("past", "2017-01-01T00:00:00Z"), ("future", "2099-01-01T00:00:00Z")] {
+        cluster.apply(json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name}, "lastTimestamp": time}));
+    }
+    let left = [3599, 1].map(|seconds| {
+        cluster.now = cluster.now + Duration::from_secs(seconds);
+        cluster.settle();
+        cluster.objects.list(&EVENTS).count()
+    });
+    assert_eq!(left, [2, 0]);
 }

@@ -1,6 +1,6 @@
 //! Preemption tests.
 
-use quorate_objects::kinds::{EVENTS, NODES, PODS};
+use quorate_objects::kinds::{NODES, PODS};
 use quorate_proto::kv::key::Key;
 use serde_json::{Value, json};
 
@@ -44,9 +44,9 @@ fn preempts_cheapest_sufficient_victims() {
     let victim = &cluster.objects.find(&PODS, Some("default"), "c").unwrap().object;
     let message = "preempted by pod default/urgent with priority 10";
     assert_eq!(victim.condition("DisruptionTarget").unwrap()["message"], message);
-    let event = cluster.objects.list(&EVENTS).next().unwrap();
-    assert_eq!(event.object.text(&["involvedObject", "name"]), Some("c"));
-    assert_eq!(event.object.text(&["message"]), Some(message));
+    let event = cluster.events("Preempted")[0];
+    assert_eq!(event.text(&["involvedObject", "name"]), Some("c"));
+    assert_eq!(event.text(&["message"]), Some(message));
 
     cluster.run();
     assert!(cluster.show().contains(&"urgent n2 Ready".to_owned()), "{:?}", cluster.show());
@@ -124,7 +124,7 @@ fn preemption_spans_transactions_and_holds_capacity() {
     let shown = cluster.show();
     assert_eq!((shown.len(), shown[0].as_str()), (40, "urgent n1 Ready"));
     assert!(shown[1..].iter().all(|pod| pod == "web - Pending"), "{shown:?}");
-    assert_eq!(cluster.objects.list(&EVENTS).count(), 40, "no replacement pod may be bound and then preempted");
+    assert_eq!(cluster.events("Preempted").len(), 40, "no replacement pod may be bound and then preempted");
 }
 
 #[test]

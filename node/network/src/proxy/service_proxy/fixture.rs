@@ -244,6 +244,7 @@ pub(crate) fn service(test: u8, protocol: Protocol, endpoints: &[PodPort]) -> Se
         namespace: "shop".into(),
         name: "web".into(),
         address: ServiceAddress::Cluster([127, 213, test, 1].into()),
+        external_ips: Vec::new(),
         ports: vec![PortEndpoints {
             name: None,
             protocol,

@@ -332,6 +332,7 @@ pub(crate) fn container_body(
             group_add: non_empty(container.groups.iter().map(ToString::to_string).collect()),
             privileged: Some(container.privileged),
             readonly_rootfs: Some(container.read_only_root),
+            runtime: container.runtime_handler.clone(),
             cap_add: non_empty(container.add_capabilities.clone()),
             cap_drop: non_empty(container.drop_capabilities.clone()),
             security_opt: non_empty(no_new_privileges.into_iter().chain(profiles).collect()),

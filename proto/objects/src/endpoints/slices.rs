@@ -1,0 +1,67 @@
+//! Endpoints from the EndpointSlices of a Service without a selector.
+//!
+//! Invariant: only a node's pod CIDR assigns an endpoint to that node. The `nodeName` in a slice is
+//! ignored, so a slice cannot make a node dial addresses on behalf of the others.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use serde_json::Value;
+
+use super::{Endpoint, PodPort, ServiceEndpoints, number, protocol};
+use crate::{
+    kinds::{ENDPOINTSLICES, NODES},
+    meta::selector::Selector,
+    object::Object,
+    snapshot::{Snapshot, Stored},
+};
+
+/// The label that links an EndpointSlice to its Service.
+pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
+
+/// Returns the EndpointSlices of a Service.
+#[must_use]
+pub fn slices_of<'a>(snapshot: &'a Snapshot, service: &Object) -> Vec<&'a Stored> {
+    let selector = Selector::from_labels([(SERVICE_NAME, service.name())]);
+    snapshot.select(&ENDPOINTSLICES, service.namespace().unwrap_or_default(), &selector)
+}
+
+/// Adds the IPv4 endpoints in the slices of `service`. Ports are matched by name and protocol.
+pub(super) fn add_endpoints(derived: &mut ServiceEndpoints, service: &Object, snapshot: &Snapshot) {
+    let (mut addresses, mut targets) = (BTreeSet::new(), BTreeSet::new());
+    for slice in slices_of(snapshot, service).into_iter().map(|stored| &stored.object) {
+        let endpoints: Vec<_> = slice.items(&["endpoints"]).iter().filter_map(|entry| parse(entry, snapshot)).collect();
+        for (index, port) in derived.ports.iter_mut().enumerate() {
+            let target = slice.items(&["ports"]).iter().find(|target| {
+                target["name"].as_str().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
+                    && protocol(target["protocol"].as_str()) == Some(port.protocol)
+            });
+            let Some(target) = target.and_then(|target| number(target["port"].as_u64())) else { continue };
+            // An endpoint can be in two slices while it moves between them.
+            let new = endpoints.iter().filter(|endpoint| targets.insert((index, endpoint.address, target)));
+            port.endpoints.extend(new.map(|endpoint| PodPort { endpoint: endpoint.clone(), port: target }));
+        }
+        derived.pods.extend(endpoints.into_iter().filter(|endpoint| addresses.insert(endpoint.address)));
+    }
+}
+
+fn parse(entry: &Value, snapshot: &Snapshot) -> Option<Endpoint> {
+    let address = entry["addresses"][0].as_str()?.parse().ok()?;
+    let mut nodes = snapshot.list(&NODES).map(|node| &node.object);
+    let node =
+        nodes.find(|node| node.as_node().spec().pod_cidr().and_then(|cidr| contains(cidr, address)) == Some(true));
+    let terminating = entry["conditions"]["terminating"] == true;
+    Some(Endpoint {
+        pod: String::new(),
+        address,
+        node: node.map(Object::name).unwrap_or_default().to_owned(),
+        ready: entry["conditions"]["ready"] != false && !terminating,
+        terminating,
+        hostname: entry["hostname"].as_str().map(str::to_owned),
+    })
+}
+
+fn contains(cidr: &str, address: Ipv4Addr) -> Option<bool> {
+    let (network, length) = cidr.split_once('/')?;
+    let common_prefix = (network.parse::<Ipv4Addr>().ok()?.to_bits() ^ address.to_bits()).leading_zeros();
+    Some(common_prefix >= length.parse().ok()?)
+}
