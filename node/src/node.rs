@@ -244,7 +244,7 @@ impl Node {
             heartbeats: Arc::clone(&heartbeats),
             clock: Arc::clone(&deps.clock),
             receiver: RequestReceiver::default(),
-            watch_limiter: WatchLimiter::default(),
+            watch_limiter: WatchLimiter::new(crate::server::watch_limit::MAX_WATCHES),
             frames: FrameCache::default(),
         };
 

@@ -10,6 +10,7 @@ pub(crate) mod apps;
 pub(crate) mod autoscaling;
 pub(crate) mod batch;
 pub(crate) mod core;
+pub(crate) mod explicit;
 pub(crate) mod pod;
 
 use quorate_objects::{kinds::Kind, object::Object, schema};

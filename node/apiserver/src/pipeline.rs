@@ -314,6 +314,7 @@ fn plan_create(
     let mut object = parse_object(&subject, without_nulls(&object.into_value()))?;
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
     strategy.set_defaults(&mut object);
+    defaults::explicit::set(kind, None, &mut object);
     defaults::canonicalize_quantities(kind, &mut object, None);
     managed_fields::track(kind, None, &mut object, context);
     strategy.prepare_for_create(&mut object);
@@ -325,6 +326,7 @@ fn plan_create(
         return Err(subject.invalid(&problems));
     }
     metadata::create(strategy, &mut object, context);
+    defaults::explicit::set_initial(kind, &mut object);
     strategy.set_identity_defaults(&mut object);
     txn = node_capacity::reserve(kind, &subject, (None, &object), snapshot, txn)?;
     txn = service_allocator::allocate(&subject, kind, None, &mut object, snapshot, context, txn)?;

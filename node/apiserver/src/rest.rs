@@ -12,6 +12,7 @@ mod conversion;
 mod discovery;
 mod encoding;
 mod handler;
+mod health;
 mod negotiation;
 mod protobuf;
 mod query;

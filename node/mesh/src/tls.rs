@@ -43,8 +43,8 @@ use crate::{
     },
 };
 
-/// ALPN identifier of HTTP/1.1 (RFC 7301).
-const HTTP: &str = "http/1.1";
+/// ALPN identifiers of HTTP/2 and HTTP/1.1 (RFC 7301), in order of preference.
+const HTTP: [&str; 2] = ["h2", "http/1.1"];
 
 /// Adapts the injected wall clock to rustls' `TimeProvider`.
 pub(crate) struct WallClock(pub(crate) Arc<dyn Clock>);
@@ -132,7 +132,7 @@ pub(crate) fn https(
         .allow_unauthenticated()
         .build()
         .map_err(|error| IdentityError::Untrusted(rustls::Error::General(error.to_string())))?;
-    Ok(TlsAcceptor::from(Arc::new(server_config(credentials, verifier, vec![HTTP.into()], clock)?)))
+    Ok(TlsAcceptor::from(Arc::new(server_config(credentials, verifier, HTTP.map(Into::into).into(), clock)?)))
 }
 
 fn server_config(

@@ -41,17 +41,22 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::server::{credential, pod_streams::PodStreams, watch_limit::WatchLimiter};
+use crate::server::{
+    credential,
+    pod_streams::PodStreams,
+    watch_limit::{MAX_HTTPS_WATCHES, WatchLimiter},
+};
 
 /// Maximum number of concurrent handshakes.
 const MAX_HANDSHAKES: usize = 256;
 /// Timeout for one handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of user connections.
-const MAX_CONNECTIONS: usize = 1024;
-/// Maximum connections per address. With HTTP/1.1 each watch uses one. The watch limit is lower,
-/// which leaves connections for other requests.
-const MAX_CONNECTIONS_PER_ADDRESS: usize = 256;
+/// Maximum connections with a client certificate per address. With HTTP/1.1 each watch uses one.
+/// The watch limit is lower, which leaves connections for other requests.
+const MAX_CONNECTIONS_PER_ADDRESS: usize = MAX_HTTPS_WATCHES + 256;
+/// Maximum connections without a client certificate per address. Pods use these, and so can
+/// anonymous clients.
+const MAX_UNCERTIFIED_PER_ADDRESS: usize = 2048;
 /// TCP keepalive idle time and probe interval.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after a failed `accept`. Without a free file descriptor it would fail again immediately.
@@ -114,9 +119,19 @@ impl HttpsServer {
         clock: Arc<dyn Clock>,
         random: Arc<dyn Random>,
     ) -> Self {
-        let limiter = || FairShareLimiter::new(MAX_CONNECTIONS).with_max_per_address(MAX_CONNECTIONS_PER_ADDRESS);
-        let (connections, uncertified) = (limiter(), limiter());
-        Self { https, pods, clock, random, watching: WatchLimiter::default(), connections, uncertified, services }
+        // A fair-share limiter gives one address at most half of its permits.
+        let [connections, uncertified] =
+            [MAX_CONNECTIONS_PER_ADDRESS, MAX_UNCERTIFIED_PER_ADDRESS].map(|share| FairShareLimiter::new(2 * share));
+        Self {
+            https,
+            pods,
+            clock,
+            random,
+            watching: WatchLimiter::new(MAX_HTTPS_WATCHES),
+            connections,
+            uncertified,
+            services,
+        }
     }
 
     /// Serves connections until the token is cancelled.
@@ -295,7 +310,7 @@ mod tests {
     #[tokio::test]
     async fn watch_limit_is_shared_by_connections_of_an_address() {
         let alone = SingleNode::start().await;
-        let (pods, watching) = (alone.node.services.pods.clone(), WatchLimiter::default());
+        let (pods, watching) = (alone.node.services.pods.clone(), WatchLimiter::new(MAX_WATCHES));
         let connection = || {
             let client = ([10, 0, 0, 1], 0).into();
             ConnectionBackend { pods: pods.clone(), watching: watching.clone(), client }

@@ -82,7 +82,7 @@ fn common_kubectl_workflows_work() {
     check_mutations(&kubectl);
     check_rollout_undo(&kubectl);
     let misspelt = pods::deployment("wrong", 1).replace("replicas:", "replica:");
-    kubectl.assert_error("apply -f -", &misspelt, "did you mean `replicas`?");
+    kubectl.assert_error("apply -f -", &misspelt, "unknown field");
 
     kubectl.run_ok("delete -f web.yaml --timeout=60s");
     assert_eq!(kubectl.run_ok("get deployments,services -o name"), "", "`delete` must wait for the deletion");

@@ -113,7 +113,13 @@ fn apply_strategic_patch(subject: &ErrorSubject, kind: &Kind, patch: &Value, liv
     Ok(strategic(kind, patch, live))
 }
 
-fn apply_json_patch(subject: &ErrorSubject, _: &Kind, patch: &Value, live: &Value) -> Result<Value, ApiError> {
+/// Applies a JSON patch within the limits on operations, copies and nesting.
+pub(crate) fn apply_json_patch(
+    subject: &ErrorSubject,
+    _: &Kind,
+    patch: &Value,
+    live: &Value,
+) -> Result<Value, ApiError> {
     let operations = Vec::<PatchOperation>::deserialize(patch).map_err(|error| {
         subject.error(Reason::BadRequest, format!("invalid JSON patch (RFC 6902): {}", truncate(&error.to_string())))
     })?;

@@ -110,7 +110,7 @@ fn server_managed_fields_are_stripped_from_input() {
     assert_ne!(stored.uid(), "mine");
     assert_eq!((stored.generation(), stored.text(&["status", "phase"])), (1, Some("Pending")));
 
-    let plan = world.patch("pod", "p", &json!({"status": {"phase": "Failed"}, "metadata": {"uid": "mine"}})).unwrap();
+    let plan = world.patch("pod", "p", &json!({"status": {"phase": "Failed"}, "metadata": {"generation": 9}})).unwrap();
     assert_eq!(plan.change, ChangeKind::Unchanged);
     assert_eq!(plan.warnings, ["`status` is managed by the cluster and was ignored"]);
 }

@@ -40,6 +40,7 @@ pub(crate) fn plan(
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
     strategy.prepare_for_update(&stored.object, &mut next);
     strategy.set_defaults(&mut next);
+    defaults::explicit::set(kind, Some(&stored.object), &mut next);
     strategy.set_identity_defaults(&mut next);
     service_allocator::preserve_allocations(kind, &stored.object, &mut next);
     // Default the stored object before comparing. It may predate a default or have bypassed this
@@ -48,7 +49,13 @@ pub(crate) fn plan(
     strategy.set_defaults(&mut known);
     defaults::canonicalize_quantities(kind, &mut next, Some(&known));
     managed_fields::track(kind, Some(&known), &mut next, context);
+    let is_no_op = || managed_fields::have_same_content(&known, &next);
     if let Some(expected_version) = expected_version.filter(|expected_version| *expected_version != stored.modified) {
+        // The CLI may resubmit an exported manifest. For Kubernetes clients the revision is a lock:
+        // of two that increment a counter to the same value, one must fail.
+        if context.options.field_validation.is_none() && is_no_op() {
+            return Ok(WritePlan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));
+        }
         let because = format!(
             "the object has been modified since revision {expected_version}: it is now at revision {}",
             stored.modified
@@ -56,7 +63,7 @@ pub(crate) fn plan(
         let error = subject
             .error(Reason::Conflict, because)
             .hint("apply your changes to the latest version and try again, or omit `metadata.resourceVersion`");
-        return Err(StatusError { may_be_retry: managed_fields::have_same_content(&known, &next), ..error.into() });
+        return Err(StatusError { may_be_retry: is_no_op(), ..error.into() });
     }
     if next == known {
         return Ok(WritePlan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));

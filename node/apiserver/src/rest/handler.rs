@@ -142,6 +142,7 @@ impl RestHandler {
             Some(Route::NonResource(page)) if method == Method::GET => {
                 return Ok(discovery::page(page, header(ACCEPT), registry.kinds()));
             }
+            Some(Route::Readiness) => return Ok(self.readiness().await),
             Some(Route::Metrics(target)) if method == Method::GET => {
                 let usage = self.usage(&target, &query).await;
                 return usage
@@ -201,7 +202,8 @@ impl RestHandler {
         done.map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()))
     }
 
-    async fn read(&self, target: &Target, query: &Query, form: ResponseFormat) -> Result<Reply, HttpError> {
+    /// Handles a GET request.
+    pub(crate) async fn read(&self, target: &Target, query: &Query, form: ResponseFormat) -> Result<Reply, HttpError> {
         let kind = &target.kind;
         match parse_get(target, query, form)? {
             GetRequest::One(object, read) => {

@@ -16,6 +16,8 @@ use crate::rest::resources::{VIRTUAL_RESOURCES, VirtualResource};
 pub(crate) enum Route<'a> {
     /// A non-resource endpoint, such as discovery or health.
     NonResource(NonResourcePath<'a>),
+    /// `/readyz`
+    Readiness,
     /// Stored objects.
     Objects(Target),
     /// Resource metrics of pods or nodes.
@@ -29,7 +31,7 @@ pub(crate) enum Route<'a> {
 pub(crate) enum NonResourcePath<'a> {
     /// `/version`
     Version,
-    /// `/healthz`, `/livez`, `/readyz`
+    /// `/healthz`, `/livez`
     Health,
     /// `/api`: the core group.
     Core,
@@ -130,7 +132,8 @@ pub(crate) fn find<'a>(path: &str, registry: &'a Registry) -> Option<Route<'a>> 
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     let page = match parts.as_slice() {
         ["version"] => NonResourcePath::Version,
-        ["healthz" | "livez" | "readyz"] | ["healthz" | "livez" | "readyz", "ping"] => NonResourcePath::Health,
+        ["readyz"] => return Some(Route::Readiness),
+        ["healthz" | "livez"] | ["healthz" | "livez" | "readyz", "ping"] => NonResourcePath::Health,
         ["api"] => NonResourcePath::Core,
         ["apis"] => NonResourcePath::Groups,
         ["apis", group] => NonResourcePath::Group(groups(registry).remove_entry(*group)?.0),

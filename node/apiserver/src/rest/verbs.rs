@@ -6,4 +6,5 @@ pub(crate) mod get;
 pub(crate) mod list;
 pub(crate) mod mutate;
 pub(crate) mod pagination;
+mod scale_patch;
 pub(crate) mod watch;

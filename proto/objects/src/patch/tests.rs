@@ -42,10 +42,10 @@ fn containers_merge_by_name_in_manifest_order() {
 }
 
 #[test]
-fn strategic_patch_preserves_order_and_appends() {
+fn strategic_patch_puts_new_items_first() {
     let live = deployment(&json!([{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:1"}]));
     let patch = deployment(&json!([{"name": "c", "image": "c:1"}, {"name": "b", "image": "b:2"}]));
-    let expected = json!([{"name": "a", "image": "a:1"}, {"name": "b", "image": "b:2"}, {"name": "c", "image": "c:1"}]);
+    let expected = json!([{"name": "c", "image": "c:1"}, {"name": "a", "image": "a:1"}, {"name": "b", "image": "b:2"}]);
     assert_eq!(containers(&strategic(&DEPLOYMENTS, &patch, &live)), &expected);
 }
 

@@ -109,7 +109,10 @@ fn empty_strings_and_zeros_are_defaulted() {
     assert_eq!(container["imagePullPolicy"], "IfNotPresent");
     let probe = &container["livenessProbe"];
     assert_eq!((&probe["periodSeconds"], &probe["timeoutSeconds"]), (&json!(10), &json!(5)));
-    assert_eq!((&probe["httpGet"]["path"], container.get("terminationMessagePath")), (&json!("/"), None));
+    assert_eq!(
+        (&probe["httpGet"]["path"], &container["terminationMessagePath"]),
+        (&json!("/"), &json!("/dev/termination-log"))
+    );
     assert_eq!(container["ports"], json!([{"containerPort": 80, "protocol": "TCP"}]));
     assert_eq!(world.apply(&manifest).unwrap().change, ChangeKind::Unchanged);
 

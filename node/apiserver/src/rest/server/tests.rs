@@ -1,3 +1,5 @@
+mod differential;
+mod transport;
 mod writes;
 
 use std::sync::Mutex;
@@ -49,6 +51,17 @@ impl FakeBackend {
         cluster.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "uid": "shop"}}));
         let store = MemoryStore::new(cluster.snapshot);
         Arc::new(Self { requests: Mutex::default(), responder: Box::new(responses), store, random: Arc::default() })
+    }
+
+    /// Creates a backend that passes every request to the real handlers.
+    fn real() -> Arc<Self> {
+        let store = Arc::clone(&Self::new(|_, _| respond(Vec::new())).store);
+        let api = testing::api(&store);
+        let responder = Box::new(move |_, request: &Request| match request {
+            Request::Write(_) => respond(Vec::new()),
+            request => api.handle(testing::user(), request.clone()),
+        });
+        Arc::new(Self { requests: Mutex::default(), responder, store, random: Arc::default() })
     }
 
     fn requests(&self) -> Vec<Request> {
@@ -114,6 +127,20 @@ async fn send(
     headers: &[(&str, &str)],
     body: &Value,
 ) -> (u16, String, Value) {
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let (head, text) = exchange(node, method, path, headers, body).await;
+    let warnings: Vec<_> = head.headers.get_all(header::WARNING).iter().map(|text| text.to_str().unwrap()).collect();
+    (head.status.as_u16(), warnings.join("\n"), serde_json::from_slice(&text).unwrap_or_default())
+}
+
+/// Sends one request and returns the head and the body of the response.
+async fn exchange(
+    node: &Arc<FakeBackend>,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: String,
+) -> (hyper::http::response::Parts, Bytes) {
     let (connection, _shutdown) = connect(node);
     let (mut sender, connection) = client::handshake(TokioIo::new(connection)).await.unwrap();
     TaskTracker::new().spawn(connection);
@@ -121,13 +148,9 @@ async fn send(
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let body = if body.is_null() { String::new() } else { body.to_string() };
     let response = sender.send_request(request.body(Full::new(Bytes::from(body))).unwrap()).await.unwrap();
-    let warnings: Vec<_> =
-        response.headers().get_all(header::WARNING).iter().map(|text| text.to_str().unwrap()).collect();
-    let (code, warnings) = (response.status().as_u16(), warnings.join("\n"));
-    let text = response.into_body().collect().await.unwrap().to_bytes();
-    (code, warnings, serde_json::from_slice(&text).unwrap_or_default())
+    let (head, body) = response.into_parts();
+    (head, body.collect().await.unwrap().to_bytes())
 }
 
 fn pod() -> Value {

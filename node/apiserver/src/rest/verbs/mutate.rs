@@ -116,6 +116,10 @@ impl RestHandler {
         query: &Query,
         body: &[u8],
     ) -> Result<Reply, HttpError> {
+        if let Mutation::Scale { .. } = mutation {
+            let scale = self.requested_scale(target, body).await?;
+            return self.execute(mutation, target, query, scale.to_string().as_bytes()).await;
+        }
         let warnings = self.check_duplicate_fields(mutation, target, query.field_validation()?, body)?;
         Ok(response::with_warnings(self.execute(mutation, target, query, body).await?, &warnings))
     }

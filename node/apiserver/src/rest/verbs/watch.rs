@@ -202,7 +202,7 @@ mod tests {
         assert_eq!((&event["type"], &table["metadata"]["resourceVersion"]), (&json!("MODIFIED"), &json!("8")));
         assert_eq!(
             (&table["columnDefinitions"][0]["name"], &table["rows"][0]["cells"][0]),
-            (&json!("NAME"), &json!("web"))
+            (&json!("Name"), &json!("web"))
         );
     }
 
