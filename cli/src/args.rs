@@ -18,6 +18,7 @@ mod rollout;
 mod service;
 mod streaming;
 mod top;
+mod user;
 mod values;
 mod wait;
 
@@ -48,6 +49,7 @@ pub(crate) use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
 pub(crate) use self::service::{Daemon, FlagValues, Init, Reset, WithExplicit};
 pub(crate) use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward};
 pub(crate) use self::top::{SortResource, Top, TopNodes, TopPods};
+pub(crate) use self::user::{AddUser, CredentialFormat, User};
 use self::values::{dry_run, duration, endpoint, field, host_port, output, time, voters};
 pub(crate) use self::wait::{Wait, WaitCondition};
 
@@ -114,6 +116,9 @@ pub(crate) enum Verb {
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(Token),
+    /// Add, list and revoke users
+    #[command(subcommand)]
+    User(User),
     /// Create or update objects from manifests
     Apply(Apply),
     /// Create objects that do not exist yet; with `generateName`, create a new one each time
@@ -240,6 +245,9 @@ pub(crate) struct Node {
     /// Advertise this address to other nodes instead of this machine's addresses; may be repeated
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) advertise: Vec<SocketAddr>,
+    /// Add this DNS name or IP address to the HTTPS certificate; may be repeated
+    #[arg(long, value_name = "NAME", value_parser = user::tls_name)]
+    pub(crate) tls_san: Vec<String>,
     /// Try this HOST:PORT if no node is found at its last known address; may be repeated
     #[arg(long, value_name = "NODE", value_parser = host_port)]
     pub(crate) peer: Vec<String>,

@@ -57,6 +57,7 @@ mod node_shutdown;
 mod oom_score;
 pub mod rlimit;
 mod run;
+mod serving_certificate;
 pub mod setup;
 mod shutdown;
 mod start;
@@ -93,6 +94,8 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// The addresses to advertise to other nodes. If empty, this machine's addresses are used.
     pub advertise: Vec<SocketAddr>,
+    /// Additional DNS names and IP addresses for the HTTPS serving certificate.
+    pub tls_names: Vec<String>,
     /// Additional `host:port` addresses to try when peers are not at their last known addresses.
     pub peers: Vec<String>,
     /// The node name. Defaults to the host name.

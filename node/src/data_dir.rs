@@ -10,6 +10,7 @@
 //! restoring/      exists while a backup is restored into this directory (backup.rs)
 //! store/          the Raft log and state (quorate-raft)
 //! pods/           volumes (quorate-agent)
+//! audit/          the audit log of the requests that this node served
 //! seccomp/        seccomp profiles for containers, provided by the operator
 //! fenced.json     while the store is corrupt: the cause, and the request for a new node ID;
 //!                 permanent if the cluster was recovered without this node

@@ -10,6 +10,7 @@ mod autoscaler_metrics;
 pub(crate) mod heartbeats;
 pub(crate) mod pending_reasons;
 mod rebalance;
+mod token_secrets;
 pub mod voters;
 
 use std::{sync::Arc, time::Duration};
@@ -78,6 +79,8 @@ pub(crate) struct LeaderTasks {
     pub metrics: MetricsReader,
     /// The reasons why objects are pending.
     pub reasons: Arc<PendingReasons>,
+    /// Signs the tokens in Secrets.
+    pub token_key: Arc<dyn quorate_objects::identity::token::TokenKey>,
     /// Plans the voter set.
     pub planner: VoterPlanner,
     /// Whether to check every incremental pass against a full one.
@@ -103,6 +106,7 @@ impl LeaderTasks {
             task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, end.clone()));
             task::spawn(&tasks, "scheduler", self.clone().run_scheduler(end.clone()));
             task::spawn(&tasks, "rebalance", rebalance::run(self.clone(), end.clone()));
+            task::spawn(&tasks, "token_secrets", token_secrets::run(self.clone(), end.clone()));
             task::spawn(&tasks, "voters", self.planner.clone().run(end.clone()));
             tasks.close();
             let lost = wait_for_role(&mut status, false, &shutdown).await;

@@ -14,7 +14,7 @@ use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, Reporter, R
 use quorate_apiserver::{Api, ApiSettings, Caller};
 use quorate_dns::{Responder, Settings as DnsSettings};
 use quorate_network::proxy::{Proxy, kernel::redirect::PodNetwork};
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{identity::api_service_address, snapshot::Snapshot};
 use quorate_proto::{
     clock::Clock, error::chain, ids::NodeId, kv::txn::Revision, random::Random, rpc::cluster_status::MemberState,
 };
@@ -40,7 +40,7 @@ use crate::{
         service_sync::ServiceSync,
         status_reporter::{self, ApiReporter},
     },
-    membership::{cluster_secrets::SecretSealer, member_state, registration},
+    membership::{cluster_secrets::SecretSealer, member_state, registration, token_key::ClusterTokenKey},
     metrics::MetricsReader,
     peer::{PeerTransport, local_addresses},
     reconcile_loop::Trigger,
@@ -215,6 +215,7 @@ impl Node {
             trigger,
             metrics,
             reasons,
+            token_key: Arc::new(ClusterTokenKey::new(sealer.clone(), snapshots.clone())),
             planner,
             verify_incremental: deps.verify_incremental,
             clock: Arc::clone(&deps.clock),
@@ -317,7 +318,10 @@ impl NodeDeps {
         let config = quorate_network::proxy::Config {
             node: self.local.name.clone(),
             service_range: self.settings.service_range,
-            reserved: vec![std::net::SocketAddrV4::new(self.settings.dns_address(), 53)],
+            reserved: vec![
+                std::net::SocketAddrV4::new(self.settings.dns_address(), 53),
+                api_service_address(self.settings.service_range.network()),
+            ],
             limits: quorate_network::proxy::Limits::default(),
         };
         let tunnel = crate::peer::proxy_tunnel::LinkTunnel::new(Arc::clone(&self.links), snapshots.clone());
@@ -376,6 +380,7 @@ impl AgentTask {
             reporter: Arc::clone(&self.reporter),
             withdrawal: self.withdrawal,
             peers: self.peers,
+            token_key: Arc::new(ClusterTokenKey::new(deps.sealer.clone(), snapshots.clone())),
             presence: self.presence,
             verify_incremental: deps.verify_incremental,
             clock: Arc::clone(&deps.clock),

@@ -6,6 +6,8 @@
 //! Invariant: a malformed or unauthorized stream gets one error response, if its caller can read
 //! one, and is closed. It never affects another stream.
 
+pub(crate) mod api_service;
+pub(crate) mod audit_log;
 pub(crate) mod https;
 pub(crate) mod memory_limit;
 pub(crate) mod pod_streams;

@@ -8,6 +8,7 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
 use quorate_mesh::{IdentityError, PrivateKey, UserIdentity};
 use quorate_proto::{
     clock::Timestamp,
@@ -57,8 +58,20 @@ pub(crate) async fn issue_new(client: &Client, wall: Timestamp) -> Result<UserId
 }
 
 async fn certify(client: &Client, key: PrivateKey, wall: Timestamp) -> Result<UserIdentity, ApiError> {
-    let signing_request = key.signing_request().map_err(|error| issue_error(&error))?;
-    let request = Request::Certify { signing_request };
+    request_certificate(client, key, |signing_request| Request::Certify { signing_request }, wall).await
+}
+
+/// Requests a certificate for `key`. `request` wraps the signing request.
+///
+/// # Errors
+/// Fails if no node signs it.
+pub(crate) async fn request_certificate(
+    client: &Client,
+    key: PrivateKey,
+    request: impl FnOnce(Bytes) -> Request,
+    wall: Timestamp,
+) -> Result<UserIdentity, ApiError> {
+    let request = request(key.signing_request().map_err(|error| issue_error(&error))?);
     match client.request(request.clone()).await? {
         Response::Certified { leaf, authority } => {
             UserIdentity::assemble(key, leaf, vec![authority], wall).map_err(|error| issue_error(&error))
@@ -67,7 +80,7 @@ async fn certify(client: &Client, key: PrivateKey, wall: Timestamp) -> Result<Us
     }
 }
 
-fn issue_error(error: &IdentityError) -> ApiError {
+pub(crate) fn issue_error(error: &IdentityError) -> ApiError {
     ApiError::new(Reason::Internal, "failed to issue a certificate", chain(error))
         .hint("compare the clocks of this machine and the node with `date -u`")
 }

@@ -115,7 +115,7 @@ fn is_local_address(endpoint: &str) -> bool {
 
 /// Renders the kubeconfig. The first node's context takes the Quorate context's name and is the
 /// current one.
-fn kubeconfig(name: &str, nodes: &[&str], namespace: Option<&str>, user: &UserIdentity) -> String {
+pub(super) fn kubeconfig(name: &str, nodes: &[&str], namespace: Option<&str>, user: &UserIdentity) -> String {
     // JSON strings are valid YAML.
     let quoted = |text: &str| Value::from(text).to_string();
     let [key, certificate, authorities] = user.to_pem_parts().map(|part| BASE64.encode(part.as_bytes()));
@@ -139,7 +139,7 @@ fn kubeconfig(name: &str, nodes: &[&str], namespace: Option<&str>, user: &UserId
 
 /// Removes group and other permissions from `output` if it is a regular file. Shell redirection
 /// usually creates world-readable files.
-fn restrict_to_owner(output: &impl AsFd) -> io::Result<()> {
+pub(super) fn restrict_to_owner(output: &impl AsFd) -> io::Result<()> {
     let file = File::from(output.as_fd().try_clone_to_owned()?);
     let metadata = file.metadata()?;
     let mode = metadata.permissions().mode();

@@ -108,6 +108,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         data: node.data_dir,
         listen: node.listen,
         advertise: node.advertise,
+        tls_names: node.tls_san,
         peers: node.peer,
         name: node.name,
         engine,

@@ -99,6 +99,8 @@ pub struct AgentDependencies {
     pub withdrawal: Arc<dyn EndpointDrain>,
     /// Other nodes, as a source of images that no registry provides.
     pub peers: Arc<dyn ImagePeers>,
+    /// Signs the service account tokens of pods.
+    pub token_key: Arc<dyn quorate_objects::identity::token::TokenKey>,
     /// Publishes the local pods' addresses and readiness to the rest of this node.
     pub presence: watch::Sender<Vec<LocalEndpoint>>,
     /// The time source.
@@ -121,6 +123,7 @@ impl Agent {
             reporter,
             withdrawal,
             peers,
+            token_key,
             presence: local_endpoints,
             clock,
             random,
@@ -174,7 +177,12 @@ impl Agent {
         tasks.spawn(inventory.run(Arc::clone(&runtime), shutdown.clone()));
         tasks.spawn(node_pressure::run(Arc::clone(&runtime), Arc::clone(&clock), pressure, samples, shutdown.clone()));
         tasks.spawn(sync::watch_runtime_events(Arc::clone(&runtime), Arc::clone(&changed), shutdown.clone()));
-        let executor = ActionExecutor::new(runtime, images, withdrawal, messages, config.parallel_starts);
+        let tokens = crate::volume::token::TokenIssuer {
+            key: token_key,
+            clock: Arc::clone(&clock),
+            random: Arc::clone(&random),
+        };
+        let executor = ActionExecutor::new(runtime, images, tokens, withdrawal, messages, config.parallel_starts);
         let now = clock.now();
         let sync_loop = SyncLoop {
             config,

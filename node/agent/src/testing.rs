@@ -272,6 +272,7 @@ impl ImagePeers for Arc<FakeStore> {
 
 /// A running agent. Dropping it stops the agent and leaves its containers running.
 pub(crate) struct RunningAgent {
+    pub(crate) token_key: Arc<CountingKey>,
     pub(crate) agent: Agent,
     /// The local endpoints that the agent publishes.
     pub(crate) local_endpoints: watch::Receiver<Vec<LocalEndpoint>>,
@@ -296,6 +297,7 @@ impl RunningAgent {
         let (snapshots, withdrawal) = (store.watch(), Arc::new(Arc::clone(store)));
         let peers = Arc::new(Arc::clone(store));
         let (presence, endpoint_updates) = watch::channel(Vec::new());
+        let token_key = Arc::new(CountingKey::default());
         let parts = AgentDependencies {
             config,
             runtime,
@@ -303,13 +305,14 @@ impl RunningAgent {
             reporter,
             withdrawal,
             peers,
+            token_key: Arc::clone(&token_key) as _,
             presence,
             clock,
             random,
             verify_incremental: false,
         };
         let agent = Agent::start(parts, &tasks, &shutdown);
-        Self { agent, local_endpoints: endpoint_updates, tasks, shutdown }
+        Self { agent, token_key, local_endpoints: endpoint_updates, tasks, shutdown }
     }
 
     pub(crate) async fn stop(self) {
@@ -323,5 +326,22 @@ impl RunningAgent {
 impl Drop for RunningAgent {
     fn drop(&mut self) {
         self.shutdown.cancel();
+    }
+}
+
+/// A token key that counts its signatures, which are empty.
+#[derive(Default)]
+pub(crate) struct CountingKey {
+    pub(crate) signed: std::sync::atomic::AtomicUsize,
+}
+
+impl quorate_objects::identity::token::TokenKey for CountingKey {
+    fn sign(&self, _: &[u8]) -> Result<Vec<u8>, quorate_proto::error::ApiError> {
+        self.signed.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        Ok(Vec::new())
+    }
+
+    fn public_key(&self) -> Result<Vec<u8>, quorate_proto::error::ApiError> {
+        Ok(Vec::new())
     }
 }

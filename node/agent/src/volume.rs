@@ -2,3 +2,4 @@
 
 pub(crate) mod persistent;
 pub(crate) mod projected;
+pub(crate) mod token;

@@ -12,6 +12,7 @@ pub(crate) mod deployment;
 pub(crate) mod disruption;
 pub(crate) mod endpoints;
 pub(crate) mod garbage_collector;
+pub(crate) mod identity;
 pub(crate) mod job;
 pub(crate) mod load_balancer;
 pub(crate) mod namespace;
@@ -26,8 +27,8 @@ pub(crate) mod ttl;
 
 use quorate_objects::{
     kinds::{
-        CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS, JOBS, JOINTOKENS,
-        Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS,
+        CLUSTERROLES, CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS, JOBS,
+        JOINTOKENS, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS,
         RESOURCEQUOTAS, SERVICES, STATEFULSETS,
     },
     snapshot::Stored,
@@ -87,6 +88,10 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Observer(node_lifecycle::reconcile),
     Controller::Observer(taint_eviction::reconcile),
     Controller::Cluster(pod_gc::reconcile),
+    Controller::Each(Scope::Kind(&NAMESPACES), identity::reconcile_namespace),
+    Controller::Cluster(identity::reconcile_default_policy),
+    Controller::Each(Scope::Kind(&CLUSTERROLES), identity::aggregate_role),
+    Controller::Cluster(identity::reconcile_api_service),
     Controller::Observer(autoscaler::reconcile),
     Controller::Each(Scope::Kind(&DEPLOYMENTS), deployment::reconcile),
     Controller::Each(Scope::Kind(&REPLICASETS), replicaset::reconcile),

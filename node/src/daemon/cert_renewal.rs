@@ -72,7 +72,8 @@ impl CertRenewal {
     }
 }
 
-fn is_due(not_after: Timestamp, wall: Timestamp) -> bool {
+/// Returns whether a 30-day certificate should be renewed.
+pub(super) fn is_due(not_after: Timestamp, wall: Timestamp) -> bool {
     let left = not_after.as_second().saturating_sub(wall.as_second());
     u64::try_from(left).is_ok_and(|left| left < RENEW_BEFORE.as_secs()) || left < 0
 }

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::D
 use quorate_dns::{Responder, Settings as DnsSettings};
 use quorate_mesh::{Handlers, Identity, LinkClass, Mesh, NewerIncarnation, WeakMesh};
 use quorate_network::proxy::kernel::redirect::PodNetwork;
-use quorate_objects::kinds::NODES;
+use quorate_objects::{identity::api_service_address, kinds::NODES};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::NodeId,
@@ -26,6 +26,7 @@ use super::{
     degraded::stale_epoch::EpochMonitor,
     fatal_error,
     initial_state::{bootstrap_store, clean_up_former_members},
+    serving_certificate::ServingCertificate,
     shutdown::ShutdownHandles,
     startup_error,
 };
@@ -46,6 +47,8 @@ use crate::{
     },
     recovery::volume_adoption,
     server::{
+        api_service,
+        audit_log::AuditLog,
         https::{self, HttpsServer},
         quic::{DoqHandler, StreamAcceptor},
         unix_socket,
@@ -269,11 +272,23 @@ pub(super) async fn start(
     task::spawn(tasks, "volume_adoption", adoption);
     let later_start = mesh.newer_incarnation();
     let epoch_monitor = EpochMonitor::new(&mesh, running.objects.clone(), Arc::clone(&daemon.random));
-    if let Some(tcp) = tcp {
+    let (audit_log, audit_writer) = AuditLog::new(daemon.data_dir.path().join("audit"), stop.clone());
+    running.services.api.access().enable_audit(Arc::new(audit_log));
+    task::spawn(tasks, "audit_log", audit_writer);
+    let (tls, services) = (mesh.https(), record.cluster.service_range);
+    let certificate = ServingCertificate::new(daemon, record, tls.clone(), sealer.clone(), running.snapshots.clone());
+    task::spawn(tasks, "serving_certificate", certificate.run(stop.clone()));
+    // Each listener has its own limits, so that outside clients cannot use up the connections of pods.
+    let https_server = || {
         let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
-        let services = record.cluster.service_range;
-        let https_server = HttpsServer::new(mesh.https(), running.services.pods.clone(), services, clock, random);
-        task::spawn(tasks, "https_server", https_server.serve(tcp, tasks.clone(), stop.clone()));
+        HttpsServer::new(tls.clone(), running.services.pods.clone(), services, clock, random)
+    };
+    if !simulated {
+        let address = api_service_address(services.network());
+        task::spawn(tasks, "api_service", api_service::run(address, https_server(), tasks.clone(), stop.clone()));
+    }
+    if let Some(tcp) = tcp {
+        task::spawn(tasks, "https_server", https_server().serve(tcp, tasks.clone(), stop.clone()));
     }
     task::spawn(tasks, "peer_addresses", mesh::sync_addresses(mesh, running.snapshots.clone(), stop.clone()));
     task::spawn(

@@ -41,6 +41,7 @@ pub(super) fn settings(data: &Path) -> Settings {
         data: data.to_owned(),
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: Vec::new(),
+        tls_names: Vec::new(),
         peers: Vec::new(),
         name: Some("n1".to_owned()),
         engine: Engine::Simulated,

@@ -83,7 +83,7 @@ pub(crate) fn bind(listen: SocketAddr) -> Option<TcpListener> {
 
 /// Binds with `SO_REUSEPORT`, so that services can use the same port on their own addresses, which
 /// are also local to this machine.
-fn open(listen: SocketAddr) -> io::Result<TcpListener> {
+pub(super) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
     socket.bind(listen)?;
@@ -107,7 +107,7 @@ pub(crate) struct HttpsServer {
     connections: FairShareLimiter,
     /// Connections of pods and anonymous clients.
     uncertified: FairShareLimiter,
-    /// The service range. Connections to these addresses are not meant for the API.
+    /// The service range. Only its first address is meant for the API.
     services: Ipv4Net,
 }
 
@@ -161,8 +161,9 @@ impl HttpsServer {
     }
 
     fn targets_service(&self, stream: &TcpStream) -> bool {
+        let api_service = quorate_objects::identity::api_service_address(self.services.network());
         let at = stream.local_addr().map(|at| at.ip().to_canonical());
-        matches!(at, Ok(IpAddr::V4(address)) if self.services.contains(&address))
+        matches!(at, Ok(IpAddr::V4(address)) if self.services.contains(&address) && address != *api_service.ip())
     }
 
     /// Authenticates and serves one connection.

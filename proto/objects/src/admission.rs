@@ -29,6 +29,7 @@ mod runtime_class;
 mod service_account;
 
 pub use self::resource_quota::{is_quota_resource, is_valid_for_scope, with_quota_status};
+pub use self::service_account::preserve_service_account;
 use self::{
     pod_security::{SecurityLevel, Violations},
     resource_quota::QuotaUsage,

@@ -68,7 +68,7 @@ mod tests {
         $ sa
         FIELD                          TYPE                     SUPPORT
         apiVersion                     string                   honoured
-        automountServiceAccountToken   boolean                  warned about unless false: pods receive no API tokens
+        automountServiceAccountToken   boolean                  honoured
         imagePullSecrets               [LocalObjectReference]   honoured
         kind                           string                   honoured
         metadata                       ObjectMeta               honoured

@@ -35,6 +35,7 @@ mod probes;
 mod registry;
 mod security;
 mod selinux;
+mod service_account;
 mod shared_namespaces;
 mod sidecars;
 mod termination;

@@ -11,6 +11,7 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use quorate_objects::{
+    identity::API_SERVICE,
     k8s::{
         ByteString,
         api::core::v1::{ConfigMap, Container, EnvVarSource, ResourceFieldSelector, Secret, Service},
@@ -45,6 +46,11 @@ pub(crate) fn variables(
 ) -> Result<Vec<(String, String)>, String> {
     let namespace = &bound.reference.namespace;
     let mut known: BTreeMap<String, String> = BTreeMap::new();
+    // As in Kubernetes, `enableServiceLinks` does not affect the API server's Service.
+    let api_service = snapshot.find(&SERVICES, Some("default"), API_SERVICE);
+    if let Some(service) = api_service.and_then(|stored| stored.object.view::<Service>().ok()) {
+        known.extend(service_variables(API_SERVICE, &service));
+    }
     if bound.spec.enable_service_links != Some(false) {
         for stored in snapshot.list_in(&SERVICES, namespace) {
             if let Ok(service) = stored.object.view::<Service>() {

@@ -39,6 +39,7 @@ use crate::{
         pod_state::MountedVolumes,
         runtime_spec::ImageSource,
     },
+    volume::token::TokenIssuer,
 };
 
 mod image_pull;
@@ -136,6 +137,7 @@ pub(crate) struct ActionExecutor {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) messages: mpsc::Sender<SyncMessage>,
     images: ImageManager,
+    tokens: TokenIssuer,
     withdrawal: Arc<dyn EndpointDrain>,
     starts: Arc<Semaphore>,
     pulls: Arc<Semaphore>,
@@ -148,6 +150,7 @@ impl ActionExecutor {
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
         images: ImageManager,
+        tokens: TokenIssuer,
         withdrawal: Arc<dyn EndpointDrain>,
         messages: mpsc::Sender<SyncMessage>,
         parallel_starts: usize,
@@ -155,6 +158,7 @@ impl ActionExecutor {
         Self {
             runtime,
             images,
+            tokens,
             withdrawal,
             messages,
             starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
@@ -206,12 +210,19 @@ impl ActionExecutor {
 
     async fn perform(&self, pod: &PodRef, action: Action, cancel: &CancellationToken) -> Result<Outcome, ActionError> {
         match action {
-            Action::Mount { volumes, version } => {
-                let paths = self.runtime.mount(pod, &volumes).await.map_err(|error| {
+            Action::Mount { mut volumes, tokens, version, rotate_at } => {
+                let mounted = match self.tokens.add_tokens(tokens, &mut volumes) {
+                    Ok(()) => self.runtime.mount(pod, &volumes).await,
+                    Err(error) => Err(RuntimeError::Host {
+                        what: "failed to issue a service account token".to_owned(),
+                        because: error.because,
+                    }),
+                };
+                let paths = mounted.map_err(|error| {
                     let event = Event::warning("FailedMount", error.to_string());
                     ActionError::new(WaitingReason::FailedMount, error, event)
                 })?;
-                Ok(Outcome::Mounted(MountedVolumes { version, paths }))
+                Ok(Outcome::Mounted(MountedVolumes { version, rotate_at, paths }))
             }
             Action::StartSandbox(sandbox) => {
                 let _permit = self.starts.acquire().await;

@@ -37,7 +37,10 @@ use crate::{
         pod_state::{Admission, PodState},
         runtime_spec::{self, ImageSource, StartContext},
     },
-    volume::persistent::TerminatingPod,
+    volume::{
+        persistent::TerminatingPod,
+        token::{self, TokenFile},
+    },
 };
 
 /// The slot for pod-level actions.
@@ -50,7 +53,7 @@ const UNHEALTHY_EXIT_CODE: i32 = 1;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Creates or updates the pod's volumes.
-    Mount { volumes: Vec<Volume>, version: u64 },
+    Mount { volumes: Vec<Volume>, tokens: Vec<TokenFile>, version: u64, rotate_at: Option<Instant> },
     /// Starts the pod sandbox.
     StartSandbox(Box<SandboxSpec>),
     /// Pulls the image if necessary, then creates and starts a container.
@@ -430,7 +433,9 @@ fn plan_mount(
 ) -> bool {
     let version = runtime_spec::volumes_version(bound, context.snapshot);
     let is_mounted = memory.mounted.is_some();
-    if memory.mounted.as_ref().is_some_and(|mounted| mounted.version == version) {
+    let current = memory.mounted.as_ref().filter(|mounted| mounted.version == version);
+    if let Some(mounted) = current.filter(|mounted| mounted.rotate_at.is_none_or(|at| at > context.now)) {
+        mounted.rotate_at.into_iter().for_each(|at| plan.wake(at));
         return true;
     }
     if !is_mounted && context.terminating_pods.iter().any(|pod| pod.may_share_claim_with(bound)) {
@@ -443,8 +448,12 @@ fn plan_mount(
     let host = context.config.host_address.to_string();
     let address = pod_ip(bound, sandbox, &host);
     let location = PodLocation { node: &context.config.node, host: &host, address: &address, machine: context.machine };
-    match runtime_spec::volumes(bound, context.snapshot, location) {
-        Ok(volumes) => plan.push_action(context, Action::Mount { volumes, version }),
+    let volumes = runtime_spec::volumes(bound, context.snapshot, location);
+    match volumes.and_then(|volumes| Ok((volumes, token::files(bound, context.snapshot, location.node)?))) {
+        Ok((volumes, tokens)) => {
+            let rotate_at = token::rotation_period(&tokens).map(|period| context.now + period);
+            plan.push_action(context, Action::Mount { volumes, tokens, version, rotate_at });
+        }
         // Mounted volumes keep their contents while their source is missing.
         Err(_) if is_mounted => {}
         Err(why) => {

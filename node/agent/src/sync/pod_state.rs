@@ -64,6 +64,8 @@ pub(crate) struct ContainerTracker {
 pub(crate) struct MountedVolumes {
     /// Fingerprint of the volumes' inputs.
     pub(crate) version: u64,
+    /// Time at which the service account tokens in the volumes must be replaced.
+    pub(crate) rotate_at: Option<Instant>,
     /// Host path of each volume, by name.
     pub(crate) paths: BTreeMap<String, String>,
 }

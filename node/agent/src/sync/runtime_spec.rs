@@ -30,7 +30,7 @@ use crate::{
         SeLinuxLabel, SecurityProfile, Volume, VolumeSource,
     },
     status,
-    volume::{persistent, projected},
+    volume::{persistent, projected, token},
 };
 
 /// Maximum hostname length in bytes (`HOST_NAME_MAX` minus the terminator).
@@ -373,6 +373,7 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     let mut hasher = DefaultHasher::new();
     let version =
         |kind, name: &str| snapshot.find(kind, Some(&bound.reference.namespace), name).map(|stored| stored.modified);
+    token::account_uid(bound, snapshot).hash(&mut hasher);
     let fields = (&bound.pod.metadata.labels, &bound.pod.metadata.annotations);
     for volume in bound.spec.volumes.iter().flatten() {
         if let Some(map) = &volume.config_map {

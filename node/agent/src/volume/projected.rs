@@ -98,6 +98,9 @@ pub(crate) fn projected(
             from_entries(entries, secret.items.as_deref(), default, secret.optional)?
         } else if let Some(fields) = &source.downward_api {
             from_downward_api(bound, location, fields.items.as_deref(), default)?
+        } else if source.service_account_token.is_some() {
+            // The mount action adds the token, which `volume::token` plans.
+            continue;
         } else {
             return Err("unsupported projected volume source".to_owned());
         });
@@ -106,7 +109,7 @@ pub(crate) fn projected(
 }
 
 /// Checks that a path stays inside the volume and avoids its reserved entries, such as `..data`.
-fn validate_path(path: &str) -> Result<String, String> {
+pub(super) fn validate_path(path: &str) -> Result<String, String> {
     let good = !path.is_empty()
         && !path.starts_with('/')
         && path.split('/').all(|part| !part.starts_with("..") && !part.is_empty());

@@ -37,8 +37,12 @@ pub(crate) const GROUP: &str = "quorate.dev";
 pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<Attributes>, ApiError> {
     let own = |verb, resource| Attributes::new(verb, GROUP, resource);
     Ok(Some(match request {
-        // Every user may find the nodes and renew the certificate that the user presents.
-        Request::Endpoints | Request::Certify { .. } | Request::Heartbeat { .. } | Request::Report { .. } => {
+        // Every user may list the members, which the CLI does for every command, and renew the certificate that the user presents.
+        Request::Endpoints
+        | Request::Status
+        | Request::Certify { .. }
+        | Request::Heartbeat { .. }
+        | Request::Report { .. } => {
             return Ok(None);
         }
         Request::Get { object, .. } => referenced("get", "", object, kinds)?,
@@ -88,7 +92,7 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
         Request::Reasons { object, .. } => Attributes::new("get", object.group(), object.resource())
             .on(object.namespace().unwrap_or_default(), object.name()),
         Request::Usage { .. } => Attributes::new("list", "metrics.k8s.io", "pods"),
-        Request::Status | Request::Overview { .. } => own("get", "clusters/status"),
+        Request::Overview { .. } => own("get", "clusters/status"),
         Request::CreateToken { .. } => own("create", "jointokens"),
         Request::ListTokens => own("list", "jointokens"),
         Request::RevokeToken { id, .. } => own("delete", "jointokens").on("", id),

@@ -12,6 +12,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use quorate_objects::{
     endpoints::has_node_ports,
+    identity::api_service_address,
     kinds::{ADDRESSES, Kind, SERVICES},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -101,7 +102,12 @@ pub(crate) fn allocate(
     }
     let allocator = ServiceAllocator { subject, snapshot, context, uid: next.uid().to_owned() };
     if service_type(next) != "ExternalName" {
-        allocator.allocate_cluster_ip(next)?;
+        // The API server's own Service keeps its reserved address.
+        let reserved = api_service_address(context.settings.service_range.0).ip().to_string();
+        let has_reserved = |service: &Object| service.text(&["spec", "clusterIP"]) == Some(&reserved);
+        if !(stored.is_some_and(has_reserved) && has_reserved(next)) {
+            allocator.allocate_cluster_ip(next)?;
+        }
         if has_node_ports(next) {
             allocator.allocate_node_ports(next)?;
         }

@@ -219,11 +219,8 @@ pub(crate) fn attributes(method: &Method, uri: &Uri) -> Result<Attributes, HttpE
         _ if group.is_empty() && resource == "pods" && matches!(subresource, "exec" | "attach" | "portforward") => {
             "create"
         }
-        ("GET" | "HEAD", _)
-            if is_watch_path || query.flag("watch") && matches!(subresource, "" | "status" | "scale") =>
-        {
-            "watch"
-        }
+        ("GET" | "HEAD", _) if is_watch_path => "watch",
+        ("GET" | "HEAD", true) if query.flag("watch") => "watch",
         ("GET" | "HEAD", true) => "list",
         ("GET" | "HEAD", false) => "get",
         ("POST", _) => "create",

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use quorate_objects::identity::token::{MAX_LIFETIME_SECONDS, MIN_LIFETIME_SECONDS};
 use quorate_objects::k8s::api::core::v1::{
     DownwardAPIVolumeFile, KeyToPath, Pod, PodSpec, ProjectedVolumeSource, Toleration, Volume,
 };
@@ -251,8 +252,20 @@ fn projected(path: &str, volume: &ProjectedVolumeSource, errors: &mut Vec<FieldE
             ("configMap", source.config_map.is_some()),
             ("secret", source.secret.is_some()),
             ("downwardAPI", source.downward_api.is_some()),
+            ("serviceAccountToken", source.service_account_token.is_some()),
         ];
         exactly_one(&path, &sources, errors);
+        if let Some(token) = &source.service_account_token {
+            relative_path(&format!("{path}.serviceAccountToken.path"), &token.path, errors);
+            let lifetimes = MIN_LIFETIME_SECONDS..=MAX_LIFETIME_SECONDS;
+            if token
+                .expiration_seconds
+                .is_some_and(|seconds| !u64::try_from(seconds).is_ok_and(|seconds| lifetimes.contains(&seconds)))
+            {
+                let sentence = format!("must be between {MIN_LIFETIME_SECONDS} and 2^32");
+                errors.push(FieldError::new(&format!("{path}.serviceAccountToken.expirationSeconds"), sentence));
+            }
+        }
         let names =
             source.config_map.iter().map(|map| &map.name).chain(source.secret.iter().map(|secret| &secret.name));
         if names.into_iter().any(String::is_empty) {

@@ -3,3 +3,5 @@
 mod iptables;
 pub mod local_route;
 pub mod redirect;
+
+pub use iptables::ApiRedirect;

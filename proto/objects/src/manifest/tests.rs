@@ -319,14 +319,15 @@ fn very_long_line_is_parsed() {
 
 #[test]
 fn ignored_field_warning_has_line() {
-    let text = "apiVersion: v1\nkind: ServiceAccount\nmetadata:\n  name: web\nautomountServiceAccountToken: true\n";
+    let text = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec:\n  loadBalancerIP: 192.0.2.1\n";
     let object = &read(text, "web.yaml").unwrap()[0];
     let output: Vec<_> = object
         .warnings
         .iter()
         .map(|warning| format!("{}: {}", object.locate(&warning.path), warning.message))
         .collect();
-    let because = "`automountServiceAccountToken: true` is stored but not honoured: pods receive no API tokens";
+    let because =
+        "`spec.loadBalancerIP` is stored but not honoured: the service is exposed on the address of every node";
     assert_eq!(output, [format!("web.yaml:5: {because}")]);
 }
 

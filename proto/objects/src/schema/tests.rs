@@ -288,14 +288,18 @@ fn unsupported_feature_suggests_alternative() {
 
 #[test]
 fn ignored_field_produces_warning() {
-    let account = |mounts: bool| {
+    let service = |port: u16| {
+        let metadata = json!({"name": "web"});
         object(
-            json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "web"}, "automountServiceAccountToken": mounts}),
+            json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"healthCheckNodePort": port}}),
         )
     };
-    assert_eq!(warnings(&account(false)), [""; 0]);
-    let because = "`automountServiceAccountToken: true` is stored but not honoured: pods receive no API tokens";
-    assert_eq!(warnings(&account(true)), [because]);
+    assert_eq!(warnings(&service(0)), [""; 0]);
+    assert_eq!(
+        warnings(&service(30000)),
+        ["`spec.healthCheckNodePort: 30000` is stored but not honoured: nodes do not serve a health check port that \
+         reports local endpoints"]
+    );
 }
 
 #[test]

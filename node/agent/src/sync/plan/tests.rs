@@ -41,6 +41,7 @@ fn case(spec: Value) -> Case {
     };
     case.memory.mounted = Some(crate::sync::pod_state::MountedVolumes {
         version: runtime_spec::volumes_version(&case.bound, &Snapshot::default()),
+        rotate_at: None,
         paths: BTreeMap::new(),
     });
     case

@@ -1,3 +1,5 @@
+mod routes;
+
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use http_body_util::Full;
@@ -47,11 +49,11 @@ impl Backend for ApiBackend {
     fn connect(
         &self,
         _: &Caller,
-        connect: Connect,
+        _: Connect,
         _: BoxStream<'static, Result<Input, ApiError>>,
         _: mpsc::Sender<Response>,
     ) -> BoxFuture<'static, ()> {
-        panic!("unexpected {connect:?}")
+        Box::pin(async {})
     }
 }
 

@@ -17,6 +17,9 @@ use crate::proxy::kernel::redirect::{PodNetwork, RedirectError};
 /// The chain that holds the rules. The built-in chains jump to it.
 const CHAIN: &str = "QUORATE-PODS";
 
+/// The `nat` chain that redirects the address of the API server's Service.
+const API_CHAIN: &str = "QUORATE-API";
+
 /// The tables in use: `nat` redirects connections, and `filter` accepts them.
 const NAT: &str = "nat";
 const FILTER: &str = "filter";
@@ -40,39 +43,74 @@ pub(crate) struct IptablesRules {
 impl IptablesRules {
     /// Installs the redirect rules, or reinstalls them if they have changed.
     pub(crate) async fn sync_nat(&mut self, network: &PodNetwork, to: SocketAddrV4) -> Result<(), RedirectError> {
-        sync_table(&mut self.nat, NAT, |current| render_nat(current, network, to)).await
+        sync_table(&mut self.nat, NAT, CHAIN, |current| render_nat(current, network, to)).await
     }
 
     /// Installs or reinstalls the rules that let pods reach services, regardless of the rest of the
     /// firewall.
     pub(crate) async fn sync_filter(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
-        sync_table(&mut self.filter, FILTER, |current| render_filter(current, network)).await
+        sync_table(&mut self.filter, FILTER, CHAIN, |current| render_filter(current, network)).await
+    }
+}
+
+/// Redirects connections to the API server's Service to another local port. A listener on the
+/// Service's own port, 443, would keep web servers on the node from binding `0.0.0.0:443`.
+#[derive(Debug, Default)]
+pub struct ApiRedirect {
+    installed: Option<Vec<String>>,
+}
+
+impl ApiRedirect {
+    /// Installs the rules, or reinstalls them if they have changed.
+    ///
+    /// # Errors
+    /// Fails if `iptables` is missing or rejects the rules.
+    pub async fn sync(&mut self, from: SocketAddrV4, to: SocketAddrV4) -> Result<(), RedirectError> {
+        let captured = format!("-d {} -p tcp --dport {} -j {API_CHAIN}", from.ip(), from.port());
+        let render = |current: &[String]| {
+            format!(
+                "*nat\n\
+                 :{API_CHAIN} - [0:0]\n\
+                 {}\
+                 -I PREROUTING {captured}\n\
+                 -I OUTPUT {captured}\n\
+                 -A {API_CHAIN} -p tcp -j DNAT --to-destination {to}\n\
+                 COMMIT\n",
+                render_jump_deletions(current)
+            )
+        };
+        sync_table(&mut self.installed, NAT, API_CHAIN, render).await
     }
 }
 
 async fn sync_table(
     installed: &mut Option<Vec<String>>,
     table: &str,
+    chain: &str,
     render: impl Fn(&[String]) -> String,
 ) -> Result<(), RedirectError> {
-    let current = list_rules(table).await?;
+    let current = list_rules(table, chain).await?;
     if installed.as_ref() == Some(&current) {
         return Ok(());
     }
     if installed.is_some() {
-        tracing::info!(table, "iptables rules for pod traffic were modified or removed, reinstalling them");
+        tracing::info!(table, chain, "iptables rules for pod traffic were modified or removed, reinstalling them");
     }
     run(RESTORE_COMMAND, &render(&current)).await?;
-    *installed = Some(list_rules(table).await?);
+    *installed = Some(list_rules(table, chain).await?);
     Ok(())
 }
 
 /// Removes Quorate's rules, if present.
 pub(crate) async fn remove() -> Result<(), RedirectError> {
-    for table in [NAT, FILTER] {
-        let current = list_rules(table).await?;
+    remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN)]).await
+}
+
+async fn remove_chains(chains: &[(&str, &str)]) -> Result<(), RedirectError> {
+    for (table, chain) in chains {
+        let current = list_rules(table, chain).await?;
         if !current.is_empty() {
-            run(RESTORE_COMMAND, &render_removal(table, &current)).await?;
+            run(RESTORE_COMMAND, &render_removal(table, chain, &current)).await?;
         }
     }
     Ok(())
@@ -81,7 +119,11 @@ pub(crate) async fn remove() -> Result<(), RedirectError> {
 /// Removes the rules if a different node left them, because they would redirect connections to this
 /// node's own pods.
 pub(crate) async fn remove_stale(own: Ipv4Net) -> Result<(), RedirectError> {
-    if are_stale(&list_rules(NAT).await?, own) { remove().await } else { Ok(()) }
+    if are_stale(&list_rules(NAT, CHAIN).await?, own) {
+        remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN)]).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns `true` if rules exist and none of them exempts this node's pod CIDR.
@@ -126,26 +168,26 @@ fn render_filter(current: &[String], network: &PodNetwork) -> String {
     )
 }
 
-fn render_removal(table: &str, current: &[String]) -> String {
-    format!("*{table}\n:{CHAIN} - [0:0]\n{}-X {CHAIN}\nCOMMIT\n", render_jump_deletions(current))
+fn render_removal(table: &str, chain: &str, current: &[String]) -> String {
+    format!("*{table}\n:{chain} - [0:0]\n{}-X {chain}\nCOMMIT\n", render_jump_deletions(current))
 }
 
 /// Renders the commands that delete the jumps from built-in chains to Quorate's chain.
 fn render_jump_deletions(current: &[String]) -> String {
     let jumps = current.iter().filter_map(|rule| rule.strip_prefix("-A "));
-    let jumps = jumps.filter(|rule| rule.split(' ').next() != Some(CHAIN));
+    let jumps = jumps.filter(|rule| !matches!(rule.split(' ').next(), Some(CHAIN | API_CHAIN)));
     jumps.map(|rule| format!("-D {rule}\n")).collect()
 }
 
-async fn list_rules(table: &str) -> Result<Vec<String>, RedirectError> {
-    Ok(own_rules(&run(("iptables", &["-w", "-t", table, "-S"]), "").await?))
+async fn list_rules(table: &str, chain: &str) -> Result<Vec<String>, RedirectError> {
+    Ok(own_rules(&run(("iptables", &["-w", "-t", table, "-S"]), "").await?, chain))
 }
 
-/// Selects the lines that declare Quorate's chain, belong to it or jump to it.
-fn own_rules(all: &str) -> Vec<String> {
+/// Selects the lines that declare a chain, belong to it or jump to it.
+fn own_rules(all: &str, chain: &str) -> Vec<String> {
     let is_ours = |rule: &&str| {
         let words: Vec<&str> = rule.split(' ').collect();
-        words.windows(2).any(|pair| matches!(pair[0], "-N" | "-A" | "-j") && pair[1] == CHAIN)
+        words.windows(2).any(|pair| matches!(pair[0], "-N" | "-A" | "-j") && pair[1] == chain)
     };
     all.lines().filter(is_ours).map(str::to_owned).collect()
 }
@@ -211,15 +253,15 @@ mod tests {
 -A QUORATE-PODS -p tcp -j DNAT --to-destination 10.213.0.10:40001
 COMMIT
 ";
-        let current = own_rules(LISTED);
+        let current = own_rules(LISTED, CHAIN);
         assert_eq!(current.len(), 5, "{current:#?}");
         assert_eq!(render_nat(&current, &network, "10.213.0.10:40001".parse().unwrap()), [earlier, new].concat());
-        assert_eq!(render_removal(NAT, &current), [earlier, "-X QUORATE-PODS\nCOMMIT\n"].concat());
+        assert_eq!(render_removal(NAT, CHAIN, &current), [earlier, "-X QUORATE-PODS\nCOMMIT\n"].concat());
     }
 
     #[test]
     fn rules_for_another_pod_cidr_are_stale() {
-        let current = own_rules(LISTED);
+        let current = own_rules(LISTED, CHAIN);
         assert!(!are_stale(&current, "10.9.1.0/24".parse().unwrap()));
         assert!(are_stale(&current, "10.9.2.0/24".parse().unwrap()));
         assert!(!are_stale(&[], "10.9.2.0/24".parse().unwrap()), "there is nothing to remove");

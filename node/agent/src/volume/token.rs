@@ -1,0 +1,116 @@
+//! Projected service account tokens.
+//!
+//! The node signs them itself, so a partitioned or rebooted node starts its pods without the
+//! leader. Planning decides the claims, and the mount action signs them.
+//!
+//! Invariant: a token is replaced after at most 80% of its requested lifetime.
+
+use std::{sync::Arc, time::Duration};
+
+use quorate_objects::{
+    identity::{
+        pod_service_account,
+        token::{AUTOMOUNT_LIFETIME_SECONDS, BoundObject, Claims, DEFAULT_LIFETIME_SECONDS, TokenKey},
+    },
+    k8s::api::core::v1::{ServiceAccountTokenProjection, Volume as PodVolume},
+    kinds::{NODES, SERVICEACCOUNTS},
+    snapshot::Snapshot,
+};
+use quorate_proto::{clock::Clock, error::ApiError, random::Random};
+
+use crate::{
+    pod::BoundPod,
+    runtime::{File, Volume, VolumeSource},
+    volume::projected,
+};
+
+/// Maximum time between rotations, as in the kubelet.
+const MAX_ROTATION_PERIOD: Duration = Duration::from_secs(24 * 3600);
+
+/// The actual lifetime of an automounted token. It also outlasts a stopped daemon, whose containers
+/// keep running.
+const EXTENDED_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// A token that is to be signed and written into a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TokenFile {
+    volume: String,
+    path: String,
+    mode: u32,
+    claims: Claims,
+    requested_seconds: u64,
+}
+
+/// Signs tokens.
+#[derive(Clone)]
+pub(crate) struct TokenIssuer {
+    pub(crate) key: Arc<dyn TokenKey>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) random: Arc<dyn Random>,
+}
+
+impl TokenIssuer {
+    /// Signs `tokens` and adds each to its volume.
+    pub(crate) fn add_tokens(&self, tokens: Vec<TokenFile>, volumes: &mut [Volume]) -> Result<(), ApiError> {
+        for TokenFile { volume, path, mode, claims, requested_seconds } in tokens {
+            let lifetime = match requested_seconds {
+                AUTOMOUNT_LIFETIME_SECONDS => EXTENDED_LIFETIME,
+                seconds => Duration::from_secs(seconds),
+            };
+            let token = claims.sign(&*self.key, self.random.uid(), self.clock.wall(), lifetime)?;
+            let source = volumes.iter_mut().find(|found| found.name == volume).map(|found| &mut found.source);
+            if let Some(VolumeSource::Files { files, secret }) = source {
+                files.insert(path, File { content: token.into(), mode });
+                *secret = true;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the tokens that a pod's volumes contain.
+///
+/// # Errors
+/// Returns a message that names the volume if the pod's service account does not exist.
+pub(crate) fn files(bound: &BoundPod, snapshot: &Snapshot, node: &str) -> Result<Vec<TokenFile>, String> {
+    let file = |(volume, source): (&PodVolume, &ServiceAccountTokenProjection)| {
+        let failed = |why: String| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name);
+        let name = pod_service_account(bound.spec.service_account_name.as_deref());
+        let account = snapshot.find(&SERVICEACCOUNTS, Some(&bound.reference.namespace), name);
+        let account = account.ok_or_else(|| failed(format!("serviceaccount {name:?} not found; create it")))?;
+        let audiences = source.audience.iter().filter(|audience| !audience.is_empty()).cloned().collect();
+        let mut claims = Claims::new(&account.object, audiences, snapshot);
+        claims.binding.pod = Some(BoundObject { name: bound.reference.name.clone(), uid: bound.reference.uid.clone() });
+        let node_uid = NODES.key(None, node).ok().and_then(|key| snapshot.uid(&key));
+        claims.binding.node = node_uid.map(|uid| BoundObject { name: node.to_owned(), uid: uid.to_owned() });
+        let requested_seconds = source.expiration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+        Ok(TokenFile {
+            volume: volume.name.clone(),
+            path: projected::validate_path(&source.path).map_err(failed)?,
+            mode: projected::mode(volume.projected.as_ref().and_then(|projected| projected.default_mode)),
+            claims,
+            requested_seconds: requested_seconds.unwrap_or(DEFAULT_LIFETIME_SECONDS),
+        })
+    };
+    projections(bound).map(file).collect()
+}
+
+/// Returns the time after which `tokens` must be replaced, or `None` if there are none.
+pub(crate) fn rotation_period(tokens: &[TokenFile]) -> Option<Duration> {
+    let shortest = tokens.iter().map(|token| token.requested_seconds).min()?;
+    Some(Duration::from_secs(shortest / 5 * 4).min(MAX_ROTATION_PERIOD))
+}
+
+/// Returns the UID of the service account in a pod's tokens. A recreated account needs new tokens.
+pub(crate) fn account_uid<'a>(bound: &BoundPod, snapshot: &'a Snapshot) -> Option<&'a str> {
+    projections(bound).next()?;
+    let name = pod_service_account(bound.spec.service_account_name.as_deref());
+    snapshot.uid(&SERVICEACCOUNTS.key(Some(&bound.reference.namespace), name).ok()?)
+}
+
+fn projections(bound: &BoundPod) -> impl Iterator<Item = (&PodVolume, &ServiceAccountTokenProjection)> {
+    bound.spec.volumes.iter().flatten().flat_map(|volume| {
+        let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        sources.filter_map(move |source| Some((volume, source.service_account_token.as_ref()?)))
+    })
+}

@@ -1,0 +1,93 @@
+//! Token controller: fills Secrets of the type `kubernetes.io/service-account-token`.
+//!
+//! It is not one of the pure controllers, because it signs with the cluster's key.
+//!
+//! Invariant: a token is bound to its Secret, so deleting the Secret revokes it.
+
+use std::{sync::Arc, time::Duration};
+
+use data_encoding::BASE64;
+use quorate_objects::{
+    identity::{
+        self,
+        token::{Claims, MAX_LIFETIME_SECONDS},
+    },
+    kinds::{NODES, SECRETS, SERVICEACCOUNTS},
+    object::Object,
+    snapshot::{Snapshot, Stored},
+};
+use quorate_offload::offload_if;
+use quorate_proto::{error::ApiError, kv::txn::Txn};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use super::{LeaderTasks, RETRY_DELAY};
+
+const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+
+/// Minimum interval between passes, which bounds their cost under a high write rate.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Fills token Secrets until `end` is cancelled.
+pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
+    let (mut snapshots, mut reconciled) = (leader.snapshots.clone(), Arc::<Snapshot>::default());
+    let passes = async {
+        loop {
+            let snapshot = Arc::clone(&snapshots.borrow_and_update());
+            let pending = offload_if(snapshot.differs_widely_from(&reconciled), || {
+                // An upgraded node may enable tokens.
+                let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES];
+                let mut changes = snapshot.changes_since(&reconciled);
+                let is_due = changes.any(|change| inputs.iter().any(|kind| kind.matches_key(change.key)));
+                if is_due { secrets_without_token(&snapshot) } else { Vec::new() }
+            });
+            let mut has_failed = false;
+            for (secret, account) in pending {
+                if let Err(error) = fill(&leader, secret, account, &snapshot).await {
+                    tracing::warn!(key = %secret.key, because = error.because, "failed to fill a token Secret; will retry");
+                    has_failed = true;
+                    break;
+                }
+            }
+            tokio::time::sleep(if has_failed { RETRY_DELAY * 10 } else { MIN_INTERVAL }).await;
+            if !has_failed {
+                reconciled = snapshot;
+                if snapshots.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+    };
+    end.run_until_cancelled(passes).await;
+}
+
+/// Returns the Secrets that have no token or one of a deleted account, each with its account.
+fn secrets_without_token(snapshot: &Snapshot) -> Vec<(&Stored, &Object)> {
+    let is_token = |stored: &&Arc<Stored>| stored.object.text(&["type"]) == Some("kubernetes.io/service-account-token");
+    let pending = snapshot.list(&SECRETS).filter(is_token).filter_map(|stored| {
+        let secret = &stored.object;
+        let account = &snapshot.find(&SERVICEACCOUNTS, secret.namespace(), secret.annotation(ACCOUNT_NAME)?)?.object;
+        let is_outdated = secret.annotation(ACCOUNT_UID).is_some_and(|uid| uid != account.uid());
+        (is_outdated || secret.text(&["data", "token"]).is_none_or(str::is_empty)).then_some((&**stored, account))
+    });
+    pending.filter(|_| identity::is_supported(snapshot)).collect()
+}
+
+/// Writes a new token. A conflict is no error, because the change that caused it starts another pass.
+async fn fill(leader: &LeaderTasks, secret: &Stored, account: &Object, snapshot: &Snapshot) -> Result<(), ApiError> {
+    let mut claims = Claims::new(account, Vec::new(), snapshot);
+    claims.binding.secret = Some((&secret.object).into());
+    let lifetime = Duration::from_secs(MAX_LIFETIME_SECONDS);
+    let token = claims.sign(&*leader.token_key, leader.random.uid(), leader.clock.wall(), lifetime)?;
+    let [token, namespace, certificate] =
+        [&token, account.namespace().unwrap_or_default(), &identity::root_ca(snapshot).unwrap_or_default()]
+            .map(|text| BASE64.encode(text.as_bytes()));
+    let mut filled = secret.object.clone();
+    filled.merge(&json!({
+        "metadata": {"annotations": {ACCOUNT_UID: account.uid()}, "generation": filled.generation() + 1},
+        "data": {"token": token, "namespace": namespace, "ca.crt": certificate},
+    }));
+    let txn = Txn::new().update(secret.key.clone(), secret.modified, filled.to_document());
+    leader.objects.propose(leader.random.request_id(), txn).await.map(drop)
+}

@@ -1,0 +1,53 @@
+//! Serves the address of the Service `default/kubernetes`, so that pods reach the API on their own
+//! node.
+//!
+//! The listener has a free port, to which iptables redirects the Service's port. Without iptables,
+//! the node listens on the Service's port itself.
+
+use std::{net::SocketAddrV4, time::Duration};
+
+use quorate_network::proxy::kernel::ApiRedirect;
+use quorate_proto::error::chain;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{
+    server::https::{self, HttpsServer},
+    task::{self, Periodic},
+};
+
+/// Interval for checking that the redirect still exists. A firewall reload may remove it.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Serves `service` until `shutdown` is cancelled.
+pub(crate) async fn run(service: SocketAddrV4, server: HttpsServer, tasks: TaskTracker, shutdown: CancellationToken) {
+    let listen = |port| {
+        let listener = https::open(SocketAddrV4::new(*service.ip(), port).into())?;
+        let address = SocketAddrV4::new(*service.ip(), listener.local_addr()?.port());
+        task::spawn(&tasks, "api_service_listener", server.clone().serve(listener, tasks.clone(), shutdown.clone()));
+        Ok::<_, std::io::Error>(address)
+    };
+    let target = match listen(0) {
+        Ok(target) => target,
+        Err(error) => {
+            return tracing::warn!(%service, %error, "failed to listen, so pods on this node cannot reach the API");
+        }
+    };
+    let (mut redirect, mut was_failing) = (ApiRedirect::default(), false);
+    let mut passes = Periodic::immediate(POLL_INTERVAL, &shutdown);
+    while passes.next_pass().await {
+        let Some(Err(error)) = shutdown.run_until_cancelled(redirect.sync(service, target)).await else {
+            was_failing = false;
+            continue;
+        };
+        let redirect_error = chain(&error);
+        match listen(service.port()) {
+            Ok(_) => {
+                return tracing::info!(%service, redirect_error, "listening on the API's service port without iptables");
+            }
+            Err(error) if !std::mem::replace(&mut was_failing, true) => {
+                tracing::warn!(%service, %error, redirect_error, "pods on this node cannot reach the API; install iptables");
+            }
+            Err(_) => {}
+        }
+    }
+}
