@@ -109,8 +109,9 @@ fn watches_and_log_streams_survive_endpoint_loss() {
         let shown = cluster.run_ok("get pods");
         ensure(shown.contains("1/1"), shown)
     });
-    let mut watch = BackgroundCommand::start(&cluster, "watch", "get configmaps -w -o name");
-    let mut table = BackgroundCommand::start(&cluster, "table", "get configmaps -w");
+    let get = "get configmaps -w --field-selector metadata.name!=kube-root-ca.crt";
+    let mut watch = BackgroundCommand::start(&cluster, "watch", &format!("{get} -o name"));
+    let mut table = BackgroundCommand::start(&cluster, "table", get);
     let mut log = BackgroundCommand::start(&cluster, "log", "logs counting -f");
     wait_for("the initial output", WAIT_TIMEOUT, || {
         let started = watch.lines() == ["configmap/before"] && table.lines().len() == 2 && log.lines().len() > 20;

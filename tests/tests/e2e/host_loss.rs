@@ -183,12 +183,12 @@ fn quorum_loss_rejects_writes_but_allows_stale_reads() {
     refused.assert_error(3, &[]);
     cluster.run("get configmaps --request-timeout 3s").assert_error(3, &[]);
     let stale = cluster.run_ok("get configmaps -o name --stale --endpoint 10.99.0.3:7443");
-    assert_eq!(stale.trim(), "configmap/before");
+    assert_eq!(stale.trim(), "configmap/before\nconfigmap/kube-root-ca.crt");
 
     let _ = cluster.run_ok("dev start n1");
     wait_for("a quorum", WAIT_TIMEOUT, || cluster.leader());
     let shown = cluster.run_ok("get configmaps -o name");
-    assert_eq!(shown.trim(), "configmap/before", "the rejected write must not be applied later");
+    assert_eq!(shown, stale, "the rejected write must not be applied later");
 }
 
 /// A Secret, a PersistentVolumeClaim and a headless Service.

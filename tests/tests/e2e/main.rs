@@ -19,6 +19,7 @@ mod errors;
 mod host_loss;
 mod idle;
 mod images;
+mod in_cluster;
 mod jobs;
 mod kubectl;
 mod metrics;

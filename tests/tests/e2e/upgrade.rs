@@ -169,7 +169,7 @@ fn assert_pods_start_on_every_host(cluster: &DevCluster) {
 /// Events are left out, because the checks cause new ones. So is the status of nodes, which
 /// reports the daemon's version. A restarting node is briefly not ready, which a DaemonSet's status
 /// follows, so the resource version of DaemonSets is left out too. Nodes from release 0.1.0 gain the
-/// kubelet's beta platform labels.
+/// kubelet's beta platform labels, and their cluster gains the objects of [`is_built_in`].
 fn objects(cluster: &DevCluster) -> String {
     let state = cluster.dump_state();
     let mut documents = serde_json::Deserializer::from_str(&state).into_iter::<Value>();
@@ -181,9 +181,19 @@ fn objects(cluster: &DevCluster) -> String {
         let labels = node["metadata"]["labels"].as_object_mut().unwrap();
         labels.retain(|label, _| !["beta.kubernetes.io/arch", "beta.kubernetes.io/os"].contains(&label.as_str()));
     }
-    let items = list["items"].as_array().unwrap().iter().filter(|item| item["kind"] != "Event");
+    let items = list["items"].as_array().unwrap().iter().filter(|item| item["kind"] != "Event" && !is_built_in(item));
     let by_uid: BTreeMap<_, _> = items.map(|item| (item["metadata"]["uid"].as_str().unwrap(), item)).collect();
     assert!(by_uid.len() > 20, "{list:#}");
     let tokens = state[documents.byte_offset()..].lines().filter_map(|line| line.split_whitespace().next());
     format!("{}\n{:?}\n", serde_json::to_string_pretty(&by_uid).unwrap(), tokens.collect::<Vec<_>>())
+}
+
+/// Returns whether an object is one that the cluster creates for RBAC and in-cluster clients.
+fn is_built_in(object: &Value) -> bool {
+    let (name, labels) = (&object["metadata"]["name"], &object["metadata"]["labels"]);
+    labels["kubernetes.io/bootstrapping"] == "rbac-defaults"
+        || object["kind"] == "ServiceAccount" && name == "default"
+        || name == "kube-root-ca.crt"
+        || name == "kubernetes"
+        || labels["kubernetes.io/service-name"] == "kubernetes"
 }

@@ -9,3 +9,4 @@ mod membership;
 mod node_shutdown;
 mod recovery;
 mod service;
+mod users;
