@@ -107,6 +107,8 @@ pub(crate) struct StatusTracker {
     pub(crate) peer_space: Arc<PeerDiskSpace>,
     /// Publishes the disk that limits writes.
     pub(crate) limiting_disk: watch::Sender<LimitingDisk>,
+    /// Whether the status names a leader. Unlike the status, it does not change with every write.
+    pub(crate) has_leader: watch::Sender<bool>,
     /// Outgoing snapshot transfers.
     pub(crate) transfers: Arc<SnapshotTransfers>,
 }
@@ -234,6 +236,8 @@ impl StatusTracker {
             })
         };
         self.limiting_disk.send_if_modified(|before| std::mem::replace(before, limiting_disk) != limiting_disk);
+        let has_leader = status.leader.is_some();
+        self.has_leader.send_if_modified(|before| std::mem::replace(before, has_leader) != has_leader);
         self.status.send_if_modified(|before| {
             let changed = *before != status;
             *before = status;

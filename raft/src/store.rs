@@ -117,6 +117,7 @@ pub(crate) struct Inner {
     random: Arc<dyn Random>,
     shutdown: CancellationToken,
     status: watch::Receiver<Status>,
+    has_leader: watch::Receiver<bool>,
     health: Arc<Mutex<PeerHealthTracker>>,
     /// Proposals waiting for the next log batch.
     batcher: proposal_batch::ProposalBatcher,
@@ -221,6 +222,7 @@ impl Store {
         let leader_contact = Arc::new(LeaderContact::new(Arc::clone(&scaler)));
         let (local_latency, durable_state, leases) = (log.latency(), log.acked_state_reader(), feed.leases());
         let (sender, status) = watch::channel(Status::default());
+        let (leader_sender, has_leader) = watch::channel(false);
         let tracker = StatusTracker {
             node: config.node,
             engine: Arc::clone(&engine),
@@ -230,6 +232,7 @@ impl Store {
             log,
             progress: feed.progress(),
             status: sender,
+            has_leader: leader_sender,
             health: Arc::clone(&health),
             fence: fence.clone(),
             leader_contact: Arc::clone(&leader_contact),
@@ -279,6 +282,7 @@ impl Store {
             disk_space,
             peer_space,
             limiting_disk,
+            has_leader,
             running,
         };
         let inner = Arc::new(inner);

@@ -171,10 +171,11 @@ impl Store {
     /// or it no longer participates in the Raft group. Its watches stay open but deliver nothing,
     /// so clients should move to another node.
     pub fn wait_until_partitioned(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut status, election_wait) = (self.inner.status.clone(), self.inner.timing().leader_wait_timeout());
+        let (mut has_leader, election_wait) =
+            (self.inner.has_leader.clone(), self.inner.timing().leader_wait_timeout());
         async move {
-            while status.wait_for(|status| status.leader.is_none()).await.is_ok() {
-                let elected = timeout(election_wait, status.wait_for(|status| status.leader.is_some()));
+            while has_leader.wait_for(|has_leader| !has_leader).await.is_ok() {
+                let elected = timeout(election_wait, has_leader.wait_for(|has_leader| *has_leader));
                 if !matches!(elected.await, Ok(Ok(_))) {
                     return;
                 }
