@@ -5,13 +5,16 @@
 use std::{env, fs, path::Path, sync::LazyLock};
 
 use libfuzzer_sys::fuzz_target;
+use quorate_apiserver::fuzz as api;
 use quorate_objects::fuzz as readers;
 use quorate_raft::testing::fuzz::{TARGETS, Target};
 
 /// The targets for the files that users write.
-static READER_TARGETS: [Target; 2] = [
+static READER_TARGETS: [Target; 4] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
+    Target { name: "cel", run: api::run_expression, seeds: api::expression_seeds },
+    Target { name: "schemas", run: api::check_schema, seeds: api::schema_seeds },
 ];
 
 static SELECTED_TARGET: LazyLock<&Target> = LazyLock::new(|| {

@@ -127,7 +127,10 @@ pub(crate) fn qualified_name(kind: &Kind, name: &str) -> String {
 pub(crate) fn object_name(object: &Object) -> String {
     match Kind::from_type_meta(object.api_version(), object.kind()) {
         Some(kind) => qualified_name(kind, object.name()),
-        None => format!("{}/{}", object.kind().to_lowercase(), object.name()),
+        None => {
+            let group = object.api_version().split_once('/').map(|(group, _)| format!(".{group}"));
+            format!("{}{}/{}", object.kind().to_lowercase(), group.unwrap_or_default(), object.name())
+        }
     }
 }
 

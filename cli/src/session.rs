@@ -110,7 +110,7 @@ impl Session<'_> {
     /// Builds an object reference, in the effective namespace if the kind is namespaced.
     pub(crate) fn reference(&self, kind: &Kind, name: &str) -> Reference {
         Reference {
-            kind: kind.qualified(),
+            kind: kind.request_name(),
             namespace: kind.namespaced.then(|| self.namespace().to_owned()),
             name: name.to_owned(),
         }
@@ -119,7 +119,7 @@ impl Session<'_> {
     /// Builds the selection for a list or watch request.
     pub(crate) fn selection(&self, kind: &Kind, filter: &Filter, format: OutputFormat) -> Selection {
         Selection {
-            kind: kind.qualified(),
+            kind: kind.request_name(),
             namespace: (kind.namespaced && !filter.all_namespaces).then(|| self.namespace().to_owned()),
             labels: filter.labels.clone(),
             fields: filter.fields.clone(),

@@ -169,7 +169,7 @@ mod tests {
         let mut found = 0;
         for text in SUGGESTIONS.iter().filter_map(|(_, tip)| tip.split('\'').nth(1)) {
             for manifest in manifest::read(text, "tip").unwrap() {
-                assert!(check::errors(&manifest.object, None).is_empty(), "{text}");
+                assert!(check::errors(&manifest.object, None, check::ResourceRegistry::builtin()).is_empty(), "{text}");
                 found += 1;
             }
         }

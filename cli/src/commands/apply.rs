@@ -6,7 +6,7 @@
 use std::io::Read;
 
 use quorate_objects::{
-    kinds::Kind,
+    kinds::Registry,
     manifest::{MAX_BYTES, ManifestObject},
     object::Object,
 };
@@ -19,7 +19,7 @@ use crate::{
     args::Apply,
     error::CliError,
     output::object_name,
-    resource::manifests,
+    resource::{custom_kinds, manifests},
     session::{Session, WriteResult},
 };
 
@@ -51,13 +51,21 @@ pub(crate) async fn run(
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
     let manifests = manifests::collect(&arguments.files, stdin, mode.verb())?;
-    let mut errors = Vec::new();
-    for manifest in manifests {
+    let (mut errors, mut kinds) = (Vec::new(), Registry::builtin());
+    // Custom resources come last, after the definitions of their kinds.
+    let first_custom = manifests.iter().position(|manifest| manifest.object.is_custom());
+    for (index, manifest) in manifests.into_iter().enumerate() {
+        if Some(index) == first_custom {
+            match custom_kinds::fetch(session).await {
+                Ok(fetched) => kinds = fetched,
+                Err(error) => return CliError::if_any(errors.into_iter().chain([error]).collect()),
+            }
+        }
         for warning in &manifest.warnings {
             let location = manifest.locate(&warning.path);
             writeln!(session.console.err, "warning: {location}: {}", warning.message)?;
         }
-        match write(session, mode, &manifest, arguments.trial.dry_run).await {
+        match write(session, kinds, mode, &manifest, arguments.trial.dry_run).await {
             Ok(WriteResult { change, object, warnings }) => {
                 // Field warnings were already printed with their line numbers.
                 let known = |warning: &String| manifest.warnings.iter().any(|known| known.message == *warning);
@@ -90,11 +98,12 @@ const fn change_label(change: ChangeKind) -> &'static str {
 /// Sends the write request for one manifest.
 pub(super) async fn write(
     session: &Session<'_>,
+    kinds: &Registry,
     mode: WriteMode,
     manifest: &ManifestObject,
     dry_run: bool,
 ) -> Result<WriteResult, ApiError> {
-    let object = in_namespace(session, manifest, mode.verb())?.to_document();
+    let object = in_namespace(session, kinds, manifest, mode.verb())?.to_document();
     // The transport would reject the request without naming the object.
     if object.0.len() > MAX_BYTES {
         let (origin, size) = (&manifest.origin, object.0.len());
@@ -119,9 +128,17 @@ pub(super) async fn write(
 
 /// Returns the object with its namespace defaulted from the session. `verb` names the operation in
 /// the error if the manifest's namespace conflicts with `-n`.
-pub(crate) fn in_namespace(session: &Session<'_>, manifest: &ManifestObject, verb: &str) -> Result<Object, ApiError> {
+pub(crate) fn in_namespace(
+    session: &Session<'_>,
+    kinds: &Registry,
+    manifest: &ManifestObject,
+    verb: &str,
+) -> Result<Object, ApiError> {
     let mut object = manifest.object.clone();
-    let namespaced = Kind::from_type_meta(object.api_version(), object.kind()).is_some_and(|kind| kind.namespaced);
+    let namespaced = kinds.by_type_meta(object.api_version(), object.kind()).is_some_and(|kind| kind.namespaced);
+    if !namespaced {
+        object.unset(&["metadata", "namespace"]);
+    }
     match (object.namespace(), session.named_namespace.as_deref()) {
         (Some(own), Some(named)) if namespaced && own != named => Err(ApiError::new(
             Reason::BadRequest,

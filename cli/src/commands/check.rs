@@ -1,7 +1,8 @@
 //! `quorate check`: offline manifest validation, with a report of how each field is handled.
 //!
 //! The checks are those that a cluster of the same version runs. Checks that need cluster state,
-//! such as name conflicts or whether a namespace exists, are skipped.
+//! such as name conflicts or whether a namespace exists, are skipped. A custom resource is checked
+//! against its CustomResourceDefinition if that is among the manifests.
 
 use std::io::Read;
 
@@ -14,10 +15,11 @@ use crate::{args::Check, error::CliError, output::Console, resource::manifests};
 pub(crate) fn run(arguments: &Check, stdin: &mut dyn Read, console: &mut Console<'_>) -> Result<(), CliError> {
     let objects = manifests::survey(&arguments.files, stdin)?;
     let parsed = objects.iter().filter_map(|surveyed| surveyed.object.as_ref());
+    let registry = check::registry(parsed.clone());
     let namespaces: Vec<&Object> = parsed.filter(|object| object.kind() == NAMESPACES.kind).collect();
     let mut refused = 0;
     for object in &objects {
-        let report = check_object(object, &namespaces, arguments.all);
+        let report = check_object(object, &namespaces, &registry, arguments.all);
         refused += usize::from(report.error_count > 0);
         console.out.write_all(report.text.as_bytes())?;
     }
@@ -38,7 +40,12 @@ struct CheckReport {
 
 /// Renders a header, one line per notable field, and a summary. Applies the policy of the object's
 /// namespace if that is among the checked manifests.
-fn check_object(object: &ManifestReport, namespaces: &[&Object], all: bool) -> CheckReport {
+fn check_object(
+    object: &ManifestReport,
+    namespaces: &[&Object],
+    registry: &check::ResourceRegistry,
+    all: bool,
+) -> CheckReport {
     let survey = &object.survey;
     let mut lines: Vec<(u64, String)> = Vec::new();
     let mut line = |path, label: &str, message: &str| {
@@ -63,9 +70,9 @@ fn check_object(object: &ManifestReport, namespaces: &[&Object], all: bool) -> C
     if let Some(parsed) = object.object.as_ref().filter(|_| survey.errors.is_empty()) {
         let name = parsed.namespace().unwrap_or("default");
         let namespace = namespaces.iter().copied().find(|namespace| namespace.name() == name);
-        validation_errors = check::errors(parsed, namespace);
+        validation_errors = check::errors(parsed, namespace, registry);
         if validation_errors.is_empty() {
-            warnings = check::warnings(parsed, namespace);
+            warnings = check::warnings(parsed, namespace, registry);
         }
     }
     let name = object.name.as_deref().unwrap_or("invalid object");

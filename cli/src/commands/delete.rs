@@ -21,7 +21,7 @@ use crate::{
     client::unexpected,
     error::CliError,
     output::{self, qualified_name},
-    resource::{manifests, targets},
+    resource::{custom_kinds, manifests, targets},
     session::{Filter, Session, WriteResult},
 };
 
@@ -43,12 +43,13 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Delete, stdin: &mu
         true => targets_from_args(session, &arguments).await?,
         false => {
             let files = Files { filename: arguments.filename.clone(), recursive: arguments.recursive };
-            targets_from_manifests(session, &files, stdin)?
+            targets_from_manifests(session, &files, stdin, arguments.ignore_not_found).await?
         }
     };
     if to_delete.is_empty() {
         let filter = Filter::from(arguments.selectors.clone());
-        get::print_no_resources(session, &targets::parse(&arguments.what)?, &filter)?;
+        let targets = targets::resolve(session, &arguments.what).await?;
+        get::print_no_resources(session, &targets, &filter)?;
     }
     // A selected object may be deleted together with its owner before its own turn.
     let may_be_gone = arguments.ignore_not_found || uses_selector(&arguments);
@@ -85,16 +86,30 @@ fn uses_selector(arguments: &Delete) -> bool {
 }
 
 /// Returns the objects in the manifests in reverse order, so that dependencies are deleted last.
-fn targets_from_manifests(
+async fn targets_from_manifests(
     session: &Session<'_>,
     files: &Files,
     stdin: &mut dyn Read,
+    ignore_not_found: bool,
 ) -> Result<Vec<DeleteTarget>, CliError> {
     let mut objects = Vec::new();
-    for manifest in manifests::collect(files, stdin, "delete")?.iter().rev() {
-        let object = in_namespace(session, manifest, "delete")?;
-        let kind = Kind::from_type_meta(object.api_version(), object.kind());
-        let kind = kind.map_or_else(|| targets::find_kind(object.kind()), Ok)?;
+    let manifests = manifests::collect(files, stdin, "delete")?;
+    let kinds = custom_kinds::for_manifests(session, &manifests).await?;
+    for manifest in manifests.iter().rev() {
+        let object = in_namespace(session, kinds, manifest, "delete")?;
+        let Some(kind) = kinds.by_type_meta(object.api_version(), object.kind()) else {
+            if ignore_not_found {
+                continue;
+            }
+            let because = format!(
+                "{}: the cluster does not serve kind `{}` in `{}`",
+                manifest.origin,
+                object.kind(),
+                object.api_version()
+            );
+            let hint = "if its CustomResourceDefinition is already deleted, use --ignore-not-found";
+            return Err(ApiError::new(Reason::NotFound, DELETE_FAILED, because).hint(hint).into());
+        };
         objects.push((kind, reference(session, kind, &object)));
     }
     Ok(objects)
@@ -104,7 +119,7 @@ fn targets_from_manifests(
 async fn targets_from_args(session: &Session<'_>, arguments: &Delete) -> Result<Vec<DeleteTarget>, CliError> {
     let filter = Filter::from(arguments.selectors.clone());
     let mut objects = Vec::new();
-    for target in targets::parse(&arguments.what)? {
+    for target in targets::resolve(session, &arguments.what).await? {
         match (target.name, uses_selector(arguments)) {
             (Some(name), false) if !filter.all_namespaces => {
                 objects.push((target.kind, session.reference(target.kind, &name)));

@@ -28,7 +28,7 @@ use crate::{
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Describe) -> Result<(), CliError> {
-    let targets = targets::parse(&arguments.what)?;
+    let targets = targets::resolve(session, &arguments.what).await?;
     let filter = Filter::from(arguments.selectors);
     let everywhere = Filter { all_namespaces: true, ..Filter::default() };
     let ((found, errors), events, pods) = session

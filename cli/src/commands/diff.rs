@@ -5,7 +5,11 @@
 
 use std::io::{self, Read};
 
-use quorate_objects::{kinds::SECRETS, manifest::ManifestObject, object::Object};
+use quorate_objects::{
+    kinds::{Kind, Registry, SECRETS},
+    manifest::ManifestObject,
+    object::Object,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency as Freshness,
@@ -19,7 +23,7 @@ use crate::{
     args::Files,
     error::CliError,
     output::{object_name, yaml_text},
-    resource::manifests,
+    resource::{custom_kinds, manifests},
     session::{Session, WriteResult},
 };
 
@@ -36,8 +40,10 @@ const IGNORED_FIELDS: [&[&str]; 7] = [
 
 pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn Read) -> Result<(), CliError> {
     let (mut errors, mut differs) = (Vec::new(), false);
-    for manifest in manifests::collect(&files, stdin, "compare")? {
-        match difference(session, &manifest).await {
+    let manifests = manifests::collect(&files, stdin, "compare")?;
+    let kinds = custom_kinds::for_manifests(session, &manifests).await?;
+    for manifest in manifests {
+        match difference(session, kinds, &manifest).await {
             Ok(difference) => {
                 differs |= !difference.is_empty();
                 session.console.out.write_all(difference.as_bytes())?;
@@ -50,13 +56,15 @@ pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn
 }
 
 /// Returns the unified diff for applying a manifest, or an empty string if nothing would change.
-async fn difference(session: &Session<'_>, manifest: &ManifestObject) -> Result<String, ApiError> {
-    let WriteResult { change, object: after, .. } = write(session, WriteMode::Apply, manifest, true).await?;
+async fn difference(session: &Session<'_>, kinds: &Registry, manifest: &ManifestObject) -> Result<String, ApiError> {
+    let WriteResult { change, object: after, .. } = write(session, kinds, WriteMode::Apply, manifest, true).await?;
     let before = match change {
         ChangeKind::Created => None,
         _ => {
             let namespace = after.namespace().map(str::to_owned);
-            let object = Reference { kind: after.kind().to_owned(), namespace, name: after.name().to_owned() };
+            let custom = kinds.by_type_meta(after.api_version(), after.kind()).filter(|_| after.is_custom());
+            let kind = custom.map_or_else(|| after.kind().to_owned(), Kind::request_name);
+            let object = Reference { kind, namespace, name: after.name().to_owned() };
             Some(session.get_by_reference(object, Freshness::Linearizable).await?)
         }
     };

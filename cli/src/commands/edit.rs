@@ -58,7 +58,7 @@ impl Editor {
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Edit, editor: &Editor) -> Result<(), CliError> {
     let mut errors = Vec::new();
-    for target in targets::parse(&arguments.what)? {
+    for target in targets::resolve(session, &arguments.what).await? {
         let (kind, name) = target.require_name("edit")?;
         match edit(session, kind, &name, editor).await {
             Ok(Some(changed)) => {

@@ -30,7 +30,7 @@ use crate::{
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Get) -> Result<(), CliError> {
-    let targets = targets::parse(&arguments.what)?;
+    let targets = targets::resolve(session, &arguments.what).await?;
     let filter = Filter { stale: arguments.stale, ..Filter::from(arguments.selectors) };
     if targets.iter().any(|target| target.name.is_some()) && filter.all_namespaces {
         return Err(CliError::usage(
@@ -58,7 +58,13 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Get) -> Result<(),
 }
 
 fn kinds(targets: &[Target]) -> Vec<&'static Kind> {
-    KINDS.iter().copied().filter(|kind| targets.iter().any(|target| target.kind == *kind)).collect()
+    let mut kinds: Vec<_> = targets.iter().map(|target| target.kind).collect();
+    // Custom kinds follow the built-in ones.
+    kinds.sort_by_key(|kind| {
+        (KINDS.iter().position(|builtin| builtin == kind).unwrap_or(KINDS.len()), kind.request_name())
+    });
+    kinds.dedup();
+    kinds
 }
 
 fn not_found(kind: &Kind, name: &str) -> ApiError {

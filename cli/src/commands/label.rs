@@ -62,7 +62,8 @@ pub(crate) async fn run(session: &mut Session<'_>, map: MetadataMap, arguments: 
     let labels = arguments.selector.as_deref().or(arguments.all.then_some(""));
     let selected = resolve_targets(session, map.verb(), &what, labels).await?;
     if selected.is_empty() {
-        get::print_no_resources(session, &targets::parse(&what)?, &Filter::default())?;
+        let targets = targets::resolve(session, &what).await?;
+        get::print_no_resources(session, &targets, &Filter::default())?;
     }
     let mut errors = Vec::new();
     for (kind, name) in selected {
@@ -99,7 +100,7 @@ pub(super) async fn resolve_targets(
     labels: Option<&str>,
 ) -> Result<Vec<(&'static Kind, String)>, CliError> {
     let mut selected = Vec::new();
-    for target in targets::parse(what)? {
+    for target in targets::resolve(session, what).await? {
         match (target.name, labels) {
             (Some(name), _) => selected.push((target.kind, name)),
             (None, Some(labels)) => {

@@ -41,7 +41,7 @@ pub(super) async fn write_each(
 ) -> Result<(), CliError> {
     let note = if trial.dry_run { " (dry run)" } else { "" };
     let mut errors = Vec::new();
-    for target in targets::parse(what)? {
+    for target in targets::resolve(session, what).await? {
         let (kind, name) = target.require_name(verb)?;
         let title = qualified_name(kind, &name);
         match write(session, kind, &name).await {

@@ -8,7 +8,7 @@ use crate::{args::Scale, error::CliError, output::qualified_name, resource::targ
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Scale) -> Result<(), CliError> {
     let mut errors = Vec::new();
-    for target in targets::parse(&arguments.what)? {
+    for target in targets::resolve(session, &arguments.what).await? {
         let (kind, name) = target.require_name("scale")?;
         let request = Request::Scale {
             request: session.client.request_id(),

@@ -3,10 +3,10 @@
 //!
 //! Invariant: every target has a registered kind that is visible to users.
 
-use quorate_objects::kinds::{ALL, Access, KINDS, Kind};
+use quorate_objects::kinds::{ALL, Kind, Registry};
 use quorate_proto::error::{ApiError, Reason};
 
-use crate::error::CliError;
+use crate::{error::CliError, resource::custom_kinds, session::Session};
 
 /// One object, or all objects of a kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,20 +35,37 @@ pub(crate) fn missing_name_error(kind: &Kind, verb: &str, hint: &str) -> CliErro
     CliError::usage(format!("failed to {verb} {}", kind.plural), "no name was specified", hint)
 }
 
-/// Parses resource arguments.
+/// Parses resource arguments that may name custom kinds.
+///
+/// # Errors
+/// Fails like [`parse`], or if the cluster's CustomResourceDefinitions are needed and cannot be listed.
+pub(crate) async fn resolve(session: &Session<'_>, what: &[String]) -> Result<Vec<Target>, ApiError> {
+    match parse(what) {
+        Err(error) if error.reason == Reason::NotFound => parse_in(custom_kinds::fetch(session).await?, what),
+        result => result,
+    }
+}
+
+/// Parses resource arguments that name built-in kinds.
 ///
 /// # Errors
 /// Fails if a kind is unknown, or if bare names are mixed with `KIND/NAME`.
 pub(crate) fn parse(what: &[String]) -> Result<Vec<Target>, ApiError> {
+    parse_in(Registry::builtin(), what)
+}
+
+fn parse_in(registry: &'static Registry, what: &[String]) -> Result<Vec<Target>, ApiError> {
     let Some((first, names)) = what.split_first() else { return Ok(Vec::new()) };
     if what.iter().any(|word| word.contains('/')) {
-        return what.iter().map(|word| parse_one(word)).collect();
+        return what.iter().map(|word| parse_one_in(registry, word)).collect();
     }
     let mut kinds = Vec::new();
     for word in first.split(',').filter(|word| !word.is_empty()) {
-        match word {
-            "all" => kinds.extend(ALL),
-            word => kinds.push(find_kind(word)?),
+        let category: Vec<_> = registry.served().filter(|kind| registry.categories(kind).contains(&word)).collect();
+        match find_kind_in(registry, word) {
+            _ if word == "all" => kinds.extend(ALL),
+            Err(_) if !category.is_empty() => kinds.extend(category),
+            found => kinds.push(found?),
         }
     }
     if kinds.is_empty() {
@@ -71,9 +88,13 @@ pub(crate) fn parse(what: &[String]) -> Result<Vec<Target>, ApiError> {
 /// # Errors
 /// Fails if the argument has another form.
 pub(crate) fn parse_one(word: &str) -> Result<Target, ApiError> {
+    parse_one_in(Registry::builtin(), word)
+}
+
+fn parse_one_in(registry: &'static Registry, word: &str) -> Result<Target, ApiError> {
     match word.split_once('/') {
         Some((text, name)) if !name.is_empty() && !name.contains('/') => {
-            Ok(Target { kind: find_kind(text)?, name: Some(name.to_owned()) })
+            Ok(Target { kind: find_kind_in(registry, text)?, name: Some(name.to_owned()) })
         }
         _ => Err(ApiError::new(
             Reason::BadRequest,
@@ -84,15 +105,19 @@ pub(crate) fn parse_one(word: &str) -> Result<Target, ApiError> {
     }
 }
 
-/// Looks up a kind by any of its names.
+/// Looks up a built-in kind by any of its names.
 ///
 /// # Errors
 /// Fails if the kind is unknown. The hint suggests a similar name, or lists all kinds.
 pub(crate) fn find_kind(text: &str) -> Result<&'static Kind, ApiError> {
-    if let Some(kind) = Kind::from_name(text).filter(|kind| kind.access != Access::Internal) {
+    find_kind_in(Registry::builtin(), text)
+}
+
+fn find_kind_in(registry: &'static Registry, text: &str) -> Result<&'static Kind, ApiError> {
+    if let Some(kind) = registry.by_name(text).filter(|kind| kind.is_served()) {
         return Ok(kind);
     }
-    let shown = || KINDS.iter().filter(|kind| kind.access != Access::Internal);
+    let shown = || registry.served();
     let lower = text.to_lowercase();
     let close = shown()
         .flat_map(|kind| [&*kind.plural, &*kind.singular])

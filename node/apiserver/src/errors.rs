@@ -46,6 +46,8 @@ pub(crate) enum CauseReason {
     FieldValueDuplicate,
     FieldValueNotSupported,
     FieldValueForbidden,
+    FieldValueTooLong,
+    FieldValueTooMany,
     FieldManagerConflict,
     NamespaceTerminating,
 }
@@ -69,7 +71,9 @@ const CAUSE_PHRASES: [(&str, CauseReason, &str); 9] = [
 ];
 
 /// The phrases with which a sentence in Kubernetes' own wording starts.
-const STANDARD_PHRASES: [(&str, CauseReason); 5] = [
+const STANDARD_PHRASES: [(&str, CauseReason); 7] = [
+    ("Too long", CauseReason::FieldValueTooLong),
+    ("Too many", CauseReason::FieldValueTooMany),
     ("Invalid value", CauseReason::FieldValueInvalid),
     ("Required value", CauseReason::FieldValueRequired),
     ("Duplicate value", CauseReason::FieldValueDuplicate),

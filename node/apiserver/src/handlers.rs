@@ -6,6 +6,7 @@
 //! always the last response.
 
 mod authorize;
+mod custom_resources;
 mod idempotency;
 mod kv;
 mod list;
@@ -17,7 +18,7 @@ mod users;
 mod watch;
 mod write;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use futures_util::{
     StreamExt,
@@ -29,6 +30,7 @@ use quorate_proto::{
     clock::{Clock, Timestamp},
     error::{ApiError, Reason},
     kv::{
+        key::Key,
         query::ReadConsistency,
         txn::{Outcome, Revision},
     },
@@ -50,7 +52,7 @@ use crate::{
     backend::{ApiSettings, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
     errors::{StatusError, Verb, contention_error},
     pipeline,
-    registry::ResourceRegistry,
+    registry::{RegistryCache, ResourceRegistry},
 };
 
 /// Maximum number of retries of a status report whose transaction conflicts with concurrent writes.
@@ -62,6 +64,7 @@ pub struct Api {
     shared: Arc<Shared>,
 }
 
+#[derive(Clone)]
 struct Shared {
     objects: Arc<dyn ObjectStore>,
     cluster: Arc<dyn ClusterBackend>,
@@ -69,7 +72,11 @@ struct Shared {
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
     settings: ApiSettings,
-    registry: RwLock<Arc<ResourceRegistry>>,
+    registry: RegistryCache,
+    /// Whether the request runs a schema that a user wrote, which can take long.
+    runs_user_schema: bool,
+    /// The CustomResourceDefinition that the request addresses.
+    definition: Option<Key>,
     version_cache: VersionCache,
     access: Arc<AccessControl>,
 }
@@ -88,7 +95,6 @@ impl Api {
         settings: ApiSettings,
     ) -> Self {
         let version_cache = VersionCache::default();
-        let registry = RwLock::new(Arc::clone(ResourceRegistry::builtin()));
         let access = Arc::new(AccessControl::new(
             Arc::clone(&objects),
             cluster.token_key(),
@@ -103,7 +109,9 @@ impl Api {
                 clock,
                 random,
                 settings,
-                registry,
+                registry: RegistryCache::default(),
+                runs_user_schema: false,
+                definition: None,
                 version_cache,
                 access,
             }),
@@ -116,7 +124,16 @@ impl Api {
         &self.shared.access
     }
 
-    /// Returns the kinds that this node currently serves, with their strategies.
+    /// Updates [`Self::registry`] to a snapshot that satisfies `read`.
+    ///
+    /// # Errors
+    /// Fails like [`ObjectStore::snapshot`].
+    pub async fn refresh_registry(&self, read: ReadConsistency) -> Result<(), ApiError> {
+        self.shared.registry.advance(&*self.shared.objects.snapshot(read).await?);
+        Ok(())
+    }
+
+    /// Returns the served kinds with their strategies, as of the last request about a custom kind.
     #[must_use]
     pub fn registry(&self) -> Arc<ResourceRegistry> {
         self.shared.registry()
@@ -175,7 +192,7 @@ pub(crate) fn single_response(response: Response) -> ResponseStream {
 
 impl Shared {
     fn registry(&self) -> Arc<ResourceRegistry> {
-        Arc::clone(&self.registry.read().unwrap_or_else(PoisonError::into_inner))
+        self.registry.latest()
     }
 
     /// Handles a request. If the removal of a token or an image fails with `NotFound` because an
@@ -214,12 +231,16 @@ impl Shared {
             let write = |request, operation, dry_run| {
                 self.respond_to_write(&caller, WriteRequest::new(request, operation, dry_run))
             };
+            let custom = self.for_custom_read(&caller, &request).await?;
+            let reader = custom.as_deref().unwrap_or(&self);
             match request {
-                Request::Get { object, read } => self.get(&object, read).await,
-                Request::List(selection) => self.list(&selection, &ListPage::default()).await,
-                Request::ListPage { selection, page } => self.list(&selection, &page).await,
-                Request::Watch(selection) => Ok(watch::without_bookmarks(self.watch(&selection, None).await?).boxed()),
-                Request::WatchFrom { selection, after } => self.watch(&selection, after).await,
+                Request::Get { object, read } => reader.get(&object, read).await,
+                Request::List(selection) => reader.list(&selection, &ListPage::default()).await,
+                Request::ListPage { selection, page } => reader.list(&selection, &page).await,
+                Request::Watch(selection) => {
+                    Ok(watch::without_bookmarks(reader.watch(&selection, None).await?).boxed())
+                }
+                Request::WatchFrom { selection, after } => reader.watch(&selection, after).await,
                 Request::Write(request) => self.respond_to_write(&caller, request).await,
                 Request::Apply { request, object, dry_run } => {
                     write(request, WriteOperation::Apply(object), dry_run).await

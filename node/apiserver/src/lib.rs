@@ -10,11 +10,13 @@
 mod access;
 mod authorization;
 mod backend;
-#[allow(dead_code, unused_imports, reason = "custom resources and admission policies do not use it yet")]
 mod cel;
+mod custom_resources;
 mod defaults;
 mod egress;
 mod errors;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod handlers;
 pub mod offline;
 mod pattern;

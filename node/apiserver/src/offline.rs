@@ -9,18 +9,24 @@ use quorate_objects::{
         AdmissionError,
         pod_security::{self, SecurityLevel, Violations},
     },
-    kinds::{Kind, NODES, PERSISTENTVOLUMES, PODS},
+    kinds::{CUSTOMRESOURCEDEFINITIONS, Kind, NODES, PERSISTENTVOLUMES, PODS},
     object::Object,
-    patch::without_nulls,
     persistent_volume,
+    snapshot::{Snapshot, Stored},
 };
-use quorate_proto::{error::ApiError, kv::txn::Txn};
+use quorate_proto::{
+    error::ApiError,
+    kv::txn::{Revision, Txn},
+};
+use serde_json::json;
 
+pub use crate::registry::ResourceRegistry;
 use crate::{
-    authorization, defaults,
+    authorization,
+    custom_resources::definition,
+    defaults,
     errors::{ErrorSubject, StatusError, Verb},
     pipeline::{self, decode, metadata},
-    registry::ResourceRegistry,
 };
 
 /// A validation error in a manifest.
@@ -38,18 +44,34 @@ impl From<ApiError> for ManifestError {
     }
 }
 
+/// Returns the built-in kinds, and those of the CustomResourceDefinitions among `manifests`.
+#[must_use]
+pub fn registry<'a>(manifests: impl IntoIterator<Item = &'a Object>) -> ResourceRegistry {
+    let mut snapshot = Snapshot::default();
+    for mut object in manifests.into_iter().filter(|object| object.is_definition()).cloned() {
+        definition::set_defaults(&mut object);
+        let conditions = json!([{"type": "Established", "status": "True"}]);
+        object.set(&["status"], json!({"acceptedNames": object.at(&["spec", "names"]), "conditions": conditions}));
+        if let Ok(key) = CUSTOMRESOURCEDEFINITIONS.key(None, object.name()) {
+            snapshot.replace(&key.clone(), Some(Stored { key, object, created: Revision(0), modified: Revision(0) }));
+        }
+    }
+    ResourceRegistry::builtin().updated(&snapshot)
+}
+
 /// Validates an object that has passed the schema check. `namespace`, if given, supplies the pod
 /// security level. An unknown kind produces no errors.
 #[must_use]
-pub fn errors(object: &Object, namespace: Option<&Object>) -> Vec<ManifestError> {
-    let registry = ResourceRegistry::builtin();
+pub fn errors(object: &Object, namespace: Option<&Object>, registry: &ResourceRegistry) -> Vec<ManifestError> {
     let Some(kind) = registry.kinds().by_type_meta(object.api_version(), object.kind()) else { return Vec::new() };
     let strategy = registry.strategy(kind);
+    // The manifest reader does not have the schema of a custom resource.
+    let unknown = object.is_custom().then(|| strategy.check_schema(object).err()).flatten().unwrap_or_default();
     let object = match prepare(kind, object, registry) {
         Ok(object) => object,
         Err(failure) => return vec![failure.error.into()],
     };
-    let problems = strategy.create_errors(&object, registry.kinds());
+    let problems: Vec<_> = unknown.into_iter().chain(strategy.create_errors(&object, registry.kinds())).collect();
     let spec = object.at(&["spec"]).filter(|_| kind == &PODS);
     let enforced = namespace.map_or(SecurityLevel::Privileged, SecurityLevel::enforced);
     let insecure = spec.and_then(|spec| Violations::check(enforced, spec)).map(AdmissionError::PodSecurity);
@@ -72,14 +94,16 @@ fn prepare(kind: &Kind, manifest: &Object, registry: &ResourceRegistry) -> Resul
     decode::resolve_namespace(kind, &subject, &mut object)?;
     decode::resource_version(&subject, &object)?;
     metadata::strip(&mut object);
-    object.unset(&["status"]);
+    if kind.is_builtin() || strategy.has_status_subresource(kind) {
+        object.unset(&["status"]);
+    }
     let mut value = object.into_value();
     strategy.normalize(&mut value);
     let mut object = pipeline::parse_object(&subject, value)?;
     if generated_name_prefix(manifest).is_none() {
         pipeline::record_last_applied(&mut object);
     }
-    let mut object = pipeline::parse_object(&subject, without_nulls(&object.into_value()))?;
+    let mut object = pipeline::drop_nulls(kind, &subject, object)?;
     strategy.set_defaults(&mut object);
     defaults::canonicalize_quantities(kind, &mut object, None);
     Ok(object)
@@ -97,9 +121,8 @@ fn generated_name_prefix(manifest: &Object) -> Option<&str> {
 
 /// Returns the warnings for a valid object. `namespace`, if given, supplies the pod security level.
 #[must_use]
-pub fn warnings(object: &Object, namespace: Option<&Object>) -> Vec<String> {
+pub fn warnings(object: &Object, namespace: Option<&Object>, registry: &ResourceRegistry) -> Vec<String> {
     let insecure = namespace.and_then(|namespace| pod_security::warning(namespace, object));
-    let registry = ResourceRegistry::builtin();
     let kind = registry.kinds().by_type_meta(object.api_version(), object.kind());
     let update_only = kind
         .filter(|kind| updates_existing(kind, object))
@@ -107,5 +130,7 @@ pub fn warnings(object: &Object, namespace: Option<&Object>) -> Vec<String> {
     let create_only = generated_name_prefix(object)
         .map(|_| "`metadata.generateName` works with `quorate create`, but not with `quorate apply`".to_owned());
     let limitation = kind.and_then(|kind| registry.strategy(kind).warning(object));
-    [insecure, limitation, update_only, create_only].into_iter().flatten().collect()
+    let unchecked = (object.is_custom() && kind.is_none())
+        .then(|| "the fields were not checked, because the manifests have no CustomResourceDefinition for this kind and version".to_owned());
+    [unchecked, insecure, limitation, update_only, create_only].into_iter().flatten().collect()
 }

@@ -21,7 +21,7 @@ pub(crate) mod status;
 mod update;
 
 use quorate_objects::{
-    kinds::{Kind, SCALABLE},
+    kinds::Kind,
     object::{MAX_OBJECT, Object},
     patch::{LAST_APPLIED, three_way, without_nulls},
     snapshot::{Snapshot, Stored},
@@ -43,7 +43,7 @@ use self::{admission::node_capacity, decode::DecodedObject};
 use crate::{
     authorization,
     backend::ApiSettings,
-    defaults,
+    custom_resources, defaults,
     errors::{ErrorSubject, StatusError, Verb, not_found, truncate},
     registry::ResourceRegistry,
 };
@@ -240,7 +240,7 @@ pub(crate) fn replace(
         .ok_or_else(|| not_found(&subject, kind, object.namespace(), object.name()).hint("create or apply it"))?;
     // The update checks the revision.
     check_preconditions(&subject, stored, &Preconditions { uid: expected_uid, resource_version: None })?;
-    let next = parse_object(&subject, without_nulls(&object.into_value()))?;
+    let next = drop_nulls(kind, &subject, object)?;
     Ok(update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
 }
 
@@ -252,13 +252,14 @@ pub(crate) fn scale(
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
     let (kind, subject, stored) = existing(Verb::Scale, reference, snapshot, context.registry)?;
-    if !SCALABLE.contains(&kind) {
+    if !context.registry.kinds().is_scalable(kind) {
         let because = format!("a {} cannot be scaled", kind.singular);
-        let hint = "only deployments, replicasets and statefulsets can be scaled";
+        let hint =
+            "only deployments, replicasets, statefulsets and other kinds with a `scale` subresource can be scaled";
         return Err(subject.error(Reason::BadRequest, because).hint(hint).into());
     }
     let mut next = stored.object.clone();
-    next.set(&["spec", "replicas"], replicas);
+    next.set(&context.registry.kinds().replicas_path(kind), replicas);
     update::plan(&subject, kind, stored, next, None, snapshot, context)
 }
 
@@ -311,7 +312,7 @@ fn plan_create(
             .hint("apply or replace it, or choose another name")
             .into());
     }
-    let mut object = parse_object(&subject, without_nulls(&object.into_value()))?;
+    let mut object = drop_nulls(kind, &subject, object)?;
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
     strategy.set_defaults(&mut object);
     defaults::explicit::set(kind, None, &mut object);
@@ -319,6 +320,7 @@ fn plan_create(
     managed_fields::track(kind, None, &mut object, context);
     strategy.prepare_for_create(&mut object);
     let mut txn = admission::create(kind, &subject, &mut object, snapshot)?;
+    txn = custom_resources::admit_create(kind, &subject, snapshot, txn)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;
     admission::check_single_default_class(kind, &subject, &object, snapshot)?;
     let problems = strategy.create_errors(&object, kinds);
@@ -336,6 +338,11 @@ fn plan_create(
     let txn = check_limits(&subject, txn.create(key, object.to_document()), None, &object)?;
     warnings.extend(admission::warnings(kind, strategy, None, &object, snapshot));
     Ok(WritePlan { txn, object, change: ChangeKind::Created, warnings, previous_revision: None })
+}
+
+/// Removes the `null` fields of a built-in object. The schema of a custom resource can allow them.
+pub(crate) fn drop_nulls(kind: &Kind, subject: &ErrorSubject, object: Object) -> Result<Object, ApiError> {
+    if kind.is_builtin() { parse_object(subject, without_nulls(&object.into_value())) } else { Ok(object) }
 }
 
 /// Converts a merged JSON value back to an object.

@@ -1,24 +1,32 @@
 //! The resource registry: the served kinds, each with its strategy.
 //!
+//! It is derived from a snapshot, and rebuilt only when a CustomResourceDefinition changes. The
+//! strategies of unchanged definitions are reused, with their compiled schemas.
+//!
 //! Invariant: every served kind has a strategy.
 
 use std::{
     fmt,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
 };
 
-use quorate_objects::kinds::{Kind, Registry};
+use quorate_objects::{
+    kinds::{CUSTOMRESOURCEDEFINITIONS, Kind, Registry},
+    snapshot::Snapshot,
+};
+use quorate_proto::kv::txn::Revision;
 
 use crate::{
+    custom_resources::CustomResource,
     printers::Column,
     strategy::{self, Strategy},
 };
 
 /// A kind [`Registry`] and the strategy of each served kind.
-#[derive(Clone)]
+#[derive(Default)]
 pub struct ResourceRegistry {
-    kinds: Registry,
-    strategies: Vec<(Kind, Arc<dyn Strategy>)>,
+    kinds: Arc<Registry>,
+    custom: Vec<Arc<CustomResource>>,
 }
 
 /// The strategy of the kinds that are not served.
@@ -34,22 +42,42 @@ impl ResourceRegistry {
     /// Returns the registry that has only the built-in kinds.
     #[must_use]
     pub fn builtin() -> &'static Arc<Self> {
-        static BUILTIN: LazyLock<Arc<ResourceRegistry>> = LazyLock::new(|| {
-            Arc::new(ResourceRegistry { kinds: Registry::builtin().clone(), strategies: strategy::builtin() })
-        });
+        static BUILTIN: LazyLock<Arc<ResourceRegistry>> = LazyLock::new(Arc::default);
         &BUILTIN
+    }
+
+    /// Returns the registry of a snapshot, reusing the entries of this one that are still current.
+    #[must_use]
+    pub fn updated(&self, snapshot: &Snapshot) -> Self {
+        let custom = snapshot.kinds().definitions().iter().filter_map(|definition| {
+            if let Some(known) = self.custom.iter().find(|known| Arc::ptr_eq(&known.definition, definition)) {
+                return Some(Arc::clone(known));
+            }
+            let crd = snapshot.find(&CUSTOMRESOURCEDEFINITIONS, None, &definition.name())?;
+            Some(Arc::new(CustomResource::new(crd, definition)))
+        });
+        Self { kinds: Arc::clone(snapshot.kinds()), custom: custom.collect() }
     }
 
     /// Returns the kinds.
     #[must_use]
-    pub const fn kinds(&self) -> &Registry {
+    pub fn kinds(&self) -> &Registry {
         &self.kinds
     }
 
-    /// Returns the strategy of a kind, which is the same for all of its API versions.
+    /// Returns the CRD of a custom kind.
+    pub(crate) fn custom(&self, kind: &Kind) -> Option<&Arc<CustomResource>> {
+        self.custom.iter().find(|custom| custom.definition.kind.is_same_resource(kind))
+    }
+
+    /// Returns the strategy of a kind. All API versions of a built-in kind share one.
     pub(crate) fn strategy(&self, kind: &Kind) -> &dyn Strategy {
-        match self.strategies.iter().find(|(served, _)| served.is_same_resource(kind)) {
-            Some((_, strategy)) => &**strategy,
+        static BUILTIN: LazyLock<Vec<(Kind, Arc<dyn Strategy>)>> = LazyLock::new(strategy::builtin);
+        if let Some((_, strategy)) = BUILTIN.iter().find(|(served, _)| served.is_same_resource(kind)) {
+            return &**strategy;
+        }
+        match self.custom(kind).and_then(|custom| custom.strategy(&kind.version)) {
+            Some(strategy) => strategy,
             None => &InternalStrategy,
         }
     }
@@ -58,5 +86,34 @@ impl ResourceRegistry {
 impl fmt::Debug for ResourceRegistry {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("ResourceRegistry").field("kinds", &self.kinds).finish_non_exhaustive()
+    }
+}
+
+/// The registry of the newest snapshot that it was derived from. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct RegistryCache(Arc<Mutex<(Revision, Arc<ResourceRegistry>)>>);
+
+impl RegistryCache {
+    /// Returns the registry that was derived last.
+    pub(crate) fn latest(&self) -> Arc<ResourceRegistry> {
+        Arc::clone(&self.lock().1)
+    }
+
+    /// Advances to a snapshot unless it is older, and returns the latest registry.
+    pub(crate) fn advance(&self, snapshot: &Snapshot) -> Arc<ResourceRegistry> {
+        let (revision, registry) = &mut *self.lock();
+        if snapshot.revision() >= *revision && !Arc::ptr_eq(&registry.kinds, snapshot.kinds()) {
+            (*revision, *registry) = (snapshot.revision(), Arc::new(registry.updated(snapshot)));
+        }
+        Arc::clone(registry)
+    }
+
+    /// Returns a separate cache that starts with the given registry.
+    pub(crate) fn detached(registry: Arc<ResourceRegistry>) -> Self {
+        Self(Arc::new(Mutex::new((Revision::default(), registry))))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Revision, Arc<ResourceRegistry>)> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

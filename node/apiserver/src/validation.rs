@@ -81,7 +81,9 @@ pub(crate) fn metadata(object: &Object, errors: &mut Vec<FieldError>) {
     }
     for name in object.finalizers() {
         let own = [finalizers::FOREGROUND, finalizers::ORPHAN].contains(&name);
-        if !own && (!name.contains('/') || !is_label_name(name)) {
+        // Kubernetes requires the prefix only for built-in kinds, and many operators omit it.
+        let needs_prefix = || !object.is_definition() && !object.is_custom();
+        if !own && (!name.contains('/') && needs_prefix() || !is_label_name(name)) {
             let message = format!("has `{}`, which is not a qualified name", truncate(name));
             errors
                 .push(FieldError::new("metadata.finalizers", message).hint("use a name such as `example.com/cleanup`"));

@@ -28,7 +28,8 @@ use quorate_apiserver::{
 use quorate_mesh::{Https, HttpsUser};
 use quorate_proto::{
     clock::Clock,
-    error::chain,
+    error::{ApiError, chain},
+    kv::query::ReadConsistency,
     limits::fair_share::{FairShareLimiter, Permit},
     random::Random,
     rpc::{Request, Response, streaming::Connect, write::WriteRequest},
@@ -220,6 +221,10 @@ struct ConnectionBackend {
 impl Backend for ConnectionBackend {
     fn registry(&self) -> Arc<quorate_apiserver::ResourceRegistry> {
         self.pods.api.registry()
+    }
+
+    fn refresh_registry(&self, read: ReadConsistency) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(self.pods.api.refresh_registry(read))
     }
 
     fn handle(&self, user: &Caller, request: Request) -> BoxStream<'static, Response> {

@@ -16,7 +16,10 @@ use quorate_proto::kv::key::{Key, KeyError};
 
 pub use self::{
     builtin::*,
-    definition::{CLEANUP_FINALIZER, CustomVersion, Definition, ScalePaths, is_reserved_group, version_priority},
+    definition::{
+        CLEANUP_FINALIZER, CustomVersion, Definition, ScalePaths, is_custom_api_version, is_reserved_group,
+        version_priority,
+    },
     registry::Registry,
 };
 

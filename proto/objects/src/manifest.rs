@@ -19,7 +19,7 @@ mod yaml;
 use serde_json::Value;
 
 use crate::{
-    kinds::Kind,
+    kinds::{Kind, is_custom_api_version},
     meta::version_conversion,
     object::{Object, ObjectError},
     schema::{self, FieldError, FieldReport, Path, Step, Warning},
@@ -118,7 +118,7 @@ pub fn survey(bytes: &(impl AsRef<[u8]> + ?Sized), file: &str) -> Result<Vec<Man
         let (name, origin) = (display_name(&value), Origin { file: file.to_owned(), line: span.line });
         let (object, mut survey) = match to_object(value) {
             Ok(object) => {
-                let survey = schema::survey(&object);
+                let survey = if object.is_custom() { FieldReport::default() } else { schema::survey(&object) };
                 (Some(object), survey)
             }
             Err(error) => {
@@ -187,7 +187,11 @@ fn parse_file(bytes: &[u8], file: &str) -> Result<Vec<Node>, ManifestError> {
 fn flatten(Node { mut value, span }: Node, objects: &mut Vec<Node>) {
     let text = |field| value.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (api_version, kind) = (text("apiVersion"), text("kind"));
-    let is_list = !kind.is_empty() && Kind::from_type_meta(&api_version, &kind).is_none();
+    let is_list = match is_custom_api_version(&api_version) {
+        // A custom resource can have a field called `items`.
+        true => kind.ends_with("List") && value.pointer("/metadata/name").is_none(),
+        false => !kind.is_empty() && Kind::from_type_meta(&api_version, &kind).is_none(),
+    };
     let items = match value.get_mut("items").filter(|_| is_list) {
         Some(Value::Array(items)) => std::mem::take(items),
         Some(Value::Null) => Vec::new(),
@@ -209,7 +213,8 @@ fn check_object(value: Value, span: SourceSpan, file: &str) -> Result<ManifestOb
     let name = display_name(&value);
     let origin = Origin { file: file.to_owned(), line: span.line };
     let object = to_object(value).map_err(|error| vec![invalid_object(&error, name.as_ref(), &span)])?;
-    match schema::check(&object) {
+    // The schema of a custom resource is in the cluster.
+    match if object.is_custom() { Ok(Vec::new()) } else { schema::check(&object) } {
         Ok(warnings) => Ok(ManifestObject { object, origin, warnings: [warnings, span.warnings()].concat(), span }),
         Err(problems) => Err(problems
             .into_iter()

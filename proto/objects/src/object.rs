@@ -19,9 +19,11 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 
 use self::field_cache::{FieldCache, LazyFieldCache};
-use crate::kinds::{CLEANUP_FINALIZER, CUSTOMRESOURCEDEFINITIONS};
+pub use self::packed_schemas::unpack_schema;
+use crate::kinds::{CLEANUP_FINALIZER, CUSTOMRESOURCEDEFINITIONS, is_custom_api_version};
 
 pub(crate) mod field_cache;
+mod packed_schemas;
 
 /// Maximum size of a user-written object in bytes of canonical JSON. It is below the transaction
 /// limit so that an accepted object can still be bound, receive status updates and be deleted.
@@ -108,7 +110,7 @@ impl Object {
     /// The canonical bytes.
     #[must_use]
     pub fn to_document(&self) -> Document {
-        Document(Bytes::from(self.to_string()))
+        Document(Bytes::from(self.clone().with_unpacked_schemas().to_string()))
     }
 
     /// The document as JSON.
@@ -338,6 +340,12 @@ impl Object {
         if self.is_definition() && !self.is_terminating() {
             self.add_finalizer(CLEANUP_FINALIZER);
         }
+    }
+
+    /// Returns whether the object's API group is one that only a CustomResourceDefinition can serve.
+    #[must_use]
+    pub fn is_custom(&self) -> bool {
+        is_custom_api_version(self.api_version())
     }
 
     /// Returns whether this is a CustomResourceDefinition.

@@ -22,7 +22,7 @@ use self::field_table::{Rule, TABLE, TypeRow};
 pub use self::{
     field_path::{Path, Step},
     field_table::{FieldType, MergeStrategy, SupportLevel},
-    openapi::definitions,
+    openapi::{META_PACKAGE, REFERENCE_PREFIX, definition_name, definitions},
     quantities::canonicalize_quantities,
     unknown_fields::{has_status, prune_unknown_fields},
     validate::{FieldError, FieldReport, MAX_FIELD_ERRORS, Warning, check, check_status, survey},

@@ -36,7 +36,8 @@ const FEW_CHANGES: usize = 64;
 pub struct Stored {
     /// The object's key.
     pub key: Key,
-    /// The object, without `resourceVersion`.
+    /// The object, without `resourceVersion`. The schemas of a CustomResourceDefinition are packed
+    /// into strings; see [`Object::with_unpacked_schemas`].
     pub object: Object,
     /// The revision that created it.
     pub created: Revision,
@@ -85,7 +86,12 @@ impl Stored {
     /// Fails if the document is not a valid object.
     pub fn new(key: Key, versioned: &Versioned) -> Result<Self, SnapshotError> {
         match Object::from_document(&versioned.document) {
-            Ok(object) => Ok(Self { key, object, created: versioned.created, modified: versioned.modified }),
+            Ok(object) => Ok(Self {
+                key,
+                object: object.with_packed_schemas(),
+                created: versioned.created,
+                modified: versioned.modified,
+            }),
             Err(source) => Err(SnapshotError { key, source }),
         }
     }
@@ -93,7 +99,7 @@ impl Stored {
     /// Returns the object as it is served, with `resourceVersion` set.
     #[must_use]
     pub fn to_served_object(&self) -> Object {
-        self.object.clone().with_resource_version(self.modified)
+        self.object.clone().with_unpacked_schemas().with_resource_version(self.modified)
     }
 }
 

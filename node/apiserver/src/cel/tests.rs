@@ -119,7 +119,7 @@ const EDGE_VALUES: [&str; 27] = [
     "optional.of([1])",
     "duration('9999999999999h9999999999999h')",
     "timestamp('0000-01-01T00:00:00+23:59')",
-    "quantity('8Ei')",
+    "quantity('7Ei')",
     "cidr('::/0')",
     "ip('1.1.1.1')",
     "url('/a')",

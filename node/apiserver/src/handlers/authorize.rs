@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
+use quorate_objects::kinds::Registry;
 use quorate_proto::{
     error::ApiError,
     rpc::{Request, Response, kv::KvRequest},
@@ -35,12 +36,12 @@ impl Shared {
             Caller::User(user) if user.authorized.is_none() => user,
             _ => return Ok((caller, AuditRecord::default())),
         };
-        let resolve = || attributes(request, self.registry().kinds());
-        let attributes = match resolve() {
-            // The handler has the better message for a request that names no valid object.
-            Err(_) if user.info.is_administrator() => Some(Attributes::default()),
-            // This node may not know a new kind yet.
-            Err(_) => self.access.decide(|_| resolve()).await?,
+        let attributes = match attributes(request, Registry::builtin()) {
+            Err(_) => match self.access.decide(|snapshot| attributes(request, snapshot.kinds())).await {
+                // The handler has the better message for a request that names no valid object.
+                Err(_) if user.info.is_administrator() => Some(Attributes::default()),
+                custom => custom?,
+            },
             Ok(attributes) => attributes,
         };
         let Some(attributes) = attributes else { return Ok((caller, AuditRecord::default())) };

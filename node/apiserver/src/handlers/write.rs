@@ -33,9 +33,11 @@ impl Shared {
     /// Authorizes and executes a write.
     pub(super) async fn write(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
         authorization::authorize_write(caller)?;
-        match self.plan_and_propose(caller, write).await {
+        let custom = self.for_custom_write(caller, write).await.map_err(as_write_error)?;
+        let writer = custom.as_deref().unwrap_or(self);
+        match writer.plan_and_propose(caller, write).await {
             Err(failure) if idempotency::may_follow_success(write, &failure) => {
-                idempotency::earlier_result(&*self.objects, self.registry().kinds(), write).await?.ok_or(failure)
+                idempotency::earlier_result(&*writer.objects, writer.registry().kinds(), write).await?.ok_or(failure)
             }
             result => result,
         }
@@ -46,6 +48,7 @@ impl Shared {
         let mut attempt = 0;
         loop {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await.map_err(as_write_error)?;
+            let snapshot = self.with_unpacked_definition(snapshot);
             let registry = self.registry();
             let context = RequestContext {
                 wall: self.clock.wall(),
@@ -56,7 +59,7 @@ impl Shared {
             };
             // Admission counts all objects that a quota covers.
             let has_quotas = snapshot.list(&RESOURCEQUOTAS).next().is_some();
-            let plan = offload_if(has_quotas, || pipeline::plan(write, &snapshot, &context))?;
+            let plan = offload_if(has_quotas || self.runs_user_schema, || pipeline::plan(write, &snapshot, &context))?;
             self.access.authorize_outcome(caller, plan.change, &plan.object, &snapshot)?;
             if write.dry_run || plan.txn.writes.is_empty() {
                 return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    kinds::{Kind, NAMESPACES, NODES, PODS},
+    kinds::{CLEANUP_FINALIZER, Kind, NAMESPACES, NODES, PODS},
     meta::finalizers,
     object::Object,
     pod::FORCED,
@@ -69,7 +69,7 @@ pub(crate) fn plan(
         return Ok(mark_terminating(stored, context.wall, true));
     }
     let first = match options.propagation {
-        Propagation::Background => None,
+        Propagation::Background => (object.is_definition() && !object.is_terminating()).then_some(CLEANUP_FINALIZER),
         Propagation::Foreground => Some(finalizers::FOREGROUND),
         Propagation::Orphan => Some(finalizers::ORPHAN),
     };
@@ -161,6 +161,7 @@ fn remove_now(stored: &Stored, snapshot: &Snapshot) -> WritePlan {
 /// Marks an object as terminating until the garbage collector has handled its dependents.
 fn wait_for_dependents(stored: &Stored, finalizer: &str, wall: Timestamp) -> WritePlan {
     let mut object = stored.object.clone();
+    object.add_cleanup_finalizer();
     object.add_finalizer(finalizer);
     if !object.is_terminating() {
         object.set(&["metadata", "deletionTimestamp"], rfc3339(wall));

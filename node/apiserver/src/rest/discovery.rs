@@ -7,22 +7,31 @@
 
 mod openapi;
 
+use std::{sync::Arc, time::Duration};
+
 use hyper::StatusCode;
 use quorate_objects::{
-    kinds::{ALL, Access, Kind, NAMESPACES, PODS, Registry, SCALABLE, SERVICEACCOUNTS},
-    schema::{self, MergeStrategy},
+    kinds::{Access, Kind, NAMESPACES, PODS, Registry, SERVICEACCOUNTS, is_reserved_group},
+    schema,
 };
+use quorate_offload::offload_if;
+use quorate_proto::kv::query::ReadConsistency;
 use serde_json::{Value, json};
 
+use crate::registry::ResourceRegistry;
 use crate::rest::{
+    handler::RestHandler,
     negotiation::parameter,
     resources::{VIRTUAL_RESOURCES, VirtualResource},
-    response::{self, Reply},
-    route::{GroupVersion, NonResourcePath, groups},
+    response::{self, JSON, Reply},
+    route::{self, GroupVersion, NonResourcePath, Route, groups},
 };
 
 /// The Kubernetes minor version whose API is served.
 const MINOR: &str = "34";
+
+/// Maximum time for which discovery waits to catch up with the leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A subresource and its request and response type.
 struct SubresourceInfo<'a> {
@@ -32,8 +41,37 @@ struct SubresourceInfo<'a> {
     verbs: &'static [&'static str],
 }
 
+impl RestHandler {
+    /// Returns the registry for routing a path. For discovery, and before a path is reported as
+    /// unknown, the node catches up with the leader, so that a new CRD works on any node at once.
+    pub(super) async fn registry_for(&self, path: &str) -> Arc<ResourceRegistry> {
+        let is_settled = |registry: &Registry| match route::find(path, registry) {
+            Some(Route::NonResource(page)) => matches!(page, NonResourcePath::Health | NonResourcePath::Version),
+            route => route.is_some(),
+        };
+        if !is_settled(Registry::builtin()) {
+            for read in [ReadConsistency::Stale, ReadConsistency::Linearizable] {
+                // Without a leader, discovery still answers from the local state.
+                let refreshed = tokio::time::timeout(CATCH_UP_TIMEOUT, self.backend.refresh_registry(read)).await;
+                if !matches!(refreshed, Ok(Ok(()))) {
+                    tracing::debug!(path, ?refreshed, "failed to refresh the registry; using the last one");
+                }
+                if is_settled(self.backend.registry().kinds()) {
+                    break;
+                }
+            }
+        }
+        self.backend.registry()
+    }
+}
+
 /// Serves a discovery document in the format that the client accepts.
-pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, registry: &Registry) -> Reply {
+pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry) -> Reply {
+    offload_if(!matches!(page, NonResourcePath::Health | NonResourcePath::Version), || render(page, accept, resources))
+}
+
+fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry) -> Reply {
+    let registry = resources.kinds();
     let aggregated_format = match page {
         NonResourcePath::Core | NonResourcePath::Groups => accept.split(',').find_map(aggregated),
         _ => None,
@@ -47,30 +85,41 @@ pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, registry: &Registry)
     }
     let value = match page {
         NonResourcePath::Health => return response::buffered(StatusCode::OK, "text/plain", "ok"),
-        NonResourcePath::OpenApiV2 => return response::buffered(StatusCode::OK, openapi::V2, openapi::v2(registry)),
-        NonResourcePath::OpenApiV3 => openapi::v3(registry.served_versions().map(GroupVersion::from_kind).collect()),
-        NonResourcePath::OpenApiV3Group(version) => openapi::v3_document(version, registry),
+        NonResourcePath::OpenApiV2 if accept.contains("protobuf") => {
+            return response::buffered(StatusCode::OK, openapi::v2::PROTOBUF, openapi::v2::protobuf(resources));
+        }
+        NonResourcePath::OpenApiV2 => return response::buffered(StatusCode::OK, JSON, openapi::v2::json(resources)),
+        NonResourcePath::OpenApiV3 => {
+            openapi::v3_index(registry.served_versions().map(GroupVersion::from_kind).collect())
+        }
+        NonResourcePath::OpenApiV3Group(version) => {
+            return response::buffered(StatusCode::OK, JSON, openapi::v3_document(version, resources));
+        }
         NonResourcePath::Version => version(),
-        NonResourcePath::CustomResourceDefinitions(version) => json!({
-            "kind": "CustomResourceDefinitionList", "apiVersion": format!("apiextensions.k8s.io/{version}"),
-            "metadata": {}, "items": [],
-        }),
         NonResourcePath::Core => {
             let anywhere = json!([{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]);
             json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": anywhere})
         }
         NonResourcePath::Groups => {
-            let groups = groups(registry).into_iter().filter(|(name, _)| !name.is_empty());
+            let groups = ordered_groups(registry).into_iter().filter(|(name, _)| !name.is_empty());
             let groups: Vec<_> = groups.map(|(name, versions)| group(name, &versions)).collect();
             json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
         }
         NonResourcePath::Group(name) => group(name, &groups(registry).remove(name).unwrap_or_default()),
         NonResourcePath::Resources(version) => json!({
             "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": path(version),
-            "resources": kinds(version, registry).flat_map(resources).chain(virtual_resources(version).map(virtual_api_resource)).collect::<Vec<_>>(),
+            "resources": kinds(version, registry).flat_map(|kind| api_resources(kind, registry)).chain(virtual_resources(version).map(virtual_api_resource)).collect::<Vec<_>>(),
         }),
     };
     response::json(StatusCode::OK, &value)
+}
+
+/// Returns the groups with their versions. The built-in groups come first, because `kubectl`
+/// resolves an ambiguous name to the first group that has it.
+fn ordered_groups(registry: &Registry) -> Vec<(&str, Vec<&str>)> {
+    let mut groups: Vec<_> = groups(registry).into_iter().collect();
+    groups.sort_by_cached_key(|(name, _)| !is_reserved_group(name));
+    groups
 }
 
 /// Returns the kinds of a group version.
@@ -119,17 +168,13 @@ fn verbs(kind: &Kind) -> &'static [&'static str] {
     }
 }
 
-fn categories(kind: &Kind) -> &'static [&'static str] {
-    if ALL.contains(&kind) { &["all"] } else { &[] }
-}
-
-fn subresources(kind: &Kind) -> Vec<SubresourceInfo<'_>> {
+fn subresources<'a>(kind: &'a Kind, registry: &Registry) -> Vec<SubresourceInfo<'a>> {
     let own = [&*kind.group, &*kind.version, &*kind.kind];
     let mut found = Vec::new();
-    if schema::merge_key(kind, &["status"]) != MergeStrategy::Replace {
-        found.push(SubresourceInfo { name: "status", gvk: own, verbs: &["get"] });
+    if registry.custom_version(kind).map_or_else(|| schema::has_status(kind), |version| version.has_status) {
+        found.push(SubresourceInfo { name: "status", gvk: own, verbs: &["get", "patch", "update"] });
     }
-    if SCALABLE.contains(&kind) {
+    if registry.is_scalable(kind) {
         let scale_gvk = ["autoscaling", "v1", "Scale"];
         found.push(SubresourceInfo { name: "scale", gvk: scale_gvk, verbs: &["get", "patch", "update"] });
     }
@@ -150,19 +195,20 @@ fn subresources(kind: &Kind) -> Vec<SubresourceInfo<'_>> {
 }
 
 /// Returns the `APIResource` entries of a kind and its subresources.
-fn resources(kind: &Kind) -> Vec<Value> {
+fn api_resources(kind: &Kind, registry: &Registry) -> Vec<Value> {
     let own = json!({
         "name": kind.plural, "singularName": kind.singular, "namespaced": kind.namespaced, "kind": kind.kind,
-        "verbs": verbs(kind), "shortNames": kind.short, "categories": categories(kind),
+        "verbs": verbs(kind), "shortNames": kind.short, "categories": registry.categories(kind),
     });
-    let parts =
-        subresources(kind).into_iter().map(|SubresourceInfo { name, gvk: [group, version, kind_name], verbs }| {
+    let parts = subresources(kind, registry).into_iter().map(
+        |SubresourceInfo { name, gvk: [group, version, kind_name], verbs }| {
             let name = format!("{}/{name}", kind.plural);
             json!({
                 "name": name, "singularName": "", "namespaced": kind.namespaced,
                 "group": group, "version": version, "kind": kind_name, "verbs": verbs,
             })
-        });
+        },
+    );
     [own].into_iter().chain(parts).collect()
 }
 
@@ -192,15 +238,16 @@ fn aggregated_document(core: bool, discovery: &str, registry: &Registry) -> Valu
     let version = |group, version| {
         let served = GroupVersion { group, version };
         let resources: Vec<_> = kinds(served, registry)
-            .map(aggregated_resource)
+            .map(|kind| aggregated_resource(kind, registry))
             .chain(virtual_resources(served).map(aggregated_virtual_resource))
             .collect();
         json!({"version": version, "freshness": "Current", "resources": resources})
     };
-    let groups = groups(registry).into_iter().filter(|(group, _)| group.is_empty() == core).map(|(group, versions)| {
-        let versions: Vec<_> = versions.into_iter().map(|name| version(group, name)).collect();
-        json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
-    });
+    let groups =
+        ordered_groups(registry).into_iter().filter(|(group, _)| group.is_empty() == core).map(|(group, versions)| {
+            let versions: Vec<_> = versions.into_iter().map(|name| version(group, name)).collect();
+            json!({"metadata": {"name": group, "creationTimestamp": null}, "versions": versions})
+        });
     json!({
         "kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{discovery}"), "metadata": {},
         "items": groups.collect::<Vec<_>>(),
@@ -223,15 +270,15 @@ fn aggregated_virtual_resource(virtual_resource: &VirtualResource) -> Value {
     })
 }
 
-fn aggregated_resource(kind: &Kind) -> Value {
-    let parts = subresources(kind);
+fn aggregated_resource(kind: &Kind, registry: &Registry) -> Value {
+    let parts = subresources(kind, registry);
     let parts = parts
         .iter()
         .map(|part| json!({"subresource": part.name, "responseKind": gvk_json(part.gvk), "verbs": part.verbs}));
     json!({
         "resource": kind.plural, "singularResource": kind.singular, "shortNames": kind.short,
         "responseKind": gvk_json([&*kind.group, &*kind.version, &*kind.kind]),
-        "scope": scope(kind.namespaced), "verbs": verbs(kind), "categories": categories(kind), "subresources": parts.collect::<Vec<_>>(),
+        "scope": scope(kind.namespaced), "verbs": verbs(kind), "categories": registry.categories(kind), "subresources": parts.collect::<Vec<_>>(),
     })
 }
 
@@ -242,11 +289,10 @@ mod tests {
     use hyper::header::CONTENT_TYPE;
 
     use super::*;
-    use crate::rest::route;
 
     /// Returns a discovery document and its content type.
     fn read(requested: NonResourcePath<'_>, accept: &str) -> (Value, String) {
-        let reply = page(requested, accept, Registry::builtin());
+        let reply = page(requested, accept, ResourceRegistry::builtin());
         let content_type = reply.headers()[CONTENT_TYPE].to_str().unwrap().to_owned();
         let text = reply.into_body().collect().now_or_never().unwrap().unwrap().to_bytes();
         (serde_json::from_slice(&text).unwrap_or_default(), content_type)
@@ -332,14 +378,6 @@ mod tests {
             let path = format!("/{root}/{}/{}", path(virtual_resource.version), virtual_resource.name);
             assert!(route::find(&path, Registry::builtin()).is_some(), "{path}");
         }
-    }
-
-    #[test]
-    fn custom_resource_definitions_are_an_empty_list() {
-        let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-        let Some(route::Route::NonResource(page)) = route::find(path, Registry::builtin()) else { panic!("no route") };
-        let (list, _) = read(page, "application/json");
-        assert_eq!((&list["kind"], &list["items"]), (&json!("CustomResourceDefinitionList"), &json!([])));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use hyper::{
     header::{ACCEPT, CONTENT_TYPE, HeaderName, USER_AGENT},
     upgrade::{self, OnUpgrade},
 };
-use quorate_objects::kinds::Kind;
+use quorate_objects::kinds::{Kind, Registry};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
@@ -44,7 +44,7 @@ use crate::rest::{
     query::Query,
     resources::scale,
     response::{self, JSON, Reply},
-    route::{self, NonResourcePath, Route, Subresource, Target},
+    route::{self, Route, Subresource, Target},
     server::{Backend, limits},
     status::{HttpError, HttpErrorKind, truncate},
     streaming::{self, PodConnections, StreamProtocol},
@@ -126,7 +126,7 @@ impl RestHandler {
         }
         let mut query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
-        let registry = self.backend.registry();
+        let registry = self.registry_for(uri.path()).await;
         let target = match route::find(uri.path(), registry.kinds()) {
             Some(Route::Objects(Target { kind, subresource: Subresource::Status, .. }))
                 if !registry.strategy(&kind).has_status_subresource(&kind) =>
@@ -134,13 +134,8 @@ impl RestHandler {
                 return Err(HttpError::no_route(uri.path()));
             }
             Some(Route::Objects(target)) => target,
-            Some(Route::NonResource(NonResourcePath::CustomResourceDefinitions(_)))
-                if method != Method::GET || query.flag("watch") =>
-            {
-                return Err(HttpError::no_route(uri.path()));
-            }
             Some(Route::NonResource(page)) if method == Method::GET => {
-                return Ok(discovery::page(page, header(ACCEPT), registry.kinds()));
+                return Ok(discovery::page(page, header(ACCEPT), &registry));
             }
             Some(Route::Readiness) => return Ok(self.readiness().await),
             Some(Route::Metrics(target)) if method == Method::GET => {
@@ -199,12 +194,15 @@ impl RestHandler {
                 }
             }
         };
-        done.map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()))
+        let deprecation =
+            registry.kinds().custom_version(&target.kind).and_then(|version| version.deprecation_warning.clone());
+        done.map(|reply| response::with_warnings(reply, deprecation.as_slice()))
+            .map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()))
     }
 
     /// Handles a GET request.
     pub(crate) async fn read(&self, target: &Target, query: &Query, form: ResponseFormat) -> Result<Reply, HttpError> {
-        let kind = &target.kind;
+        let (kind, registry) = (&target.kind, self.backend.registry());
         match parse_get(target, query, form)? {
             GetRequest::One(object, read) => {
                 let mut text = Vec::new();
@@ -213,18 +211,18 @@ impl RestHandler {
             }
             GetRequest::Scale(object, read) => {
                 let object = parse_object(&self.get_object(object, read).await?)?;
-                Ok(response::json(StatusCode::OK, &scale::from_object(&object)))
+                Ok(response::json(StatusCode::OK, &scale::from_object(kind, registry.kinds(), &object)))
             }
             GetRequest::Row(selection) => {
                 let (first, rest) = self.call(&Request::List(selection)).await?;
                 if matches!(&first, Response::Table(table) if table.rows.is_empty()) {
                     return Err(not_found(target));
                 }
-                Ok(list(kind, form, first, rest))
+                Ok(list(kind, registry.kinds(), form, first, rest))
             }
             GetRequest::List(selection) => {
                 let (first, rest) = self.call(&Request::List(selection)).await?;
-                Ok(list(kind, form, first, rest))
+                Ok(list(kind, registry.kinds(), form, first, rest))
             }
             GetRequest::Page(selection, page) => {
                 let after = page.after.clone();
@@ -232,7 +230,7 @@ impl RestHandler {
                     (Err(failure), Some(after)) if failure.error.reason == Reason::Expired => {
                         Ok(pagination::expired(&after))
                     }
-                    (result, _) => result.map(|(first, rest)| list(kind, form, first, rest)),
+                    (result, _) => result.map(|(first, rest)| list(kind, registry.kinds(), form, first, rest)),
                 }
             }
             GetRequest::Watch(mut watch) => {
@@ -378,8 +376,14 @@ async fn wait_to_retry(reason: Reason, deadline: Instant) -> bool {
 }
 
 /// Streams a list response.
-pub(crate) fn list(kind: &Kind, form: ResponseFormat, first: Response, rest: RemainingResponses) -> Reply {
-    let mut listing = ListEncoder::new(kind, form);
+pub(crate) fn list(
+    kind: &Kind,
+    registry: &Registry,
+    form: ResponseFormat,
+    first: Response,
+    rest: RemainingResponses,
+) -> Reply {
+    let mut listing = ListEncoder::new(kind, registry.list_kind(kind), form);
     let (kind, responses) = (kind.clone(), stream::iter([first]).chain(rest));
     response::streamed(
         JSON,

@@ -91,11 +91,11 @@ impl ResponseFormat {
     }
 
     /// Returns the start of a list's JSON. The items and `]}` follow.
-    pub(crate) fn list_prefix(self, kind: &Kind, metadata: &Value, columns: &[TableColumn]) -> String {
+    pub(crate) fn list_prefix(self, kind: &Kind, list_kind: &str, metadata: &Value, columns: &[TableColumn]) -> String {
         match self {
             Self::Objects => {
-                let (kind, version) = (&kind.kind, kind.api_version());
-                format!(r#"{{"kind":"{kind}List","apiVersion":"{version}","metadata":{metadata},"items":["#)
+                let version = kind.api_version();
+                format!(r#"{{"kind":"{list_kind}","apiVersion":"{version}","metadata":{metadata},"items":["#)
             }
             Self::Metadata(version) => {
                 format!(
@@ -184,7 +184,7 @@ mod tests {
         let form = ResponseFormat::Table("meta.k8s.io/v1", IncludeObject::Metadata);
         let columns = [("NAME", false), ("IP", true)];
         let columns = columns.map(|(name, wide)| TableColumn { name: name.to_owned(), wide });
-        let mut text = form.list_prefix(&PODS, &json!({"resourceVersion": "7"}), &columns).into_bytes();
+        let mut text = form.list_prefix(&PODS, "PodList", &json!({"resourceVersion": "7"}), &columns).into_bytes();
         form.write(&Document(Bytes::from_static(pod)), Some(row), &mut text);
         text.extend_from_slice(b"]}");
         let table: Value = serde_json::from_slice(&text).unwrap();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use hyper::Uri;
-use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SCALABLE, SERVICEACCOUNTS};
+use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SERVICEACCOUNTS, version_priority};
 use quorate_proto::rpc::Reference;
 
 use crate::rest::resources::{VIRTUAL_RESOURCES, VirtualResource};
@@ -41,10 +41,6 @@ pub(crate) enum NonResourcePath<'a> {
     Group(&'a str),
     /// `/api/v1`, `/apis/apps/v1`
     Resources(GroupVersion<'a>),
-    /// `/apis/apiextensions.k8s.io/v1/customresourcedefinitions`: always an empty list, and absent
-    /// from discovery. `kubectl` requests it to validate a kind without an OpenAPI path, such as
-    /// `ConfigMapList`, and abandons the rest of the file if the request fails.
-    CustomResourceDefinitions(&'static str),
     /// `/openapi/v2`
     OpenApiV2,
     /// `/openapi/v3`: the index of the available documents.
@@ -98,7 +94,7 @@ impl<'a> GroupVersion<'a> {
 impl Target {
     /// Returns a reference to the addressed object.
     pub(crate) fn reference(&self) -> Reference {
-        let (kind, namespace) = (self.kind.qualified(), self.namespace.clone());
+        let (kind, namespace) = (self.kind.request_name(), self.namespace.clone());
         Reference { kind, namespace, name: self.name.clone().unwrap_or_default() }
     }
 }
@@ -137,9 +133,6 @@ pub(crate) fn find<'a>(path: &str, registry: &'a Registry) -> Option<Route<'a>> 
         ["api"] => NonResourcePath::Core,
         ["apis"] => NonResourcePath::Groups,
         ["apis", group] => NonResourcePath::Group(groups(registry).remove_entry(*group)?.0),
-        ["apis", "apiextensions.k8s.io", version, "customresourcedefinitions"] => {
-            NonResourcePath::CustomResourceDefinitions(["v1", "v1beta1"].into_iter().find(|known| known == version)?)
-        }
         ["openapi", "v2"] => NonResourcePath::OpenApiV2,
         ["openapi", "v3"] => NonResourcePath::OpenApiV3,
         ["openapi", "v3", "api", version] => {
@@ -174,6 +167,7 @@ pub(crate) fn groups(registry: &Registry) -> BTreeMap<&str, Vec<&str>> {
             versions.push(version);
         }
     }
+    groups.values_mut().for_each(|versions| versions.sort_by_key(|version| version_priority(version)));
     groups
 }
 
@@ -221,16 +215,16 @@ fn parse_target(group: &str, version: &str, path: &[&str], registry: &Registry) 
         [] => (None, Subresource::Main),
         [name, ..] if name.is_empty() || kind.namespaced && namespace.is_none() => return None,
         [name] => (Some((*name).to_owned()), Subresource::Main),
-        [name, subresource] => (Some((*name).to_owned()), parse_subresource(kind, subresource)?),
+        [name, subresource] => (Some((*name).to_owned()), parse_subresource(kind, subresource, registry)?),
         _ => return None,
     };
     Some(Target { kind: kind.clone(), namespace, name, subresource })
 }
 
-fn parse_subresource(kind: &Kind, name: &str) -> Option<Subresource> {
+fn parse_subresource(kind: &Kind, name: &str, registry: &Registry) -> Option<Subresource> {
     match name {
         "status" => Some(Subresource::Status),
-        "scale" if SCALABLE.contains(&kind) => Some(Subresource::Scale),
+        "scale" if registry.is_scalable(kind) => Some(Subresource::Scale),
         "log" if kind == &PODS => Some(Subresource::Log),
         "eviction" if kind == &PODS => Some(Subresource::Eviction),
         "exec" if kind == &PODS => Some(Subresource::Exec),

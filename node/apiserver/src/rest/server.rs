@@ -25,6 +25,7 @@ use hyper_util::{
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, chain},
+    kv::query::ReadConsistency,
     random::Random,
     rpc::{
         Request, Response,
@@ -70,6 +71,12 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 pub trait Backend: Send + Sync + 'static {
     /// Returns the kinds that are currently served.
     fn registry(&self) -> Arc<ResourceRegistry>;
+
+    /// Updates the registry, as [`crate::Api::refresh_registry`] does. The default is for a backend
+    /// whose registry never changes.
+    fn refresh_registry(&self, _read: ReadConsistency) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
 
     /// Returns the responses to a user's request. The stream is lazy, and dropping it cancels the
     /// request.

@@ -149,6 +149,12 @@ pub fn is_reserved_group(group: &str) -> bool {
         || KINDS.iter().any(|kind| kind.group == group)
 }
 
+/// Returns whether an `apiVersion` has a group that CRDs may use.
+#[must_use]
+pub fn is_custom_api_version(api_version: &str) -> bool {
+    api_version.split_once('/').is_some_and(|(group, _)| !is_reserved_group(group))
+}
+
 /// Returns the sort key of an API version. As in Kubernetes, stable versions come before beta and
 /// alpha versions, higher numbers come first, and all other names follow in alphabetical order.
 #[must_use]

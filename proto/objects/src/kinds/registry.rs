@@ -66,6 +66,14 @@ impl Registry {
         SCALABLE.contains(&kind) || self.custom_version(kind).is_some_and(|version| version.scale.is_some())
     }
 
+    /// Returns the field that holds the desired replica count of a scalable kind.
+    #[must_use]
+    pub fn replicas_path(&self, kind: &Kind) -> Vec<&str> {
+        let custom = self.custom_version(kind).and_then(|version| version.scale.as_ref());
+        custom
+            .map_or_else(|| vec!["spec", "replicas"], |scale| scale.spec_replicas.iter().map(String::as_str).collect())
+    }
+
     /// Returns the kind name of a list of objects, such as `PodList`.
     #[must_use]
     pub fn list_kind(&self, kind: &Kind) -> String {

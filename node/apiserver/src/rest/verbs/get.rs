@@ -130,7 +130,7 @@ fn check_watch_options(query: &Query) -> Result<(), HttpError> {
 /// Builds the object selection of a request.
 pub(crate) fn selection(target: &Target, query: &Query, format: OutputFormat, read: ReadConsistency) -> Selection {
     Selection {
-        kind: target.kind.qualified(),
+        kind: target.kind.request_name(),
         namespace: target.namespace.clone(),
         labels: query.text("labelSelector").to_owned(),
         fields: version_conversion::field_selector(&target.kind, query.text("fieldSelector")),

@@ -18,6 +18,8 @@ use crate::rest::{negotiation::ResponseFormat, verbs::pagination};
 /// Encodes one list incrementally.
 pub(crate) struct ListEncoder {
     kind: Kind,
+    /// The kind name of the list, such as `PodList`.
+    list_kind: String,
     form: ResponseFormat,
     columns: Vec<TableColumn>,
     /// Rows of the objects in the next frame.
@@ -29,8 +31,16 @@ pub(crate) struct ListEncoder {
 }
 
 impl ListEncoder {
-    pub(crate) fn new(kind: &Kind, form: ResponseFormat) -> Self {
-        Self { kind: kind.clone(), form, columns: Vec::new(), rows: Vec::new(), separator: None, next_page: None }
+    pub(crate) fn new(kind: &Kind, list_kind: String, form: ResponseFormat) -> Self {
+        Self {
+            kind: kind.clone(),
+            list_kind,
+            form,
+            columns: Vec::new(),
+            rows: Vec::new(),
+            separator: None,
+            next_page: None,
+        }
     }
 
     /// Encodes one response as the next part of the document.
@@ -56,7 +66,7 @@ impl ListEncoder {
                     }
                 }
                 let mut text = match self.separator {
-                    None => self.form.list_prefix(&self.kind, &metadata, &self.columns).into_bytes(),
+                    None => self.form.list_prefix(&self.kind, &self.list_kind, &metadata, &self.columns).into_bytes(),
                     Some(_) => Vec::new(),
                 };
                 let mut rows = mem::take(&mut self.rows).into_iter();
@@ -95,7 +105,7 @@ mod tests {
     #[test]
     fn frames_form_one_document_with_resource_version() {
         for frames in [vec![objects(&["a", "b"]), objects(&["c"]), Response::End], vec![objects(&[]), Response::End]] {
-            let mut listing = ListEncoder::new(&DEPLOYMENTS, ResponseFormat::Objects);
+            let mut listing = ListEncoder::new(&DEPLOYMENTS, "DeploymentList".to_owned(), ResponseFormat::Objects);
             let names = if frames.len() == 3 { vec!["a", "b", "c"] } else { vec![] };
             let chunks = frames.into_iter().filter_map(|frame| listing.encode(frame));
             let text: Vec<u8> = chunks.flat_map(Result::unwrap).collect();
@@ -110,7 +120,7 @@ mod tests {
 
     #[test]
     fn interrupted_list_is_an_error_not_a_short_list() {
-        let mut listing = ListEncoder::new(&DEPLOYMENTS, ResponseFormat::Objects);
+        let mut listing = ListEncoder::new(&DEPLOYMENTS, "DeploymentList".to_owned(), ResponseFormat::Objects);
         assert!(matches!(listing.encode(objects(&["a"])), Some(Ok(_))));
         let error = ApiError::new(Reason::Unavailable, "failed to read objects", "the node is stopping");
         assert!(matches!(listing.encode(Response::Error(error)), Some(Err(_))));

@@ -192,9 +192,14 @@ impl RestHandler {
                 Ok(object_reply(kind, self.submit(target, operation, query, dry_run).await?))
             }
             Mutation::Scale { full } => {
-                let operation = patch(PatchType::Merge, &scale::patch(&parse_body(body)?, full)?);
+                let registry = self.backend.registry();
+                let operation =
+                    patch(PatchType::Merge, &scale::patch(kind, registry.kinds(), &parse_body(body)?, full)?);
                 let result = self.submit(target, operation, query, dry_run).await?;
-                Ok(response::json(StatusCode::OK, &scale::from_object(&parse_object(&result.object)?)))
+                Ok(response::json(
+                    StatusCode::OK,
+                    &scale::from_object(kind, registry.kinds(), &parse_object(&result.object)?),
+                ))
             }
             Mutation::Evict => {
                 let eviction = parse_body(body)?;
@@ -254,7 +259,7 @@ impl RestHandler {
         let selection = get::selection(target, query, OutputFormat::Objects, ReadConsistency::Linearizable);
         let reference = |metadata: &Value| {
             let text = |field: &str| metadata.get(field).and_then(Value::as_str).map(str::to_owned);
-            let (kind, name) = (target.kind.qualified(), text("name").unwrap_or_default());
+            let (kind, name) = (target.kind.request_name(), text("name").unwrap_or_default());
             Reference { kind, namespace: text("namespace"), name }
         };
         Ok(self.list_metadata(selection).await?.iter().map(reference).collect())

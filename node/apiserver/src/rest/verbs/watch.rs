@@ -95,7 +95,7 @@ impl WatchEncoder {
         let opening = table.then(|| {
             let metadata = negotiation::metadata(object);
             let revision = metadata.get("resourceVersion").and_then(Value::as_str).unwrap_or_default();
-            self.form.list_prefix(&self.kind, &json!({"resourceVersion": revision}), &self.columns)
+            self.form.list_prefix(&self.kind, "Table", &json!({"resourceVersion": revision}), &self.columns)
         });
         self.write_str(&format!("{{\"type\":\"{kind}\",\"object\":{}", opening.unwrap_or_default()));
         self.form.write(object, self.row.take(), &mut self.buffer);
