@@ -375,7 +375,8 @@ mod tests {
                 virtual_resource.name
             );
             let root = if virtual_resource.version.group.is_empty() { "api" } else { "apis" };
-            let path = format!("/{root}/{}/{}", path(virtual_resource.version), virtual_resource.name);
+            let scope = if virtual_resource.namespaced { "/namespaces/shop" } else { "" };
+            let path = format!("/{root}/{}{scope}/{}", path(virtual_resource.version), virtual_resource.name);
             assert!(route::find(&path, Registry::builtin()).is_some(), "{path}");
         }
     }
