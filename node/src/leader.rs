@@ -6,9 +6,11 @@
 //! Invariant: no decision is made until leadership is confirmed and the local snapshot has caught
 //! up.
 
+mod api_services;
 mod autoscaler_metrics;
 pub(crate) mod heartbeats;
 pub(crate) mod pending_reasons;
+mod pod_admission;
 mod rebalance;
 mod token_secrets;
 pub mod voters;
@@ -16,9 +18,10 @@ pub mod voters;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use quorate_apiserver::ObjectStore;
+use quorate_apiserver::{Api, ObjectStore};
 use quorate_control::{
-    ClusterState, ControllerManager, Decision, ReadinessTracker, Recommendations, ReconcileContext, Scheduler, Settings,
+    ClusterState, ControllerManager, Decision, HeldProposal, ReadinessTracker, Recommendations, ReconcileContext,
+    Scheduler, Settings,
 };
 use quorate_objects::snapshot::Snapshot;
 use quorate_offload::offload_if;
@@ -40,6 +43,7 @@ use self::{
     autoscaler_metrics::AutoscalerMetrics,
     heartbeats::NodeHeartbeats,
     pending_reasons::{DecisionSource, PendingReasons},
+    pod_admission::PodAdmission,
     voters::VoterPlanner,
 };
 use crate::{
@@ -66,6 +70,8 @@ pub(crate) struct LeaderTasks {
     pub store: Store,
     /// This node's object view of the store.
     pub objects: Arc<dyn ObjectStore>,
+    /// The API server, which calls webhooks and aggregated API servers.
+    pub api: Api,
     /// The latest object snapshot.
     pub snapshots: Snapshots,
     /// Node heartbeats.
@@ -103,7 +109,9 @@ impl LeaderTasks {
             let tasks = TaskTracker::new();
             let (recommendations_tx, recommended) = watch::channel(Arc::default());
             task::spawn(&tasks, "autoscaler_metrics", self.metrics_task(recommendations_tx).run(end.clone()));
-            task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, end.clone()));
+            let admission = PodAdmission::new(tasks.clone(), end.clone());
+            task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, admission, end.clone()));
+            task::spawn(&tasks, "api_services", api_services::run(self.clone(), end.clone()));
             task::spawn(&tasks, "scheduler", self.clone().run_scheduler(end.clone()));
             task::spawn(&tasks, "rebalance", rebalance::run(self.clone(), end.clone()));
             task::spawn(&tasks, "token_secrets", token_secrets::run(self.clone(), end.clone()));
@@ -130,7 +138,12 @@ impl LeaderTasks {
         }
     }
 
-    async fn run_controllers(self, recommended: watch::Receiver<Arc<Recommendations>>, end: CancellationToken) {
+    async fn run_controllers(
+        self,
+        recommended: watch::Receiver<Arc<Recommendations>>,
+        mut admission: PodAdmission,
+        end: CancellationToken,
+    ) {
         let since = self.clock.now();
         if !self.confirm_leadership(&end).await {
             return;
@@ -146,7 +159,9 @@ impl LeaderTasks {
                 manager.observations_changed();
             }
             let (leading, recommended) = (Arc::clone(&leading), Arc::clone(&recommended.borrow()));
-            let decision = leading.reconcile(&mut manager, &snapshot, &recommended, &mut readiness, since);
+            admission.release_finished(&mut manager, leading.clock.now());
+            let (decision, held) = leading.reconcile(&mut manager, &snapshot, &recommended, &mut readiness, since);
+            held.into_iter().for_each(|proposal| admission.start(&leading, proposal));
             async move { leading.apply_decision(DecisionSource::Controllers, decision).await }
         };
         reconcile_loop::run(snapshots, triggers, clock, end, pass).await;
@@ -221,11 +236,11 @@ impl LeaderTasks {
     fn reconcile(
         &self,
         manager: &mut ControllerManager,
-        snapshot: &Snapshot,
+        snapshot: &Arc<Snapshot>,
         recommendations: &Recommendations,
         ready: &mut ReadinessTracker,
         since: Instant,
-    ) -> Decision {
+    ) -> (Decision, Vec<HeldProposal>) {
         let (context, is_far_behind) = (self.reconcile_context(), ready.is_far_behind(snapshot));
         offload_if(is_far_behind, || ready.observe(snapshot, context.now, context.wall));
         let (last_heartbeat, returned, last) =
@@ -245,32 +260,39 @@ impl LeaderTasks {
             settings: &Settings { unknown_after: self.heartbeats.unknown_after(), ..Settings::default() },
             recommendations,
             ready,
+            pod_denial: None,
         };
         let has_work = offload_if(is_far_behind, || manager.enqueue(&state, &context));
         if self.verify_incremental {
             assert_eq!(manager.missed_updates(&state, &context), [""; 0], "a full pass would decide differently");
         }
-        offload_if(has_work, || manager.reconcile(&state, &context))
+        let reviewer = self.api.pod_reviewer(Arc::clone(snapshot));
+        offload_if(has_work, || manager.reconcile(&state, &context, |txn| reviewer.selects(txn)))
     }
 
     /// Proposes a decision's operations. Returns when to reconcile again even if nothing changes.
     async fn apply_decision(&self, source: DecisionSource, decision: Decision) -> Option<Instant> {
         let Decision { operations, wake_at, reasons } = decision;
         self.reasons.record(source, reasons);
+        if self.commit(operations).await { wake_at } else { Some(self.clock.now() + RETRY_DELAY) }
+    }
+
+    /// Proposes independent transactions. Returns whether each was applied or found stale.
+    async fn commit(&self, operations: Vec<Txn>) -> bool {
         if operations.is_empty() {
-            return wake_at;
+            return true;
         }
         let proposals = stream::iter(operations).map(|txn| self.propose(txn)).buffer_unordered(MAX_IN_FLIGHT);
         let outcomes: Vec<Option<Revision>> = proposals.collect().await;
         let Some(latest) = outcomes.into_iter().try_fold(Revision(0), |latest, revision| Some(latest.max(revision?)))
         else {
-            return Some(self.clock.now() + RETRY_DELAY);
+            return false;
         };
         // A pass on an older snapshot would only repeat the transactions that were just applied.
         if let Err(error) = self.objects.snapshot(ReadConsistency::AtLeast(latest)).await {
             tracing::debug!(because = error.because, "the object cache lags behind the applied decision");
         }
-        wake_at
+        true
     }
 
     /// Proposes one transaction. Returns the revision that it wrote, or zero if it was stale. That is

@@ -207,6 +207,7 @@ impl Node {
 
         let (leader_contact, previous_leader) = watch::channel(None);
         let leader_tasks = LeaderTasks {
+            api: api.clone(),
             store: store.clone(),
             objects: Arc::new(objects.clone()),
             snapshots: snapshots.clone(),

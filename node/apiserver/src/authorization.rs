@@ -94,10 +94,17 @@ pub(crate) fn authorize_write(caller: &Caller) -> Result<(), ApiError> {
 /// Checks whether users may apply `verb` to objects of `kind`.
 pub(crate) fn authorize_verb(verb: Verb, kind: &Kind, subject: &ErrorSubject) -> Result<(), ApiError> {
     let changes = match verb {
-        Verb::Read => return Ok(()),
+        Verb::Read | Verb::Connect => return Ok(()),
         Verb::Create => false,
         // An apply of a missing object is a create, and is authorized again as one.
-        Verb::Apply | Verb::Replace | Verb::Patch | Verb::Delete | Verb::Evict | Verb::Scale | Verb::Leave => true,
+        Verb::Apply
+        | Verb::Replace
+        | Verb::Update
+        | Verb::Patch
+        | Verb::Delete
+        | Verb::Evict
+        | Verb::Scale
+        | Verb::Leave => true,
     };
     match (kind.access, changes) {
         (Access::Full, _) | (Access::NoCreate, true) => Ok(()),

@@ -31,6 +31,10 @@ const MAX_EXPRESSION_COST: usize = 1_000_000;
 /// Maximum cost of all evaluations for one object, as in Kubernetes.
 const MAX_TOTAL_COST: usize = 10_000_000;
 
+/// The variables of the expressions in admission webhooks and policies.
+pub(crate) const ADMISSION_VARIABLES: &[&str] =
+    &["object", "oldObject", "request", "params", "namespaceObject", "variables"];
+
 /// A compiled expression.
 #[derive(Debug)]
 pub(crate) struct Program(Expression);

@@ -31,6 +31,7 @@ use quorate_proto::{
 };
 
 pub(crate) use self::{
+    conversion::WebhookAccess,
     strategy::CustomStrategy,
     versioned_store::{Header, Scope, VersionedStore},
 };

@@ -6,6 +6,7 @@
 //! Invariant: the meaning of a value that is set never changes, and a defaulted object is a valid
 //! manifest.
 
+pub(crate) mod admissionregistration;
 pub(crate) mod apps;
 pub(crate) mod autoscaling;
 pub(crate) mod batch;

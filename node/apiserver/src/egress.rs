@@ -48,6 +48,9 @@ pub enum Security {
     Unverified,
     /// TLS with a certificate that this PEM bundle trusts. An empty bundle selects the host's roots.
     Verified(Bytes),
+    /// Like [`Self::Verified`], or [`Self::Unverified`] without a bundle, and with the client
+    /// certificate for which an aggregated API server trusts the identity headers.
+    FrontProxy(Option<Bytes>),
 }
 
 /// The reason why an outbound request has no response.

@@ -5,6 +5,7 @@
 //! Invariant: every request gets at least one response other than an end marker, and an error is
 //! always the last response.
 
+mod admission;
 mod authorize;
 mod custom_resources;
 mod idempotency;
@@ -12,8 +13,10 @@ mod kv;
 mod list;
 mod logs;
 mod pod_location;
+mod pod_review;
 mod selection;
 mod status_report;
+mod upstream;
 mod users;
 mod watch;
 mod write;
@@ -42,6 +45,7 @@ use quorate_proto::{
     },
 };
 
+pub use self::pod_review::PodReviewer;
 use self::{
     status_report::ReportContext,
     watch::{ObjectWatch, VersionCache},
@@ -50,6 +54,7 @@ use crate::{
     access::AccessControl,
     authorization,
     backend::{ApiSettings, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
+    dynamic_admission::RulesCache,
     errors::{StatusError, Verb, contention_error},
     pipeline,
     registry::{RegistryCache, ResourceRegistry},
@@ -79,6 +84,7 @@ struct Shared {
     definition: Option<Key>,
     version_cache: VersionCache,
     access: Arc<AccessControl>,
+    admission_rules: Arc<RulesCache>,
 }
 
 pub(crate) type ResponseStream = BoxStream<'static, Response>;
@@ -114,6 +120,7 @@ impl Api {
                 definition: None,
                 version_cache,
                 access,
+                admission_rules: Arc::default(),
             }),
         }
     }
@@ -175,7 +182,13 @@ impl Api {
         let request = Request::Connect(connect.clone());
         authorization::authorize(caller, &request, &Snapshot::default(), self.shared.settings.cluster)?;
         let (_, audit) = self.shared.authorize(caller.clone(), &request).await?;
-        let location = self.shared.lookup(|snapshot| pod_location::locate_connection(&connect, snapshot)).await;
+        let admitted = async {
+            let (node, container) =
+                self.shared.lookup(|snapshot| pod_location::locate_connection(&connect, snapshot)).await?;
+            self.shared.admit_connection(caller, &Connect { container: container.clone(), ..connect.clone() }).await?;
+            Ok((node, container))
+        };
+        let location = Box::pin(admitted).await;
         audit.complete(location.as_ref().err());
         let (node, container) = location?;
         let requested_by = match caller {

@@ -8,11 +8,13 @@
 //! validated. Every transaction compares the state that it was planned on.
 
 mod access;
+mod aggregation;
 mod authorization;
 mod backend;
 mod cel;
 mod custom_resources;
 mod defaults;
+mod dynamic_admission;
 mod egress;
 mod errors;
 #[cfg(any(test, feature = "fuzz"))]
@@ -39,7 +41,7 @@ pub use self::{
     },
     egress::{Connection, Destination, Security},
     errors::{FieldError, StatusError},
-    handlers::Api,
+    handlers::{Api, PodReviewer},
     printers::Column,
     registry::ResourceRegistry,
     strategy::Strategy,

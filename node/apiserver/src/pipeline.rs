@@ -13,6 +13,7 @@ pub(crate) mod eviction;
 pub(crate) mod field_validation;
 pub(crate) mod managed_fields;
 pub(crate) mod metadata;
+pub(crate) mod mutation;
 pub mod node_leave;
 pub(crate) mod patch;
 mod server_side_apply;
@@ -39,7 +40,7 @@ use quorate_proto::{
 };
 use serde_json::Value;
 
-use self::{admission::node_capacity, decode::DecodedObject};
+use self::{admission::node_capacity, decode::DecodedObject, mutation::Mutation};
 use crate::{
     authorization,
     backend::ApiSettings,
@@ -64,6 +65,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) registry: &'a ResourceRegistry,
     /// The request's options, which [`plan`] fills in.
     pub(crate) options: WriteOptions<'a>,
+    /// The progress of mutating admission.
+    pub(crate) mutation: Mutation<'a>,
 }
 
 /// The options of a [`WriteRequest`] that affect its plan.
@@ -314,10 +317,17 @@ fn plan_create(
     }
     let mut object = drop_nulls(kind, &subject, object)?;
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
+    let is_mutated = mutation::substitute(&subject, kind, &mut object, context)?;
     strategy.set_defaults(&mut object);
     defaults::explicit::set(kind, None, &mut object);
     defaults::canonicalize_quantities(kind, &mut object, None);
-    managed_fields::track(kind, None, &mut object, context);
+    // The fields that webhooks set have no manager.
+    if !is_mutated {
+        managed_fields::track(kind, None, &mut object, context);
+    }
+    if matches!(context.mutation, Mutation::Pending) {
+        return Ok(mutation::candidate(object, None));
+    }
     strategy.prepare_for_create(&mut object);
     let mut txn = admission::create(kind, &subject, &mut object, snapshot)?;
     txn = custom_resources::admit_create(kind, &subject, snapshot, txn)?;

@@ -15,6 +15,7 @@ mod handler;
 mod health;
 mod negotiation;
 mod protobuf;
+mod proxy;
 mod query;
 mod resources;
 mod response;

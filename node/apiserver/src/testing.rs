@@ -8,7 +8,7 @@ use std::{
     io,
     net::Ipv4Addr,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::{Arc, LazyLock, Mutex},
     time::Duration,
 };
 
@@ -119,6 +119,7 @@ impl TestCluster {
             settings: &self.settings,
             registry: crate::ResourceRegistry::builtin(),
             options: crate::pipeline::WriteOptions::default(),
+            mutation: Default::default(),
         };
         decide(&self.snapshot, &context).map_err(Into::into)
     }
@@ -498,6 +499,9 @@ impl ClusterBackend for StubBackend {
         Arc::new(crate::access::tests::TestKey::generate())
     }
 }
+
+/// An API server without objects.
+pub(crate) static EMPTY_API: LazyLock<Api> = LazyLock::new(|| api(&MemoryStore::new(Snapshot::default())));
 
 /// Creates an API server on top of an in-memory store.
 pub(crate) fn api(memory: &Arc<MemoryStore>) -> Api {

@@ -5,6 +5,7 @@
 //!
 //! Invariant: all errors are reported, not only the first, and each names its field.
 
+pub(crate) mod admissionregistration;
 mod affinity;
 pub(crate) mod apps;
 pub(crate) mod autoscaling;

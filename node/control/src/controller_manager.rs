@@ -11,6 +11,8 @@
 //! Invariant: in a merged decision, at most one transaction writes each key, and no transaction
 //! compares a key that an earlier one writes.
 
+mod admission_holds;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
@@ -22,10 +24,12 @@ use quorate_proto::{
     clock::{Instant, Timestamp},
     kv::{
         key::Key,
-        txn::{MAX_OPERATIONS, MAX_TXN},
+        txn::{MAX_OPERATIONS, MAX_TXN, Txn},
     },
 };
 
+use self::admission_holds::AdmissionHolds;
+pub use self::admission_holds::{HeldProposal, Ticket};
 use crate::{
     controllers::{CONTROLLERS, Controller},
     decision::{Decision, Reasons, ReconcileContext},
@@ -69,6 +73,7 @@ pub struct ControllerManager {
     are_observers_due: bool,
     premises: Option<Premises>,
     explanations: Explanations,
+    holds: AdmissionHolds,
 }
 
 impl ControllerManager {
@@ -97,14 +102,29 @@ impl ControllerManager {
 
     /// Runs the queued tasks and merges their decisions. The arguments must be those of the
     /// preceding [`Self::enqueue`]. The deadline and the reasons cover all tasks.
-    pub fn reconcile(&mut self, state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
+    ///
+    /// A task's proposal is returned separately if one of its transactions `needs_admission`. The
+    /// task does not run again until the caller passes the verdict to [`Self::release`].
+    pub fn reconcile(
+        &mut self,
+        state: &ClusterState<'_>,
+        context: &ReconcileContext<'_>,
+        needs_admission: impl Fn(&Txn) -> bool,
+    ) -> (Decision, Vec<HeldProposal>) {
         let are_observers_due = mem::take(&mut self.are_observers_due);
         let mut observers = cluster_tasks().filter(|task| are_observers_due && task.is_observer());
-        let (mut proposals, mut count) = (BTreeMap::new(), 0);
+        let (mut proposals, mut held, mut count) = (BTreeMap::new(), Vec::new(), 0);
         while let Some(task) = observers.next().or_else(|| (count < MAX_WRITES).then(|| self.queue.pop())?) {
             let object = task.object.as_ref().and_then(|key| state.objects.get(key)).map(AsRef::as_ref);
-            let decision =
-                self.tracker.run(&task, |objects| task.run(object, &ClusterState { objects, ..*state }, context));
+            let mut decision = self
+                .tracker
+                .run(&task, |objects| task.run(object, &self.holds, &ClusterState { objects, ..*state }, context));
+            if let Some(workload) = object.filter(|_| decision.operations.iter().any(&needs_admission)) {
+                decision.explain(&workload.key, "waiting for admission webhooks to review its new pods");
+                held.push(self.holds.hold(task.clone(), workload, mem::take(&mut decision.operations)));
+            } else if self.holds.denial(&task, object, context.now).is_none() {
+                self.holds.forget(&task);
+            }
             self.queue.set_deadline(&task, decision.wake_at);
             self.explanations.replace(&task, decision.reasons);
             if !decision.operations.is_empty() {
@@ -128,7 +148,15 @@ impl ControllerManager {
             // A proposal can fail without changing anything that the task has read.
             self.push(task);
         }
-        Decision { operations, wake_at: self.queue.next_deadline(), reasons: self.explanations.merged.clone() }
+        (Decision { operations, wake_at: self.queue.next_deadline(), reasons: self.explanations.merged.clone() }, held)
+    }
+
+    /// Resumes the task of a [`HeldProposal`], after the proposal was committed, found stale, or
+    /// denied for the given reason.
+    pub fn release(&mut self, ticket: Ticket, verdict: Result<(), String>, now: Instant) {
+        let task = ticket.task.clone();
+        self.holds.release(ticket, verdict, now);
+        self.push(task);
     }
 
     /// Runs a full pass, and describes each task that is not queued although its result has changed.
@@ -137,10 +165,11 @@ impl ControllerManager {
     pub fn missed_updates(&self, state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Vec<String> {
         let mut tasks: BTreeSet<Task> = all_tasks(state.objects).collect();
         tasks.extend(self.explanations.by_task.keys().cloned());
-        let idle = tasks.into_iter().filter(|task| !task.is_observer() && !self.queue.contains(task));
+        let is_pending = |task: &Task| self.queue.contains(task) || self.holds.is_under_review(task);
+        let idle = tasks.into_iter().filter(|task| !task.is_observer() && !is_pending(task));
         idle.filter_map(|task| {
             let object = task.object.as_ref().and_then(|key| state.objects.get(key)).map(AsRef::as_ref);
-            let Decision { operations, reasons, .. } = task.run(object, state, context);
+            let Decision { operations, reasons, .. } = task.run(object, &self.holds, state, context);
             let known = self.explanations.by_task.get(&task).cloned().unwrap_or_default();
             (!operations.is_empty() || reasons != known)
                 .then(|| format!("{task:?} would propose {operations:?} and explain {reasons:?} instead of {known:?}"))
@@ -151,7 +180,7 @@ impl ControllerManager {
     fn push(&mut self, task: Task) {
         if task.is_observer() {
             self.are_observers_due = true;
-        } else {
+        } else if !self.holds.is_under_review(&task) {
             self.queue.push(task);
         }
     }
@@ -163,8 +192,16 @@ impl Task {
     }
 
     /// Runs the controller. A transaction that exceeds the store's limits becomes a reason.
-    fn run(&self, object: Option<&Stored>, state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
-        let mut decision = Decision::default();
+    fn run(
+        &self,
+        object: Option<&Stored>,
+        holds: &AdmissionHolds,
+        state: &ClusterState<'_>,
+        context: &ReconcileContext<'_>,
+    ) -> Decision {
+        let denial = holds.denial(self, object, context.now);
+        let state = &ClusterState { pod_denial: denial.map(|denial| denial.message.as_str()), ..*state };
+        let mut decision = Decision { wake_at: denial.map(|denial| denial.until), ..Decision::default() };
         match &CONTROLLERS[self.controller] {
             Controller::Cluster(reconcile) | Controller::Observer(reconcile) => decision = reconcile(state, context),
             Controller::Each(scope, reconcile) => {

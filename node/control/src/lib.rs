@@ -26,7 +26,7 @@ mod workload;
 mod testing;
 
 pub use self::{
-    controller_manager::ControllerManager,
+    controller_manager::{ControllerManager, HeldProposal, Ticket},
     decision::{Decision, Reasons, ReconcileContext},
     scheduler::Scheduler,
     state::{ClusterState, Settings, readiness::ReadinessTracker, recommendations::Recommendations},

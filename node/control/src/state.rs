@@ -39,6 +39,9 @@ pub struct ClusterState<'a> {
     pub recommendations: &'a Recommendations,
     /// Tracks how long pods have been ready. It is up to date with `objects`.
     pub ready: &'a ReadinessTracker,
+    /// The reason why a webhook or policy denied the pods of the object being reconciled, until the
+    /// backoff ends. The controller manager sets it for each task.
+    pub pod_denial: Option<&'a str>,
 }
 
 impl ClusterState<'_> {

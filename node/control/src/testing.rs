@@ -116,6 +116,7 @@ impl Cluster {
             previous_leader: self.previous_leader.as_ref().map(|(leader, at)| (leader.as_str(), *at)),
             settings: &self.settings,
             recommendations: &self.recommendations,
+            pod_denial: None,
             ready: &self.readiness,
         }
     }
@@ -127,7 +128,7 @@ impl Cluster {
         controllers.observations_changed();
         controllers.enqueue(&state, &context);
         assert_eq!(controllers.missed_updates(&state, &context), [""; 0]);
-        let mut decision = controllers.reconcile(&state, &context);
+        let (mut decision, _) = controllers.reconcile(&state, &context, |_| false);
         let bindings = self.scheduler.borrow_mut().reconcile(&self.objects, &self.context());
         let written: BTreeSet<_> =
             decision.operations.iter().flat_map(|txn| &txn.writes).map(Write::key).cloned().collect();

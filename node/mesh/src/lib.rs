@@ -37,4 +37,4 @@ pub use pki::seal::{ClusterKey, SealError};
 pub use quic::stream::{ReceiveStream, SendStream, Stream};
 pub use quic::transport_config::LinkClass;
 pub use tls::insecure::{connect_insecure, connect_probe};
-pub use tls::outbound::connect_verified;
+pub use tls::outbound::connect_outbound;

@@ -269,7 +269,7 @@ impl ClusterBackend for NodeClusterBackend {
     }
 
     async fn dial(&self, destination: &Destination) -> io::Result<Pin<Box<dyn Connection>>> {
-        super::egress::dial(destination, Arc::clone(&self.clock)).await
+        self.connect(destination).await
     }
 
     async fn heartbeat(&self, node: NodeId, _incarnation: u64) -> Result<(), ApiError> {

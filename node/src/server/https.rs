@@ -219,6 +219,10 @@ struct ConnectionBackend {
 }
 
 impl Backend for ConnectionBackend {
+    fn api(&self) -> &quorate_apiserver::Api {
+        &self.pods.api
+    }
+
     fn registry(&self) -> Arc<quorate_apiserver::ResourceRegistry> {
         self.pods.api.registry()
     }

@@ -31,6 +31,9 @@ pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 /// The Service in the namespace `default` through which pods reach the API server.
 pub const API_SERVICE: &str = "kubernetes";
 
+/// The common name of the client certificate with which a node calls aggregated API servers.
+pub const FRONT_PROXY_NAME: &str = "quorate:front-proxy";
+
 /// The prefix of a service account's user name.
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 

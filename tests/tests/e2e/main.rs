@@ -16,6 +16,7 @@ mod demo;
 mod deployments;
 mod dev_down;
 mod errors;
+mod extensions;
 mod host_loss;
 mod idle;
 mod images;

@@ -28,11 +28,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const BATCH_SIZE: usize = 1 << 20;
 
 /// The means of calling a conversion webhook.
-pub(super) struct WebhookAccess<'a> {
-    pub(super) cluster: &'a dyn ClusterBackend,
-    pub(super) random: &'a dyn Random,
+pub(crate) struct WebhookAccess<'a> {
+    pub(crate) cluster: &'a dyn ClusterBackend,
+    pub(crate) random: &'a dyn Random,
     /// Resolves the webhook's Service.
-    pub(super) snapshot: &'a Snapshot,
+    pub(crate) snapshot: &'a Snapshot,
 }
 
 impl CustomResource {
@@ -43,7 +43,7 @@ impl CustomResource {
     }
 
     /// Converts objects to `api_version`.
-    pub(super) async fn convert(
+    pub(crate) async fn convert(
         &self,
         mut objects: Vec<Object>,
         api_version: &str,

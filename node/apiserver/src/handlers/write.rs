@@ -7,8 +7,6 @@
 //!
 //! Invariant: a dry run is planned like any other write and proposes nothing.
 
-use quorate_objects::kinds::RESOURCEQUOTAS;
-use quorate_offload::offload_if;
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::{query::ReadConsistency, txn::Outcome},
@@ -23,7 +21,7 @@ use crate::{
         Shared,
         idempotency::{self, MAX_WRITE_ATTEMPTS},
     },
-    pipeline::{self, RequestContext},
+    pipeline::{self, RequestContext, mutation::Mutation},
 };
 
 /// The first line of an error that does not depend on the object.
@@ -56,11 +54,9 @@ impl Shared {
                 settings: &self.settings,
                 registry: &registry,
                 options: pipeline::WriteOptions::default(),
+                mutation: Mutation::None,
             };
-            // Admission counts all objects that a quota covers.
-            let has_quotas = snapshot.list(&RESOURCEQUOTAS).next().is_some();
-            let plan = offload_if(has_quotas || self.runs_user_schema, || pipeline::plan(write, &snapshot, &context))?;
-            self.access.authorize_outcome(caller, plan.change, &plan.object, &snapshot)?;
+            let plan = self.plan_admitted(caller, write, &snapshot, context).await?;
             if write.dry_run || plan.txn.writes.is_empty() {
                 return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));
             }

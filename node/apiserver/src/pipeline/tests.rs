@@ -180,6 +180,7 @@ fn replanning_a_request_is_idempotent() {
         settings: &settings,
         registry,
         options: WriteOptions::default(),
+        mutation: Default::default(),
     };
     let manifest = document(&service("web"));
     for decide in [create, apply] {

@@ -20,7 +20,9 @@ use crate::{
     pipeline::{
         RequestContext, WritePlan,
         admission::{self, node_capacity},
-        check_limits, delete, managed_fields, metadata, service_allocator, status,
+        check_limits, delete, managed_fields, metadata,
+        mutation::{self, Mutation},
+        service_allocator, status,
     },
 };
 
@@ -35,6 +37,7 @@ pub(crate) fn plan(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
+    let is_mutated = mutation::substitute(subject, kind, &mut next, context)?;
     metadata::preserve(&stored.object, &mut next);
     status::restrict_update(subject, kind, &stored.object, &mut next, context)?;
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
@@ -48,7 +51,9 @@ pub(crate) fn plan(
     let mut known = stored.object.clone();
     strategy.set_defaults(&mut known);
     defaults::canonicalize_quantities(kind, &mut next, Some(&known));
-    managed_fields::track(kind, Some(&known), &mut next, context);
+    if !is_mutated {
+        managed_fields::track(kind, Some(&known), &mut next, context);
+    }
     let is_no_op = || managed_fields::have_same_content(&known, &next);
     if let Some(expected_version) = expected_version.filter(|expected_version| *expected_version != stored.modified) {
         // The CLI may resubmit an exported manifest. For Kubernetes clients the revision is a lock:
@@ -64,6 +69,9 @@ pub(crate) fn plan(
             .error(Reason::Conflict, because)
             .hint("apply your changes to the latest version and try again, or omit `metadata.resourceVersion`");
         return Err(StatusError { may_be_retry: is_no_op(), ..error.into() });
+    }
+    if matches!(context.mutation, Mutation::Pending) {
+        return Ok(mutation::candidate(next, Some(stored.modified)));
     }
     if next == known {
         return Ok(WritePlan::unchanged(stored, ChangeKind::Unchanged, Vec::new()));

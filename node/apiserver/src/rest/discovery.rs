@@ -100,11 +100,7 @@ fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry)
             let anywhere = json!([{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]);
             json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": anywhere})
         }
-        NonResourcePath::Groups => {
-            let groups = ordered_groups(registry).into_iter().filter(|(name, _)| !name.is_empty());
-            let groups: Vec<_> = groups.map(|(name, versions)| group(name, &versions)).collect();
-            json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
-        }
+        NonResourcePath::Groups => group_list(registry, Vec::new()),
         NonResourcePath::Group(name) => group(name, &groups(registry).remove(name).unwrap_or_default()),
         NonResourcePath::Resources(version) => json!({
             "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": path(version),
@@ -112,6 +108,13 @@ fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry)
         }),
     };
     response::json(StatusCode::OK, &value)
+}
+
+/// Builds the list of all groups, followed by those of aggregated API servers.
+pub(crate) fn group_list(registry: &Registry, delegated: Vec<Value>) -> Value {
+    let groups = ordered_groups(registry).into_iter().filter(|(name, _)| !name.is_empty());
+    let groups: Vec<_> = groups.map(|(name, versions)| group(name, &versions)).chain(delegated).collect();
+    json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
 
 /// Returns the groups with their versions. The built-in groups come first, because `kubectl`

@@ -41,10 +41,11 @@ use crate::rest::{
     conversion, discovery,
     encoding::ResponseEncoding,
     negotiation::{self, ResponseFormat},
+    proxy::{Forwarded, ProxyTarget},
     query::Query,
     resources::scale,
     response::{self, JSON, Reply},
-    route::{self, Route, Subresource, Target},
+    route::{self, NonResourcePath, Route, Subresource, Target},
     server::{Backend, limits},
     status::{HttpError, HttpErrorKind, truncate},
     streaming::{self, PodConnections, StreamProtocol},
@@ -124,6 +125,9 @@ impl RestHandler {
         if let Some(document) = self.issuer_document(uri.path()).filter(|_| method == Method::GET) {
             return document;
         }
+        if let Some(target) = ProxyTarget::parse(uri.path()) {
+            return Box::pin(self.proxy(&target, Forwarded { method, uri, headers, body })).await;
+        }
         let mut query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
         let registry = self.registry_for(uri.path()).await;
@@ -135,6 +139,13 @@ impl RestHandler {
             }
             Some(Route::Objects(target)) => target,
             Some(Route::NonResource(page)) if method == Method::GET => {
+                if page == NonResourcePath::Groups
+                    && let delegated = self.delegated_groups().await?
+                    && !delegated.is_empty()
+                {
+                    // Aggregated discovery would need their resources, so clients get the older format.
+                    return Ok(response::json(StatusCode::OK, &discovery::group_list(registry.kinds(), delegated)));
+                }
                 return Ok(discovery::page(page, header(ACCEPT), &registry));
             }
             Some(Route::Readiness) => return Ok(self.readiness().await),
@@ -156,7 +167,7 @@ impl RestHandler {
             Some(Route::NonResource(_) | Route::Metrics(_)) => {
                 return Err(HttpError::new(HttpErrorKind::MethodNotAllowed, "this resource is read-only", "use GET"));
             }
-            None => return Err(HttpError::no_route(uri.path())),
+            None => return Box::pin(self.aggregate(Forwarded { method, uri, headers, body })).await,
         };
         let done = match target.subresource {
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {

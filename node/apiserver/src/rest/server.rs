@@ -43,6 +43,7 @@ use self::write_timeout::WriteTimeout;
 use crate::{
     backend::{Caller, WriteResult},
     errors::StatusError,
+    handlers::Api,
     registry::ResourceRegistry,
     rest::{
         access::Client,
@@ -69,6 +70,9 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// The request handlers behind the REST layer.
 pub trait Backend: Send + Sync + 'static {
+    /// Returns the API server, through which requests are proxied to pods and aggregated APIs.
+    fn api(&self) -> &Api;
+
     /// Returns the kinds that are currently served.
     fn registry(&self) -> Arc<ResourceRegistry>;
 

@@ -79,7 +79,7 @@ impl HttpError {
         // name.
         let hint = path.trim_end_matches('/').rsplit('/').take(2).find_map(|part| match part {
             "ephemeralcontainers" => Some("use `kubectl debug` to copy the pod or to debug its node"),
-            "proxy" => Some("use `kubectl port-forward` to reach its ports"),
+            "proxy" => Some("only pods and services can be reached through the proxy"),
             _ => None,
         });
         HttpError::from(ApiError::new(Reason::NotFound, "request failed", because))

@@ -1,14 +1,27 @@
 //! Strategies of the `admissionregistration.k8s.io` group.
 
-use quorate_objects::object::Object;
+use quorate_objects::{kinds::Registry, object::Object};
 
 use super::Strategy;
-use crate::printers::{Column, columns};
+use crate::{
+    defaults,
+    errors::FieldError,
+    printers::{Column, columns},
+    validation,
+};
 
 /// The strategy of mutating and validating webhook configurations.
 pub(super) struct WebhookConfigurationStrategy;
 
 impl Strategy for WebhookConfigurationStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        defaults::admissionregistration::webhook_configuration(object);
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        validation::admissionregistration::webhook_configuration(object, errors);
+    }
+
     fn columns(&self) -> Vec<Column> {
         vec![Column::name(), Column::computed("WEBHOOKS", |object| object.items(&["webhooks"]).len()), Column::age()]
     }
@@ -17,6 +30,19 @@ impl Strategy for WebhookConfigurationStrategy {
 pub(super) struct ValidatingAdmissionPolicyStrategy;
 
 impl Strategy for ValidatingAdmissionPolicyStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        defaults::admissionregistration::policy(object);
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        validation::admissionregistration::policy(object, errors);
+    }
+
+    fn warning(&self, policy: &Object) -> Option<String> {
+        let has_annotations = !policy.items(&["spec", "auditAnnotations"]).is_empty();
+        has_annotations.then(|| "`spec.auditAnnotations` is stored, but adds nothing to the audit log".to_owned())
+    }
+
     fn columns(&self) -> Vec<Column> {
         let parameters =
             |policy: &Object| columns::joined(policy, &["spec", "paramKind"], &["apiVersion", "kind"], "<unset>");
@@ -32,6 +58,14 @@ impl Strategy for ValidatingAdmissionPolicyStrategy {
 pub(super) struct ValidatingAdmissionPolicyBindingStrategy;
 
 impl Strategy for ValidatingAdmissionPolicyBindingStrategy {
+    fn set_defaults(&self, object: &mut Object) {
+        defaults::admissionregistration::binding(object);
+    }
+
+    fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
+        validation::admissionregistration::binding(object, errors);
+    }
+
     fn columns(&self) -> Vec<Column> {
         let parameters =
             |binding: &Object| columns::joined(binding, &["spec", "paramRef"], &["namespace", "name"], "<unset>");

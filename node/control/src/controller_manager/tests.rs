@@ -1,5 +1,6 @@
 //! Tests of the work that a change causes. Every controller test also checks for missed updates.
 
+use quorate_objects::kinds::{EVENTS, PODS};
 use serde_json::json;
 
 use super::*;
@@ -14,7 +15,7 @@ fn converged(deployments: usize) -> (Cluster, ControllerManager) {
     cluster.run();
     let mut manager = ControllerManager::default();
     assert!(manager.enqueue(&cluster.state(), &cluster.context()));
-    assert_eq!(manager.reconcile(&cluster.state(), &cluster.context()).operations, vec![]);
+    assert_eq!(manager.reconcile(&cluster.state(), &cluster.context(), |_| false).0.operations, vec![]);
     (cluster, manager)
 }
 
@@ -59,7 +60,7 @@ fn failing_proposals_do_not_starve_later_tasks() {
     let mut locked = BTreeSet::new();
     for _ in 0..3 {
         manager.enqueue(&cluster.state(), &cluster.context());
-        let operations = manager.reconcile(&cluster.state(), &cluster.context()).operations;
+        let operations = manager.reconcile(&cluster.state(), &cluster.context(), |_| false).0.operations;
         assert_eq!(operations.len(), MAX_WRITES.div_ceil(3), "each writes a Deployment, its set and an event");
         locked.extend(operations.iter().map(|txn| txn.compares[0].key.clone()));
     }
@@ -73,4 +74,39 @@ fn full_pass_detects_a_dropped_task() {
     cluster.remove(&pod);
     queued(&cluster, &mut manager, &cluster.context());
     assert_ne!(manager.missed_updates(&cluster.state(), &cluster.context()), [""; 0]);
+}
+
+/// Runs passes until nothing is proposed, holding every proposal that creates a pod.
+fn hold_pods(cluster: &mut Cluster, manager: &mut ControllerManager) -> (Reasons, Vec<HeldProposal>) {
+    let creates_pod = |txn: &Txn| txn.compares.iter().any(|read| PODS.matches_key(&read.key) && read.seen.is_none());
+    let mut all_held = Vec::new();
+    loop {
+        manager.enqueue(&cluster.state(), &cluster.context());
+        assert_eq!(manager.missed_updates(&cluster.state(), &cluster.context()), [""; 0]);
+        let (decision, held) = manager.reconcile(&cluster.state(), &cluster.context(), creates_pod);
+        all_held.extend(held);
+        if decision.operations.is_empty() {
+            return (decision.reasons, all_held);
+        }
+        decision.operations.iter().for_each(|txn| _ = cluster.objects.commit(txn).unwrap());
+    }
+}
+
+#[test]
+fn held_proposal_is_not_repeated_and_a_denial_backs_off() {
+    let (mut cluster, mut manager) = converged(0);
+    cluster.apply(deployment("web", 2, "web:1"));
+    let (reasons, mut held) = hold_pods(&mut cluster, &mut manager);
+    assert!(reasons.values().any(|reason| reason.starts_with("waiting for admission")), "{reasons:?}");
+    for backoff in [1, 2, 4] {
+        assert_eq!(held.len(), 1);
+        assert!(hold_pods(&mut cluster, &mut manager).1.is_empty(), "the proposal is under review");
+        manager.release(held.remove(0).ticket, Err("denied by test".to_owned()), cluster.context().now);
+        cluster.now = cluster.now + (Duration::from_secs(backoff) - Duration::from_millis(1));
+        let (reasons, early) = hold_pods(&mut cluster, &mut manager);
+        assert!(early.is_empty() && reasons.values().any(|reason| reason == "denied by test"), "{reasons:?}");
+        cluster.now = cluster.now + Duration::from_millis(1);
+        held = hold_pods(&mut cluster, &mut manager).1;
+    }
+    assert!(cluster.objects.list(&EVENTS).any(|event| event.object.text(&["reason"]) == Some("FailedCreate")));
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_objects::{
     identity::{
-        self, API_SERVICE, DEFAULT_SERVICE_ACCOUNT, ROOT_CA_CONFIG_MAP,
+        self, API_SERVICE, DEFAULT_SERVICE_ACCOUNT, FRONT_PROXY_NAME, ROOT_CA_CONFIG_MAP,
         default_policy::{self, AUTO_UPDATE},
     },
     kinds::{CONFIGMAPS, ENDPOINTS, Kind, NAMESPACES, NODES, SERVICEACCOUNTS, SERVICES},
@@ -83,6 +83,18 @@ pub(crate) fn reconcile_namespace(
         }),
     ];
     decision.propose_each(steps.into_iter().flatten());
+    if namespace.object.name() == "kube-system" {
+        // Aggregated API servers read this to authenticate the requests that nodes forward.
+        let data = json!({
+            "requestheader-client-ca-file": certificate,
+            "requestheader-allowed-names": json!([FRONT_PROXY_NAME]).to_string(),
+            "requestheader-username-headers": r#"["X-Remote-User"]"#,
+            "requestheader-group-headers": r#"["X-Remote-Group"]"#,
+            "requestheader-extra-headers-prefix": r#"["X-Remote-Extra-"]"#,
+        });
+        let map = named(&CONFIGMAPS, "extension-apiserver-authentication");
+        decision.propose_each(ensure(state.objects, context, &CONFIGMAPS, &map, |map| map.set(&["data"], data)));
+    }
 }
 
 /// Maintains the Service `default/kubernetes`. Its Endpoints list the nodes for API clients. The

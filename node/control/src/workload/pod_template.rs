@@ -96,6 +96,7 @@ fn pin_to_node(pod: &mut Object, node: &str) {
 pub(crate) struct TxnBudget<'a> {
     owner: &'a Object,
     objects: &'a Snapshot,
+    pod_denial: Option<&'a str>,
     /// Maximum number of transaction bytes for pods.
     bytes: Option<usize>,
     /// The namespace's admission checks.
@@ -105,7 +106,7 @@ pub(crate) struct TxnBudget<'a> {
 impl<'a> TxnBudget<'a> {
     /// Creates the budget for a transaction that also writes `owner`.
     pub(crate) const fn for_owner(owner: &'a Object, state: &ClusterState<'a>) -> Self {
-        Self { owner, objects: state.objects, bytes: None, admission: None }
+        Self { owner, objects: state.objects, pod_denial: state.pod_denial, bytes: None, admission: None }
     }
 
     fn bytes(&mut self) -> usize {
@@ -149,6 +150,9 @@ impl<'a> TxnBudget<'a> {
     /// # Errors
     /// Returns the reason if admission rejects it.
     pub(crate) fn admit(&mut self, kind: &Kind, object: &mut Object) -> Result<(), String> {
+        if let Some(denial) = self.pod_denial.filter(|_| kind == &PODS) {
+            return Err(denial.to_owned());
+        }
         let namespace = self.owner.namespace().unwrap_or_default();
         let admission = self.admission.get_or_insert_with(|| Admission::for_namespace(namespace, self.objects));
         admission.admit_create(kind, object).map_err(|denied| denied.to_string())

@@ -30,6 +30,9 @@ use crate::pki::{
     identity::{Credentials, IdentityError, PrivateKey},
 };
 
+/// Lifetime of a front proxy certificate, which serves one connection. It allows for clock skew.
+const FRONT_PROXY_LIFETIME: Duration = Duration::hours(1);
+
 /// Lifetime of the CA certificate.
 const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
 /// Lifetime of a node certificate. It should be renewed at half its lifetime.
@@ -183,6 +186,24 @@ impl ClusterAuthority {
         Ok(Credentials { key, leaf, authorities: vec![self.certificate.clone()], not_after })
     }
 
+    /// Generates a key and a client certificate (an hour) for connections to aggregated API servers,
+    /// which check its common name. No other certificate of the cluster has one.
+    ///
+    /// # Errors
+    /// Fails if no key can be generated.
+    pub fn issue_front_proxy(
+        &self,
+        common_name: &str,
+        wall: Timestamp,
+        random: &dyn Random,
+    ) -> Result<Credentials, IdentityError> {
+        let (key, mut params) = (PrivateKey::generate()?, params(Vec::new(), wall, FRONT_PROXY_LIFETIME, random)?);
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        let leaf = self.sign(&key.signing_request()?, params, vec![ExtendedKeyUsagePurpose::ClientAuth])?;
+        let not_after = wall.checked_add(FRONT_PROXY_LIFETIME.unsigned_abs()).map_err(|_| IdentityError::Time)?;
+        Ok(Credentials { key, leaf, authorities: vec![self.certificate.clone()], not_after })
+    }
+
     /// Returns the signer of service account tokens, which uses the CA's key.
     ///
     /// # Errors
@@ -201,6 +222,15 @@ impl ClusterAuthority {
         wall: Timestamp,
         random: &dyn Random,
     ) -> Result<Bytes, IdentityError> {
+        self.sign(request, params(names, wall, lifetime, random)?, usages)
+    }
+
+    fn sign(
+        &self,
+        request: &[u8],
+        mut params: CertificateParams,
+        usages: Vec<ExtendedKeyUsagePurpose>,
+    ) -> Result<Bytes, IdentityError> {
         if request.len() > MAX_REQUEST {
             return Err(IdentityError::TooLarge { what: "signing request", length: request.len(), limit: MAX_REQUEST });
         }
@@ -209,7 +239,6 @@ impl ClusterAuthority {
         if public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
             return Err(IdentityError::Algorithm);
         }
-        let mut params = params(names, wall, lifetime, random)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;

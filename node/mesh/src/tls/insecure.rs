@@ -104,7 +104,7 @@ async fn handshake<S: AsyncRead + AsyncWrite + Send + Unpin>(
 
 /// Accepts any server certificate.
 #[derive(Debug)]
-struct NoVerification(Arc<CryptoProvider>);
+pub(super) struct NoVerification(pub(super) Arc<CryptoProvider>);
 
 impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(

@@ -13,15 +13,18 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::ring,
+    crypto::{CryptoProvider, ring},
     server::ParsedCertificate,
 };
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _};
+use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime, pem::PemObject as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 
-use crate::tls::WallClock;
+use crate::{
+    pki::identity::Credentials,
+    tls::{WallClock, insecure::NoVerification},
+};
 
 /// The host's trusted roots, loaded on first use.
 static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
@@ -32,35 +35,37 @@ static SYSTEM_ROOTS: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| {
     loaded.certs
 });
 
-/// Performs a TLS 1.2 or 1.3 handshake over `stream`, and verifies that the server's certificate is
-/// valid for `server_name`. `bundle` holds the trusted certificates in PEM. If it is empty, the
-/// host's trusted roots apply.
+/// Performs a TLS 1.2 or 1.3 handshake over `stream`, optionally with a `client` certificate.
+///
+/// `bundle` holds the certificates, in PEM, that may vouch for `server_name`. An empty bundle
+/// selects the host's trusted roots. Without a bundle, the server is not verified.
 ///
 /// # Errors
 /// Fails if the bundle has no certificate, or the handshake or the verification fails.
-pub async fn connect_verified<S: AsyncRead + AsyncWrite + Send + Unpin>(
+pub async fn connect_outbound<S: AsyncRead + AsyncWrite + Send + Unpin>(
     stream: S,
     server_name: String,
-    bundle: &[u8],
+    bundle: Option<&[u8]>,
+    client: Option<Credentials>,
     clock: Arc<dyn Clock>,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<S>> {
-    let invalid = |error: &dyn std::fmt::Display| io::Error::other(format!("invalid CA bundle: {error}"));
-    let trusted = if bundle.is_empty() {
-        tokio::task::spawn_blocking(|| SYSTEM_ROOTS.clone()).await?
-    } else {
-        CertificateDer::pem_slice_iter(bundle).collect::<Result<_, _>>().map_err(|error| invalid(&error))?
+    let provider = Arc::new(ring::default_provider());
+    let verifier: Arc<dyn ServerCertVerifier> = match bundle {
+        Some(bundle) => Arc::new(BundleVerifier::new(bundle, Arc::clone(&provider)).await?),
+        None => Arc::new(NoVerification(Arc::clone(&provider))),
     };
-    let (provider, mut roots) = (Arc::new(ring::default_provider()), RootCertStore::empty());
-    roots.add_parsable_certificates(trusted.iter().cloned());
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-        .build()
-        .map_err(|error| invalid(&error))?;
-    let mut config = ClientConfig::builder_with_details(provider, Arc::new(WallClock(clock)))
+    let builder = ClientConfig::builder_with_details(provider, Arc::new(WallClock(clock)))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(BundleVerifier { chains, trusted }))
-        .with_no_client_auth();
+        .with_custom_certificate_verifier(verifier);
+    let mut config = match client {
+        Some(Credentials { key, leaf, .. }) => {
+            let key = PrivatePkcs8KeyDer::from(key.der().to_vec());
+            builder.with_client_auth_cert(vec![leaf.to_vec().into()], key.into()).map_err(io::Error::other)?
+        }
+        None => builder.with_no_client_auth(),
+    };
     config.resumption = Resumption::disabled();
     let name = ServerName::try_from(server_name).map_err(io::Error::other)?;
     TlsConnector::from(Arc::new(config)).connect(name, stream).await
@@ -74,6 +79,21 @@ pub async fn connect_verified<S: AsyncRead + AsyncWrite + Send + Unpin>(
 struct BundleVerifier {
     chains: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
+}
+
+impl BundleVerifier {
+    async fn new(bundle: &[u8], provider: Arc<CryptoProvider>) -> io::Result<Self> {
+        let invalid = |error: &dyn std::fmt::Display| io::Error::other(format!("invalid CA bundle: {error}"));
+        let trusted = if bundle.is_empty() {
+            tokio::task::spawn_blocking(|| SYSTEM_ROOTS.clone()).await?
+        } else {
+            CertificateDer::pem_slice_iter(bundle).collect::<Result<_, _>>().map_err(|error| invalid(&error))?
+        };
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
+        Ok(Self { chains: chains.map_err(|error| invalid(&error))?, trusted })
+    }
 }
 
 impl ServerCertVerifier for BundleVerifier {
@@ -147,7 +167,8 @@ mod tests {
             .with_single_cert(vec![served.der().clone()], PrivateKeyDer::try_from(key.serialize_der()).unwrap())
             .unwrap();
         let (near, far) = tokio::io::duplex(1 << 14);
-        let client = connect_verified(near, name.to_owned(), bundle.as_bytes(), Arc::new(FakeClock::default()));
+        let client =
+            connect_outbound(near, name.to_owned(), Some(bundle.as_bytes()), None, Arc::new(FakeClock::default()));
         Box::pin(async { tokio::join!(TlsAcceptor::from(Arc::new(config)).accept(far), client) }).await.1.is_ok()
     }
 

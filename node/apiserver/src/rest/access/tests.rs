@@ -30,6 +30,10 @@ use crate::{
 struct ApiBackend(Api);
 
 impl Backend for ApiBackend {
+    fn api(&self) -> &Api {
+        &self.0
+    }
+
     fn registry(&self) -> Arc<ResourceRegistry> {
         self.0.registry()
     }

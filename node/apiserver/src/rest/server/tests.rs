@@ -70,6 +70,10 @@ impl FakeBackend {
 }
 
 impl Backend for FakeBackend {
+    fn api(&self) -> &crate::Api {
+        &crate::testing::EMPTY_API
+    }
+
     fn registry(&self) -> Arc<crate::ResourceRegistry> {
         Arc::clone(crate::ResourceRegistry::builtin())
     }

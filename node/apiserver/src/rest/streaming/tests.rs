@@ -32,6 +32,10 @@ struct EchoBackend {
 }
 
 impl Backend for EchoBackend {
+    fn api(&self) -> &crate::Api {
+        &crate::testing::EMPTY_API
+    }
+
     fn registry(&self) -> Arc<crate::ResourceRegistry> {
         Arc::clone(crate::ResourceRegistry::builtin())
     }

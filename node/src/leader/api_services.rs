@@ -1,0 +1,21 @@
+//! Leader task that maintains the `Available` condition of APIServices.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio_util::sync::CancellationToken;
+
+use super::LeaderTasks;
+use crate::task::Periodic;
+
+/// Delay between availability checks.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Checks the APIServices until `end` is cancelled. The next pass repeats a proposal that failed.
+pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
+    let mut passes = Periodic::delayed(INTERVAL, &end);
+    while passes.next_pass().await {
+        let snapshot = Arc::clone(&leader.snapshots.borrow());
+        let pass = async { leader.commit(leader.api.check_api_services(&snapshot).await).await };
+        end.run_until_cancelled(Box::pin(pass)).await;
+    }
+}

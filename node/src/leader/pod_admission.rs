@@ -1,0 +1,70 @@
+//! Admission of the pods that controllers create, outside the controllers' reconcile loop.
+//!
+//! Invariant: a slow or dead webhook delays only the workloads whose pods it reviews.
+
+use std::sync::Arc;
+
+use quorate_control::{ControllerManager, HeldProposal, Ticket};
+use quorate_proto::{clock::Instant, kv::txn::Txn};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{LeaderTasks, RETRY_DELAY};
+use crate::task;
+
+/// Maximum number of workloads whose pods are under review at once.
+const MAX_REVIEWS: usize = 32;
+
+type Verdict = (Ticket, Result<(), String>);
+
+/// The reviews of one term. Each workload has at most one, which bounds the channel.
+pub(super) struct PodAdmission {
+    tasks: TaskTracker,
+    end: CancellationToken,
+    permits: Arc<Semaphore>,
+    sender: mpsc::UnboundedSender<Verdict>,
+    verdicts: mpsc::UnboundedReceiver<Verdict>,
+}
+
+impl PodAdmission {
+    pub(super) fn new(tasks: TaskTracker, end: CancellationToken) -> Self {
+        let (sender, verdicts) = mpsc::unbounded_channel();
+        Self { tasks, end, permits: Arc::new(Semaphore::new(MAX_REVIEWS)), sender, verdicts }
+    }
+
+    /// Reviews a proposal in the background, commits it if it passes, and wakes the controllers.
+    pub(super) fn start(&self, leader: &Arc<LeaderTasks>, proposal: HeldProposal) {
+        let (leader, permits, sender) = (Arc::clone(leader), Arc::clone(&self.permits), self.sender.clone());
+        let review = async move {
+            let _permit = permits.acquire().await;
+            let verdict = review_and_commit(&leader, proposal.operations).await;
+            if sender.send((proposal.ticket, verdict)).is_ok() {
+                leader.trigger.fire();
+            }
+        };
+        let end = self.end.clone();
+        task::spawn(&self.tasks, "pod_admission", async move {
+            end.run_until_cancelled(Box::pin(review)).await;
+        });
+    }
+
+    /// Resumes the workloads whose reviews have ended.
+    pub(super) fn release_finished(&mut self, manager: &mut ControllerManager, now: Instant) {
+        while let Ok((ticket, verdict)) = self.verdicts.try_recv() {
+            manager.release(ticket, verdict, now);
+        }
+    }
+}
+
+async fn review_and_commit(leader: &LeaderTasks, operations: Vec<Txn>) -> Result<(), String> {
+    let snapshot = Arc::clone(&leader.snapshots.borrow());
+    let reviewer = leader.api.pod_reviewer(snapshot);
+    let mut admitted = Vec::new();
+    for txn in operations {
+        admitted.push(reviewer.review(txn).await?);
+    }
+    if !leader.commit(admitted).await {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Ok(())
+}
