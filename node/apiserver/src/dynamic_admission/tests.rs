@@ -242,6 +242,21 @@ async fn rules_selectors_and_conditions_limit_the_calls() {
 }
 
 #[tokio::test]
+async fn made_up_subresource_does_not_evade_a_rule() {
+    let cluster = Fixture::new().await;
+    cluster.apply(&deployment("web")).await.unwrap();
+    let rule = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["deployments"]});
+    cluster.configure("Validating", &[("/deny", json!({"rules": [rule]}))]).await;
+    let mut changed = deployment("web");
+    changed["spec"]["paused"] = json!(true);
+    for subresource in ["scale", "other"] {
+        let write = WriteRequest::new(cluster.random.request_id(), WriteOperation::Replace(document(&changed)), false);
+        let write = WriteRequest { subresource: Some(subresource.to_owned()), ..write };
+        assert!(cluster.api.write(&user(), &write).await.is_err(), "{subresource}");
+    }
+}
+
+#[tokio::test]
 async fn webhook_for_another_version_gets_a_converted_object() {
     let cluster = Fixture::new().await;
     let rule = json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});

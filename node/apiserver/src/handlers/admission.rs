@@ -148,7 +148,8 @@ fn attributes(
     let subresource = match &write.operation {
         WriteOperation::Scale(..) => SCALE,
         WriteOperation::Evict(..) => "eviction",
-        _ => write.subresource.as_deref().unwrap_or_default(),
+        // A QUIC client can put any subresource in its request, and must not evade a rule with it.
+        _ => caller.authorized().map_or("", |authorized| &authorized.subresource),
     };
     let body = |object: Object| if subresource == SCALE { scale(kind, &object, kinds) } else { object.into_value() };
     let (verb, operation, object, old_object) = match (&write.operation, old) {
