@@ -14,7 +14,6 @@ mod pod;
 use quorate_objects::{
     kinds::{EVENTS, Kind, NODES, PERSISTENTVOLUMECLAIMS, PODS, SECRETS},
     object::Object,
-    persistent_volume,
 };
 use quorate_proto::{clock::Timestamp, error::ApiError};
 
@@ -100,7 +99,7 @@ fn describe(kind: &'static Kind, object: &Object, events: &[Object], pods: &[Obj
     }
     if kind == &PERSISTENTVOLUMECLAIMS {
         let uses = |pod: &&Object| {
-            pod.namespace() == object.namespace() && persistent_volume::claims(pod).any(|claim| claim == object.name())
+            pod.namespace() == object.namespace() && pod.as_pod().claims().any(|claim| claim == object.name())
         };
         let users: Vec<_> = pods.iter().filter(uses).map(Object::name).collect();
         lines.pair(0, "Used By", &if users.is_empty() { "<none>".to_owned() } else { users.join("\n") });

@@ -5,5 +5,5 @@ pub(crate) mod config_versions;
 pub(crate) mod controller_revision;
 pub(crate) mod displacement;
 pub(crate) mod events;
-pub(crate) mod owner_index;
+pub(crate) mod ownership;
 pub(crate) mod pod_template;

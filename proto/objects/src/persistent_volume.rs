@@ -12,7 +12,6 @@
 use serde_json::{Value, json};
 
 use crate::{
-    accessors::Volume,
     kinds::{PERSISTENTVOLUMES, STORAGECLASSES},
     meta::selector::Requirement,
     object::Object,
@@ -55,11 +54,6 @@ pub fn class() -> Value {
 #[must_use]
 pub fn path(volume: &str) -> String {
     format!("pods/volumes/{volume}")
-}
-
-/// The names of the claims that a pod mounts.
-pub fn claims(pod: &Object) -> impl Iterator<Item = &str> {
-    pod.as_pod().spec().volumes().filter_map(Volume::claim_name)
 }
 
 /// Whether a node has a volume.

@@ -1,4 +1,4 @@
-//! Duty cycle rate limit for loops that rescan all state on every change.
+//! Duty cycle rate limit for loops that run after every change, and whose passes can be long.
 //!
 //! Without a delay, such a loop would run continuously under churn and take CPU time from the
 //! writers. With a delay, the next pass handles all accumulated changes at once.

@@ -5,7 +5,7 @@
 //! verify an image regardless of its source.
 //!
 //! A name is pinned to an ID in two ways. A user can load the image for the whole cluster
-//! ([`loaded_id`]), or the first pod of a template records the image it resolved and the other pods
+//! (`quorate image load`), or the first pod of a template records the image it resolved and the other pods
 //! use the same one ([`TemplateImage`]).
 //!
 //! Invariant: equivalent references parse to the same [`ImageName`]. Nodes transfer images by ID,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each pod is skipped, is evicted, or blocks the drain of its node.
 
-use quorate_objects::{kinds::DAEMONSETS, object::Object, persistent_volume};
+use quorate_objects::{kinds::DAEMONSETS, object::Object};
 
 use super::namespaced_name;
 use crate::args::Drain;
@@ -35,7 +35,7 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
         if has_local_data(&pod) && !has_ended {
             local.push(namespaced_name(&pod));
         }
-        let claims: Vec<&str> = persistent_volume::claims(&pod).collect();
+        let claims: Vec<&str> = pod.as_pod().claims().collect();
         if !claims.is_empty() && !has_ended {
             filtered.warnings.push(format!(
                 "pod {} cannot run on another node, because this node holds the only copy of its data ({}): it stays \

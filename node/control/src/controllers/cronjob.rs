@@ -35,7 +35,7 @@ use crate::{
     },
     state::ClusterState,
     workload::{
-        owner_index::{controlled_by, namespace_accepts_objects},
+        ownership::{controlled_by, namespace_accepts_objects},
         pod_template::TxnBudget,
     },
 };

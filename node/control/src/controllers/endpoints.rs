@@ -24,7 +24,7 @@ use crate::{
     object::edit::{delete, update},
     state::ClusterState,
     workload::{
-        owner_index::{controlled_by, namespace_accepts_objects},
+        ownership::{controlled_by, namespace_accepts_objects},
         pod_template::hash,
     },
 };

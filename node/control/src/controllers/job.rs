@@ -37,7 +37,7 @@ use crate::{
     workload::{
         adoption::{Adopter, selector},
         displacement,
-        owner_index::namespace_accepts_objects,
+        ownership::namespace_accepts_objects,
         pod_template::TxnBudget,
     },
 };

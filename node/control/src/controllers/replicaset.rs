@@ -24,7 +24,7 @@ use crate::{
     state::ClusterState,
     workload::{
         adoption::{Adopter, selector},
-        owner_index::namespace_accepts_objects,
+        ownership::namespace_accepts_objects,
         pod_template::{self, TxnBudget},
     },
 };

@@ -29,7 +29,7 @@ use crate::{
     workload::{
         adoption::{Adopter, selector},
         controller_revision::{REVISION, RevisionHistory},
-        owner_index::namespace_accepts_objects,
+        ownership::namespace_accepts_objects,
         pod_template::TxnBudget,
     },
 };

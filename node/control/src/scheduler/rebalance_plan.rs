@@ -14,7 +14,6 @@ use quorate_objects::{
     accessors::Volume,
     kinds::{DEPLOYMENTS, PODS, REPLICASETS},
     object::Object,
-    persistent_volume,
     snapshot::{Snapshot, Stored},
     workload::disruption_budget::Budgets,
 };
@@ -128,7 +127,7 @@ fn is_movable(info: &PodInfo) -> bool {
         None => !pod.as_pod().spec().volumes().any(is_local),
     };
     is_safe
-        && persistent_volume::claims(pod).next().is_none()
+        && pod.as_pod().claims().next().is_none()
         && info.presence() == Presence::Active
         && pod.as_pod().is_ready()
         && !info.uses_bin_packing()

@@ -62,7 +62,7 @@ impl<'a> PodVolumes<'a> {
     /// Returns a message if a claim makes the pod unschedulable on every node.
     pub(super) fn from_pod(objects: &'a Snapshot, pod: &'a Object) -> Result<Self, String> {
         // A pod may mount the same claim under several volume names.
-        let names: BTreeSet<&str> = persistent_volume::claims(pod).collect();
+        let names: BTreeSet<&str> = pod.as_pod().claims().collect();
         let claims = names.into_iter().map(|name| {
             Claim::resolve(objects, pod, name).map_err(|reason| format!("persistentvolumeclaim \"{name}\" {reason}"))
         });

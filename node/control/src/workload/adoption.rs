@@ -17,7 +17,7 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
 
-use crate::{decision::Decision, object::edit::update, workload::owner_index::controlled_by};
+use crate::{decision::Decision, object::edit::update, workload::ownership::controlled_by};
 
 /// The view of one controller on the pods, ReplicaSets or ControllerRevisions that it may own.
 #[derive(Debug, Clone, Copy)]

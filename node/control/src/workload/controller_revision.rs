@@ -22,7 +22,7 @@ use serde_json::json;
 use crate::{
     decision::ReconcileContext,
     object::edit::{number, update},
-    workload::{config_versions::ConfigVersions, owner_index::controlled_by, pod_template::free_hash},
+    workload::{config_versions::ConfigVersions, ownership::controlled_by, pod_template::free_hash},
 };
 
 /// Default number of unused revisions to retain.

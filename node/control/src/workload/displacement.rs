@@ -10,7 +10,6 @@ use std::time::Duration;
 use quorate_objects::{
     kinds::{JOBS, REPLICASETS, REPLICATIONCONTROLLERS},
     object::Object,
-    persistent_volume,
     pod::DISPLACED_UNTIL,
     snapshot::Stored,
 };
@@ -33,7 +32,7 @@ pub(crate) fn is_replaceable(pod: &Object) -> bool {
         && pod
             .controller()
             .is_some_and(|owner| [REPLICASETS, REPLICATIONCONTROLLERS, JOBS].iter().any(|kind| kind.kind == owner.kind))
-        && persistent_volume::claims(pod).next().is_none()
+        && pod.as_pod().claims().next().is_none()
 }
 
 /// Marks a pod as displaced until `deadline`.

@@ -20,7 +20,7 @@ use crate::{
     decision::{ReconcileContext, add_step},
     object::{node_affinity::pin, taint::NO_SCHEDULE},
     state::ClusterState,
-    workload::{displacement, owner_index::controlled_by},
+    workload::{displacement, ownership::controlled_by},
 };
 
 /// Maximum length of a name before its random suffix, so that it fits in a DNS label.

@@ -86,6 +86,11 @@ impl<'a> Pod<'a> {
     pub fn is_active(self) -> bool {
         !self.0.is_terminating() && !self.is_finished()
     }
+
+    /// Iterates over the names of the PersistentVolumeClaims that the pod mounts.
+    pub fn claims(self) -> impl Iterator<Item = &'a str> {
+        self.spec().volumes().filter_map(Volume::claim_name)
+    }
 }
 
 views! {

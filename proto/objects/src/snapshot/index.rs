@@ -13,7 +13,6 @@ use serde_json::Value;
 use super::{Snapshot, Stored, term::Term};
 use crate::{
     accessors::HOST_PORT_CONFLICT,
-    accessors::Volume,
     kinds::{CONTROLLERREVISIONS, ENDPOINTSLICES, Kind, PODS, REPLICASETS, SERVICES},
     meta::selector::Selector,
     object::Object,
@@ -54,10 +53,6 @@ fn uses_host_ports(pod: &Object) -> bool {
     pod.as_pod().spec().host_network() || ports.any(|port| port.get("hostPort").is_some())
 }
 
-fn claims(pod: &Object) -> impl Iterator<Item = &str> {
-    pod.as_pod().spec().volumes().filter_map(Volume::claim_name)
-}
-
 fn owner_uids(object: &Object) -> impl Iterator<Item = &str> {
     let references = object.items(&["metadata", "ownerReferences"]).iter();
     references.filter_map(|reference| reference.get("uid").and_then(Value::as_str))
@@ -74,7 +69,7 @@ pub(super) fn terms(stored: &Stored) -> Vec<Term> {
     }
     if PODS.matches_key(key) {
         terms.extend(object.as_pod().node_name().map(Term::node));
-        terms.extend(claims(object).map(|claim| Term::claim(namespace, claim)));
+        terms.extend(object.as_pod().claims().map(|claim| Term::claim(namespace, claim)));
     }
     terms
 }
@@ -148,7 +143,7 @@ impl Snapshot {
     pub fn pods_using_claim<'a>(&'a self, claim: &Object) -> impl Iterator<Item = &'a Arc<Stored>> {
         let pods = self.lookup(Term::claim(claim.namespace().unwrap_or_default(), claim.name()));
         pods.filter(|pod| PODS.matches_key(&pod.key) && pod.object.namespace() == claim.namespace())
-            .filter(|pod| claims(&pod.object).any(|name| name == claim.name()))
+            .filter(|pod| pod.object.as_pod().claims().any(|name| name == claim.name()))
     }
 
     /// Iterates over the objects that have a flag, in key order.

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::spec::Spec;
 use crate::{
     decision::ReconcileContext,
-    workload::{owner_index::controlled_by, pod_template::free_hash},
+    workload::{ownership::controlled_by, pod_template::free_hash},
 };
 
 /// Returns whether a set has this template.

@@ -13,7 +13,7 @@ use quorate_proto::clock::{Timestamp, rfc3339};
 
 use crate::{
     object::edit::{Condition, set_condition},
-    workload::owner_index::has_stable_identity,
+    workload::ownership::has_stable_identity,
 };
 
 /// The eviction outcome for a pod on a failing node.

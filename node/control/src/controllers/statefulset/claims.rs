@@ -16,7 +16,7 @@ use super::{OPERATION_LIMIT, SetReconciler, ordinal::Ordinal};
 use crate::{
     decision::Decision,
     object::edit::update,
-    workload::{owner_index::controlled_by, pod_template::TxnBudget},
+    workload::{ownership::controlled_by, pod_template::TxnBudget},
 };
 
 /// Returns the name of a claim template.
