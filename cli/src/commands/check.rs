@@ -162,11 +162,14 @@ spec:
     }
 
     #[test]
-    fn kind_that_only_the_cluster_creates_is_refused() {
+    fn object_that_only_the_cluster_creates_must_exist() {
         let volume = "apiVersion: v1\nkind: PersistentVolume\nmetadata: {name: archive}\n";
         let (report, code) = run_check(volume, false);
-        assert!(report.contains("cannot be created from a manifest") && code == 1, "{report}");
-        for update in [volume.replace("archive", "archive, uid: u1"), volume.replace("PersistentVolume", "Node")] {
+        assert!(report.contains("`spec.accessModes` is required") && code == 1, "{report}");
+        for update in [
+            volume.replace("archive", "archive, finalizers: [quorate.dev/data]"),
+            volume.replace("PersistentVolume", "Node"),
+        ] {
             let (report, code) = run_check(&update, false);
             assert!(report.contains("so it must already exist") && code == 0, "{report}");
         }

@@ -11,7 +11,7 @@ mod service;
 mod workload;
 
 use quorate_objects::{
-    kinds::{Access, CONFIGMAPS, KINDS, Kind, SECRETS},
+    kinds::{CONFIGMAPS, Kind, RELEASE_0_1_KINDS, SECRETS},
     object::Object,
 };
 use quorate_proto::{error::ApiError, kv::query::ReadConsistency};
@@ -67,9 +67,9 @@ async fn fetch_context(session: &Session<'_>, kind: &Kind, name: &str) -> Result
     let filter = Filter { all_namespaces: !kind.namespaced, ..Filter::default() };
     let mut context = ExplainContext::new(session.clock.wall());
     // The contents of config maps and secrets are irrelevant. A missing one is reported on the
-    // object that needs it.
-    let explains = |kind: &&Kind| kind.access != Access::Internal && ![&CONFIGMAPS, &SECRETS].contains(kind);
-    for kind in KINDS.iter().copied().filter(explains) {
+    // object that needs it. Newer kinds are left out, because an older node cannot list them.
+    let explains = |kind: &&Kind| ![&CONFIGMAPS, &SECRETS].contains(kind);
+    for kind in RELEASE_0_1_KINDS.iter().copied().filter(explains) {
         for object in session.list(kind, &filter).await?.1 {
             context.add(kind, &object);
         }

@@ -3,7 +3,7 @@
 //!
 //! Invariant: every target has a registered kind that is visible to users.
 
-use quorate_objects::kinds::{ALL, Kind, Registry};
+use quorate_objects::kinds::{ALL, Kind, RELEASE_0_1_KINDS, Registry};
 use quorate_proto::error::{ApiError, Reason};
 
 use crate::{error::CliError, resource::custom_kinds, session::Session};
@@ -63,7 +63,8 @@ fn parse_in(registry: &'static Registry, what: &[String]) -> Result<Vec<Target>,
     for word in first.split(',').filter(|word| !word.is_empty()) {
         let category: Vec<_> = registry.served().filter(|kind| registry.categories(kind).contains(&word)).collect();
         match find_kind_in(registry, word) {
-            _ if word == "all" => kinds.extend(ALL),
+            // An older node cannot list the newer kinds of the category.
+            _ if word == "all" => kinds.extend(ALL.into_iter().filter(|kind| RELEASE_0_1_KINDS.contains(kind))),
             Err(_) if !category.is_empty() => kinds.extend(category),
             found => kinds.push(found?),
         }
@@ -151,7 +152,7 @@ mod tests {
             ("deployments.apps web", "deployments:web"),
             (
                 "all",
-                "pods:* replicationcontrollers:* services:* daemonsets:* deployments:* replicasets:* \
+                "pods:* services:* daemonsets:* deployments:* replicasets:* \
                  statefulsets:* horizontalpodautoscalers:* cronjobs:* jobs:*",
             ),
         ] {

@@ -46,6 +46,8 @@ pub(crate) struct BoundPod {
     pub(crate) modified: Revision,
     pub(crate) pod: Pod,
     pub(crate) spec: PodSpec,
+    /// The ephemeral containers, each with its `targetContainerName`.
+    ephemeral: Vec<(Container, Option<String>)>,
     /// The pod's total resource limits.
     pub(crate) limits: ResourceList,
     pub(crate) host_ports: BTreeSet<HostPort>,
@@ -78,6 +80,9 @@ pub(crate) enum Stage {
     Sidecar,
     /// An app container.
     Main,
+    /// A debugging container that was added to the running pod. It never restarts, and affects
+    /// neither the phase nor the readiness of the pod.
+    Ephemeral,
 }
 
 impl BoundPod {
@@ -102,12 +107,18 @@ impl BoundPod {
             .as_pod()
             .spec()
             .all_containers()
+            .chain(object.as_pod().spec().ephemeral_containers())
             .filter_map(|container| Some((container.name()?.to_owned(), fingerprints(container.as_json()))))
             .collect();
+        let ephemeral = object.items(&["spec", "ephemeralContainers"]).iter().filter_map(|container| {
+            let target = container["targetContainerName"].as_str().filter(|name| !name.is_empty());
+            Some((serde_json::from_value(container.clone()).ok()?, target.map(str::to_owned)))
+        });
         let requests = ResourceList::from_pod(object, "requests");
         Some(Self {
             pre_resize: PreResize::from_pod(object, &requests).map(Box::new),
             requests,
+            ephemeral: ephemeral.collect(),
             deferred: None,
             reference: PodRef {
                 namespace: object.namespace()?.to_owned(),
@@ -146,6 +157,7 @@ impl BoundPod {
             host_ports: _,
             pod: _,
             spec: _,
+            ephemeral: _,
             limits: _,
             status: _,
             requests: _,
@@ -161,7 +173,13 @@ impl BoundPod {
             let sidecar = container.restart_policy.as_deref() == Some("Always");
             (container, if sidecar { Stage::Sidecar } else { Stage::Init })
         });
-        init.chain(self.spec.containers.iter().map(|container| (container, Stage::Main)))
+        let ephemeral = self.ephemeral.iter().map(|(container, _)| (container, Stage::Ephemeral));
+        init.chain(self.spec.containers.iter().map(|container| (container, Stage::Main))).chain(ephemeral)
+    }
+
+    /// Returns the container whose process namespace an ephemeral container joins.
+    pub(crate) fn target_of(&self, container: &str) -> Option<&str> {
+        self.ephemeral.iter().find(|(ephemeral, _)| ephemeral.name == container)?.1.as_deref()
     }
 
     pub(crate) fn hash(&self, container: &str) -> &str {
@@ -198,7 +216,7 @@ impl BoundPod {
     pub(crate) fn restarts(&self, stage: Stage, code: i32) -> bool {
         match (self.spec.restart_policy.as_deref().unwrap_or("Always"), stage) {
             (_, Stage::Sidecar) => true,
-            ("Never", _) => false,
+            ("Never", _) | (_, Stage::Ephemeral) => false,
             ("OnFailure", _) | (_, Stage::Init) => code != 0,
             _ => true,
         }

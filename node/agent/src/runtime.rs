@@ -530,6 +530,8 @@ pub struct ContainerSpec {
     pub read_only_root: bool,
     /// The OCI runtime, from the pod's RuntimeClass. `None` selects the engine's default.
     pub runtime_handler: Option<String>,
+    /// The ID of a container whose process namespace this one joins.
+    pub process_target: Option<String>,
     /// Whether the container has the host's privileges.
     pub privileged: bool,
     /// Prevents gaining privileges through setuid programs.

@@ -88,7 +88,18 @@ pub(crate) fn compute(inputs: StatusInputs<'_>, last: Option<&ReportedStatus>, w
 
 /// Returns the entry for a container name in a pod status.
 fn container_status<'a>(status: &'a Value, name: &str) -> Option<ContainerStatus<'a>> {
-    PodStatus::new(status).all_container_statuses().find(|status| status.name() == Some(name))
+    let status = PodStatus::new(status);
+    status
+        .all_container_statuses()
+        .chain(status.ephemeral_container_statuses())
+        .find(|status| status.name() == Some(name))
+}
+
+/// Returns the ID of a container that the status shows as running.
+pub(crate) fn running_id<'a>(status: &'a Value, name: &str) -> Option<&'a str> {
+    let known = container_status(status, name)?.as_json();
+    known["state"].get("running")?;
+    Some(known["containerID"].as_str()?.split_once("://")?.1)
 }
 
 /// Returns the next attempt number according to the stored status, for a container that no longer
@@ -137,9 +148,14 @@ pub(crate) fn terminated_status<'a>(
 /// Builds a status, taking timestamps from the previous one.
 fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> Value {
     let StatusInputs { bound, observed, scheme, .. } = inputs;
-    let mut lists: [Vec<Value>; 2] = Default::default();
+    let (mut init, mut main, mut ephemeral) = (Vec::new(), Vec::new(), Vec::new());
     let mut summary = ContainerTally::default();
     for ((container, stage), readiness) in bound.containers().zip(inputs.readiness) {
+        let list = match stage {
+            Stage::Init | Stage::Sidecar => &mut init,
+            Stage::Main => &mut main,
+            Stage::Ephemeral => &mut ephemeral,
+        };
         let name = container.name.as_str();
         let current = current(observed, name);
         let waiting = inputs.waiting.get(name);
@@ -151,12 +167,13 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
         let code = code.or_else(|| removed.map(|(_, code)| code));
         let ready = match stage {
             Stage::Init => code == Some(0) && waiting.is_none(),
+            Stage::Ephemeral => false,
             _ => ready,
         };
         // A container counts as running only after its `postStart` hook.
         summary.add(bound, name, stage, (running && !starting, code), (started, ready));
         if let Some((known, _)) = removed {
-            lists[usize::from(stage == Stage::Main)].push(known.clone());
+            list.push(known.clone());
             continue;
         }
         let last = previous(observed, name).filter(|_| {
@@ -182,9 +199,8 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
             status["allocatedResources"] = resources.get("requests").cloned().unwrap_or_else(|| json!({}));
             status["resources"] = resources;
         }
-        lists[usize::from(stage == Stage::Main)].push(status);
+        list.push(status);
     }
-    let [init, main] = lists;
     let termination = inputs.termination;
     let phase = if termination.is_some() { "Failed" } else { summary.phase() };
     let host = inputs.host.to_string();
@@ -207,6 +223,9 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
     status.insert("qosClass".to_owned(), json!(QosClass::from_pod_spec(&bound.spec).name()));
     if !init.is_empty() {
         status.insert("initContainerStatuses".to_owned(), Value::Array(init));
+    }
+    if !ephemeral.is_empty() {
+        status.insert("ephemeralContainerStatuses".to_owned(), Value::Array(ephemeral));
     }
     status.insert("containerStatuses".to_owned(), Value::Array(main));
     Value::Object(status)
@@ -315,6 +334,9 @@ impl ContainerTally {
         (runs, code): (bool, Option<i32>),
         (started, ready): (bool, bool),
     ) {
+        if stage == Stage::Ephemeral {
+            return;
+        }
         let complete = if stage == Stage::Sidecar { started } else { ready };
         if stage != Stage::Main && !complete {
             self.incomplete.push(name.to_owned());

@@ -193,6 +193,7 @@ impl AccessControl {
         if change == ChangeKind::Created && attributes.verb != "create" {
             rbac::check(&user.info, &Attributes { verb: "create".to_owned(), ..attributes.clone() }, snapshot)?;
         }
+        crate::authorization::signers::check(&user.info, attributes, object, snapshot)?;
         let is_policy = escalation::policy_kind(object).is_some();
         quorate_offload::offload_if(is_policy, || escalation::check(&user.info, object, snapshot))
     }

@@ -8,6 +8,7 @@
 
 pub(crate) mod escalation;
 pub(crate) mod rbac;
+pub(crate) mod signers;
 
 use quorate_objects::{
     kinds::{Access, Kind, NODES, PERSISTENTVOLUMES, PODS},

@@ -19,6 +19,7 @@ pub(crate) mod patch;
 mod server_side_apply;
 mod service_allocator;
 pub(crate) mod status;
+pub(crate) mod subresources;
 mod update;
 
 use quorate_objects::{
@@ -43,7 +44,7 @@ use serde_json::Value;
 use self::{admission::node_capacity, decode::DecodedObject, mutation::Mutation};
 use crate::{
     authorization,
-    backend::ApiSettings,
+    backend::{ApiSettings, UserInfo},
     custom_resources, defaults,
     errors::{ErrorSubject, StatusError, Verb, not_found, truncate},
     registry::ResourceRegistry,
@@ -78,10 +79,12 @@ pub(crate) struct WriteOptions<'a> {
     pub(crate) field_validation: Option<FieldValidation>,
     /// Whether the request is a server-side apply, which computes `managedFields` itself.
     pub(crate) is_server_side_apply: bool,
+    /// The user who sent the request.
+    pub(crate) requester: Option<&'a UserInfo>,
 }
 
 impl<'a> WriteOptions<'a> {
-    fn from_request(write: &'a WriteRequest) -> Self {
+    fn from_request(write: &'a WriteRequest, requester: Option<&'a UserInfo>) -> Self {
         let subresource = match write.operation {
             WriteOperation::Scale(..) => "scale",
             WriteOperation::Replace(_) | WriteOperation::Patch(..) => write.subresource.as_deref().unwrap_or_default(),
@@ -89,7 +92,7 @@ impl<'a> WriteOptions<'a> {
         };
         let is_server_side_apply = matches!(&write.operation, WriteOperation::Patch(_, patch) if matches!(patch.patch_type, PatchType::Apply { .. }));
         let (field_manager, field_validation) = (write.field_manager.as_deref(), write.field_validation);
-        Self { field_manager, subresource, field_validation, is_server_side_apply }
+        Self { field_manager, subresource, field_validation, is_server_side_apply, requester }
     }
 }
 
@@ -160,7 +163,7 @@ pub(crate) fn plan(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
-    let context = &RequestContext { options: WriteOptions::from_request(write), ..*context };
+    let context = &RequestContext { options: WriteOptions::from_request(write, context.options.requester), ..*context };
     managed_fields::check_manager(&context.options)?;
     match &write.operation {
         WriteOperation::Create(object) => create(object, snapshot, context),
@@ -329,6 +332,8 @@ fn plan_create(
         return Ok(mutation::candidate(object, None));
     }
     strategy.prepare_for_create(&mut object);
+    strategy.set_requester(&mut object, context.options.requester);
+    admission::check_node_versions(kind, &subject, &object, snapshot)?;
     let mut txn = admission::create(kind, &subject, &mut object, snapshot)?;
     txn = custom_resources::admit_create(kind, &subject, snapshot, txn)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;

@@ -36,7 +36,7 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use crate::{errors::FieldError, printers::Column, validation};
+use crate::{backend::UserInfo, errors::FieldError, printers::Column, validation};
 
 /// Returns the strategy of each served built-in kind.
 pub(crate) fn builtin() -> Vec<(Kind, Arc<dyn Strategy>)> {
@@ -148,6 +148,9 @@ pub trait Strategy: Send + Sync {
 
     /// Sets the initial status of a new object.
     fn prepare_for_create(&self, _object: &mut Object) {}
+
+    /// Records in a new object which user created it.
+    fn set_requester(&self, _object: &mut Object, _user: Option<&UserInfo>) {}
 
     /// Validates the rules that apply only at creation.
     fn validate_create(&self, _object: &Object, _errors: &mut Vec<FieldError>) {}

@@ -8,6 +8,7 @@ pub(crate) mod autoscaler;
 pub(crate) mod cronjob;
 pub(crate) mod custom_resource_definition;
 pub(crate) mod daemonset;
+pub(crate) mod deferred_pod;
 pub(crate) mod deployment;
 pub(crate) mod disruption;
 pub(crate) mod endpoints;
@@ -36,7 +37,6 @@ use quorate_objects::{
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    scheduler,
     state::ClusterState,
 };
 
@@ -107,7 +107,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&SERVICES), load_balancer::reconcile),
     Controller::Each(Scope::Kind(&SERVICES), endpoints::reconcile),
     Controller::Each(Scope::Kind(&DISRUPTIONBUDGETS), disruption::reconcile),
-    Controller::Each(Scope::Matching(scheduler::is_deferred), scheduler::explain_deferred),
+    Controller::Each(Scope::Matching(deferred_pod::is_deferred), deferred_pod::reconcile),
     Controller::Each(Scope::Kind(&JOINTOKENS), ttl::reconcile_join_token),
     Controller::Each(Scope::Kind(&EVENTS), ttl::reconcile_event),
 ];

@@ -34,7 +34,6 @@ use quorate_proto::kv::{
     txn::{MAX_TXN, Txn},
 };
 
-pub(crate) use self::pod_info::{explain_deferred, is_deferred};
 use self::{
     cache::SchedulerCache,
     equivalence_class::Presence,

@@ -92,14 +92,12 @@ impl<'a> Admission<'a> {
     /// # Errors
     /// Same as [`Self::admit_create`].
     pub fn admit_update(&mut self, kind: &Kind, before: &Object, after: &Object) -> Result<(), AdmissionError> {
-        // A new image changes what the pod runs, so check it like a new pod.
-        if kind == &PODS
-            && !before.as_pod().spec().all_containers().map(Container::image).eq(after
-                .as_pod()
-                .spec()
-                .all_containers()
-                .map(Container::image))
-        {
+        // A new image or container changes what the pod runs, so check it like a new pod.
+        let images = |pod| {
+            let spec = Object::as_pod(pod).spec();
+            spec.all_containers().chain(spec.ephemeral_containers()).map(Container::image)
+        };
+        if kind == &PODS && !images(before).eq(images(after)) {
             self.check_pod_security(after)?;
         }
         // Existing usage is exempt from limits added later. Only increases are checked.

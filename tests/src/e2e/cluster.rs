@@ -212,7 +212,7 @@ impl DevCluster {
         output.lines().find_map(|line| line.strip_prefix("Revision:")).unwrap().trim().parse().unwrap()
     }
 
-    /// Dumps all user-visible objects with their statuses, and the join tokens. Node statuses and
+    /// Dumps the objects that every release serves, with their statuses, and the join tokens. Node statuses and
     /// node events are omitted, because they change when a node is briefly slow on a loaded
     /// machine.
     ///
@@ -220,7 +220,7 @@ impl DevCluster {
     /// If a command fails.
     #[must_use]
     pub fn dump_state(&self) -> String {
-        let kinds: Vec<_> = quorate_objects::schema::kinds().map(|kind| &*kind.plural).collect();
+        let kinds: Vec<_> = quorate_objects::kinds::RELEASE_0_1_KINDS.iter().map(|kind| &*kind.plural).collect();
         let kinds = kinds.join(",");
         let mut all: Value = serde_json::from_str(&self.run_ok(&format!("get {kinds} -A -o json"))).unwrap();
         let items = all["items"].as_array_mut().unwrap();

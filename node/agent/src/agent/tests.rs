@@ -20,6 +20,7 @@ mod admission;
 mod agent_restart;
 mod devices;
 mod engine;
+mod ephemeral;
 mod external_removal;
 mod hooks;
 mod images;

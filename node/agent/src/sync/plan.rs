@@ -509,7 +509,7 @@ fn plan_starts(
         let passed = match (&decision, stage) {
             (ContainerAction::Keep { .. }, Stage::Main) => !current(observed, &container.name)
                 .is_some_and(|current| memory.is_post_start_pending(container, current)),
-            (_, Stage::Main) => true,
+            (_, Stage::Main | Stage::Ephemeral) => true,
             (ContainerAction::Done { succeeded }, _) => *succeeded,
             (ContainerAction::Keep { .. }, Stage::Sidecar) => {
                 let health = current(observed, &container.name).and_then(|current| memory.health(current));
@@ -518,7 +518,7 @@ fn plan_starts(
             _ => skip_init,
         };
         if let ContainerAction::Start { attempt, not_before } = decision {
-            if may_start && !(skip_init && stage == Stage::Init) {
+            if stage == Stage::Ephemeral || may_start && !(skip_init && stage == Stage::Init) {
                 is_starting =
                     plan_start(bound, container, stage, memory, sandbox, (attempt, not_before), context, plan);
             } else if !may_start {
@@ -579,7 +579,11 @@ fn plan_start(
     };
     match runtime_spec::container_spec(bound, container, context.snapshot, start_context) {
         Ok(spec) => {
-            let list = if stage == Stage::Main { "containers" } else { "initContainers" };
+            let list = match stage {
+                Stage::Init | Stage::Sidecar => "initContainers",
+                Stage::Main => "containers",
+                Stage::Ephemeral => "ephemeralContainers",
+            };
             let action = Action::Start {
                 container: Box::new(spec),
                 image: Box::new(runtime_spec::image_source(bound, container, context.snapshot)),

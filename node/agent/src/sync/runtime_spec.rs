@@ -21,7 +21,7 @@ use crate::{
     config::Config,
     image::pull_secrets,
     pod::{
-        BoundPod, cgroup_limits,
+        BoundPod, Stage, cgroup_limits,
         env::{self, PodLocation},
         run_as::{self, RunAs},
     },
@@ -134,6 +134,13 @@ fn runtime_handler(bound: &BoundPod, snapshot: &Snapshot) -> Result<Option<Strin
     handler.map(|handler| Some(handler.to_owned())).ok_or_else(|| format!("runtimeclass {name:?} not found"))
 }
 
+/// Returns the ID of the container whose processes an ephemeral container must see.
+fn process_target(bound: &BoundPod, container: &str) -> Result<Option<String>, String> {
+    let Some(target) = bound.target_of(container) else { return Ok(None) };
+    let id = crate::status::running_id(&bound.status, target);
+    id.map(|id| Some(id.to_owned())).ok_or_else(|| format!("the target container {target:?} is not running"))
+}
+
 /// The default `terminationMessagePath`.
 const MESSAGE_PATH: &str = "/dev/termination-log";
 
@@ -225,6 +232,7 @@ pub(crate) fn container_spec(
         message_path: container.termination_message_path.clone().unwrap_or_else(|| MESSAGE_PATH.to_owned()),
         message_from_log: container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
         share_processes: bound.spec.share_process_namespace == Some(true),
+        process_target: process_target(bound, &container.name)?,
         host_pid: bound.spec.host_pid == Some(true),
         host_ipc: bound.spec.host_ipc == Some(true),
     })
@@ -319,6 +327,9 @@ pub(crate) fn image_source(bound: &BoundPod, container: &Container, snapshot: &S
     let text = container.image.clone().unwrap_or_default();
     let policy = pull_policy(container);
     let pod = snapshot.find(&PODS, Some(namespace), name).filter(|pod| pod.object.uid() == uid);
+    // An ephemeral container is not part of the template.
+    let pod =
+        pod.filter(|_| bound.containers().any(|(of, stage)| of.name == container.name && stage != Stage::Ephemeral));
     let template = pod.and_then(|pod| quorate_objects::image::template_owner(&pod.object, snapshot));
     let image = template.and_then(|template| quorate_objects::image::pinned(&template.object, &container.name, &text));
     // A pod whose image was edited manually does not pin its template's image.

@@ -23,7 +23,7 @@ pub(crate) fn spec(spec: &mut Map<String, Value>) {
     if let Some(account) = spec.get("serviceAccount").cloned() {
         set_if_missing(spec, "serviceAccountName", account);
     }
-    for list in ["initContainers", "containers"] {
+    for list in ["initContainers", "containers", "ephemeralContainers"] {
         items(spec, list).for_each(container);
     }
     items(spec, "volumes").for_each(volume);

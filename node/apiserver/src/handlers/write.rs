@@ -43,6 +43,7 @@ impl Shared {
 
     /// Plans and proposes a write, replanning on the latest state while the transaction conflicts.
     async fn plan_and_propose(&self, caller: &Caller, write: &WriteRequest) -> Result<WriteResult, StatusError> {
+        let requester = if let Caller::User(user) = caller { Some(&*user.info) } else { None };
         let mut attempt = 0;
         loop {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await.map_err(as_write_error)?;
@@ -53,7 +54,7 @@ impl Shared {
                 request: write.request,
                 settings: &self.settings,
                 registry: &registry,
-                options: pipeline::WriteOptions::default(),
+                options: pipeline::WriteOptions { requester, ..pipeline::WriteOptions::default() },
                 mutation: Mutation::None,
             };
             let plan = self.plan_admitted(caller, write, &snapshot, context).await?;

@@ -15,8 +15,10 @@ use quorate_objects::{
         pod_security::{self, ENFORCE},
     },
     endpoints::{load_balancer_port_owners, load_balancer_ports},
-    kinds::{Kind, NAMESPACES, PODS, PRIORITYCLASSES},
+    identity,
+    kinds::{Kind, NAMESPACES, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, RELEASE_0_1_KINDS},
     object::Object,
+    persistent_volume,
     pod::priority,
     snapshot::Snapshot,
 };
@@ -49,6 +51,26 @@ pub(crate) fn create(
     let mut admission = Admission::for_namespace(&name, snapshot);
     admission.admit_create(kind, object).map_err(|because| denied(subject, &name, &because))?;
     Ok(admission.add_quota_updates(Txn::new().expect(namespace.key.clone(), Some(namespace.modified))))
+}
+
+/// Rejects a built-in object that release 0.1 does not support while a node still runs it. As the
+/// leader, that node would mishandle the object, and as an agent it would ignore a RuntimeClass.
+pub(crate) fn check_node_versions(
+    kind: &Kind,
+    subject: &ErrorSubject,
+    object: &Object,
+    snapshot: &Snapshot,
+) -> Result<(), ApiError> {
+    let is_released = RELEASE_0_1_KINDS.contains(&kind)
+        && kind != &PERSISTENTVOLUMES
+        && object.text(&["provisioner"]).is_none_or(|name| name == persistent_volume::PROVISIONER);
+    if is_released || !kind.is_builtin() {
+        return Ok(());
+    }
+    identity::node_without_rbac(snapshot).map_or(Ok(()), |node| {
+        let because = format!("node {node} runs release 0.1, which does not support this {}", kind.singular);
+        Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first"))
+    })
 }
 
 /// Admits an update.

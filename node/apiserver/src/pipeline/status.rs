@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{
     errors::{ErrorSubject, FieldError, StatusError},
-    pipeline::RequestContext,
+    pipeline::{RequestContext, subresources::Part},
     strategy::Strategy,
 };
 
@@ -23,7 +23,9 @@ pub(super) fn is_separate(strategy: &dyn Strategy, kind: &Kind) -> bool {
 
 /// Returns whether the request can change `status`.
 pub(super) fn is_writable(kind: &Kind, context: &RequestContext<'_>) -> bool {
-    context.options.subresource == STATUS || !is_separate(context.registry.strategy(kind), kind)
+    context.options.subresource == STATUS
+        || Part::find(kind, context.options.subresource) == Some(Part::Approval)
+        || !is_separate(context.registry.strategy(kind), kind)
 }
 
 /// Returns the metadata fields that a write to the subresource can change.
@@ -79,7 +81,8 @@ pub(super) fn restrict_manifest(kind: &Kind, manifest: &mut Value, context: &Req
     }
 }
 
-fn copy_field(from: &Object, to: &mut Object, path: &[&str]) {
+/// Copies a field, or its absence, from one object to another.
+pub(super) fn copy_field(from: &Object, to: &mut Object, path: &[&str]) {
     match from.at(path) {
         Some(value) => to.set(path, value.clone()),
         None => to.unset(path),

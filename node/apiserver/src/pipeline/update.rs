@@ -22,7 +22,7 @@ use crate::{
         admission::{self, node_capacity},
         check_limits, delete, managed_fields, metadata,
         mutation::{self, Mutation},
-        service_allocator, status,
+        service_allocator, status, subresources,
     },
 };
 
@@ -40,6 +40,7 @@ pub(crate) fn plan(
     let is_mutated = mutation::substitute(subject, kind, &mut next, context)?;
     metadata::preserve(&stored.object, &mut next);
     status::restrict_update(subject, kind, &stored.object, &mut next, context)?;
+    subresources::restrict_update(subject, kind, &stored.object, &mut next, context)?;
     let (strategy, kinds) = (context.registry.strategy(kind), context.registry.kinds());
     strategy.prepare_for_update(&stored.object, &mut next);
     strategy.set_defaults(&mut next);

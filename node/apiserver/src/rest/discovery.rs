@@ -18,6 +18,7 @@ use quorate_offload::offload_if;
 use quorate_proto::kv::query::ReadConsistency;
 use serde_json::{Value, json};
 
+use crate::pipeline::subresources::Part;
 use crate::registry::ResourceRegistry;
 use crate::rest::{
     handler::RestHandler,
@@ -184,6 +185,10 @@ fn subresources<'a>(kind: &'a Kind, registry: &Registry) -> Vec<SubresourceInfo<
     if kind == &SERVICEACCOUNTS {
         let gvk = ["authentication.k8s.io", "v1", "TokenRequest"];
         found.push(SubresourceInfo { name: "token", gvk, verbs: &["create"] });
+    }
+    for &part in Part::of(kind) {
+        let gvk = if part == Part::Binding { ["", "v1", "Binding"] } else { own };
+        found.push(SubresourceInfo { name: part.name(), gvk, verbs: part.verbs() });
     }
     if kind == &PODS {
         found.push(SubresourceInfo { name: "log", gvk: own, verbs: &["get"] });

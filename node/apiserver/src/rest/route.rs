@@ -9,7 +9,10 @@ use hyper::Uri;
 use quorate_objects::kinds::{Kind, NODES, PODS, Registry, SERVICEACCOUNTS, version_priority};
 use quorate_proto::rpc::Reference;
 
-use crate::rest::resources::{VIRTUAL_RESOURCES, VirtualResource};
+use crate::{
+    pipeline::subresources::Part,
+    rest::resources::{VIRTUAL_RESOURCES, VirtualResource},
+};
 
 /// The destination of a request path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +86,8 @@ pub(crate) enum Subresource {
     PortForward,
     /// A new token for a service account.
     Token,
+    /// One part of the object, such as `resize`.
+    Part(Part),
 }
 
 impl<'a> GroupVersion<'a> {
@@ -231,7 +236,7 @@ fn parse_subresource(kind: &Kind, name: &str, registry: &Registry) -> Option<Sub
         "attach" if kind == &PODS => Some(Subresource::Attach),
         "token" if kind == &SERVICEACCOUNTS => Some(Subresource::Token),
         "portforward" if kind == &PODS => Some(Subresource::PortForward),
-        _ => None,
+        name => Part::find(kind, name).map(Subresource::Part),
     }
 }
 
@@ -296,7 +301,7 @@ mod tests {
             "/api/v1/namespaces//pods/web",
             "/api/v1/namespaces/shop/pods//log",
             "/api/v1/namespaces/shop/services/web/scale",
-            "/api/v1/namespaces/shop/pods/web/ephemeralcontainers",
+            "/api/v1/namespaces/shop/services/web/resize",
         ] {
             assert_eq!(find(path, Registry::builtin()), None, "{path}");
         }

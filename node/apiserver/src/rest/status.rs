@@ -78,7 +78,6 @@ impl HttpError {
         // Check the last two segments, because the resource is second to last if the path ends in a
         // name.
         let hint = path.trim_end_matches('/').rsplit('/').take(2).find_map(|part| match part {
-            "ephemeralcontainers" => Some("use `kubectl debug` to copy the pod or to debug its node"),
             "proxy" => Some("only pods and services can be reached through the proxy"),
             _ => None,
         });
@@ -255,7 +254,7 @@ mod tests {
     #[test]
     fn unsupported_resource_suggests_alternative() {
         for (path, instead) in [
-            ("/api/v1/namespaces/shop/pods/web/ephemeralcontainers", "debug its node"),
+            ("/api/v1/secrets/x/proxy", "through the proxy"),
             ("/apis/example.com/v1/gizmos", "`kubectl api-resources`"),
         ] {
             let status = HttpError::no_route(path).status();

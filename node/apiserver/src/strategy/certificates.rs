@@ -5,6 +5,7 @@ use quorate_objects::{kinds::Registry, meta::age, object::Object};
 
 use super::Strategy;
 use crate::{
+    backend::UserInfo,
     errors::FieldError,
     printers::Column,
     validation::{field::check, names},
@@ -22,6 +23,17 @@ impl Strategy for CertificateSigningRequestStrategy {
         // Kubernetes ignores changes to the spec instead of rejecting them.
         if let Some(spec) = stored.at(&["spec"]) {
             next.set(&["spec"], spec.clone());
+        }
+    }
+
+    fn set_requester(&self, object: &mut Object, user: Option<&UserInfo>) {
+        // Approvers rely on these fields, so the client's values are discarded.
+        let user = serde_json::json!(user);
+        for field in ["username", "uid", "groups", "extra"] {
+            match user.get(field) {
+                Some(value) => object.set(&["spec", field], value.clone()),
+                None => object.unset(&["spec", field]),
+            }
         }
     }
 
@@ -68,7 +80,7 @@ impl Strategy for CertificateSigningRequestStrategy {
 /// Checks the PEM label of a request. The signer parses its contents.
 fn pem_request(base64: &str) -> Result<(), String> {
     let pem = BASE64.decode(base64.as_bytes()).unwrap_or_default();
-    match String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE REQUEST-----") {
+    match String::from_utf8_lossy(&pem).contains("-BEGIN CERTIFICATE REQUEST-") {
         true => Ok(()),
         false => Err("must be a PEM block of type `CERTIFICATE REQUEST`".to_owned()),
     }

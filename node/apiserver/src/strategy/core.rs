@@ -96,6 +96,13 @@ impl Strategy for PodStrategy {
 
     fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
         typed(object, errors, validation::pod::object);
+        if object.at(&["spec", "ephemeralContainers"]).is_some() {
+            check(object, errors, validation::pod::ephemeral_containers);
+        }
+    }
+
+    fn validate_create(&self, object: &Object, errors: &mut Vec<FieldError>) {
+        check(object, errors, |pod| pod.get("spec.ephemeralContainers").forbidden("when a pod is created"));
     }
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {

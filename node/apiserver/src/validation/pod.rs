@@ -4,11 +4,13 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use quorate_objects::identity::token::{MAX_LIFETIME_SECONDS, MIN_LIFETIME_SECONDS};
 use quorate_objects::k8s::api::core::v1::{
-    DownwardAPIVolumeFile, KeyToPath, Pod, PodSpec, ProjectedVolumeSource, Toleration, Volume,
+    Container, DownwardAPIVolumeFile, KeyToPath, Pod, PodSpec, ProjectedVolumeSource, Toleration, Volume,
 };
 
 use super::{
-    affinity, container, labels, names,
+    affinity, container,
+    field::Field,
+    labels, names,
     rules::{exactly_one, not_negative, one_of, pod_field, profiles, relative_path},
 };
 use crate::errors::{FieldError, truncate};
@@ -50,6 +52,9 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
             let path = format!("{path}.securityContext");
             profiles(&path, own.seccomp_profile.as_ref(), own.app_armor_profile.as_ref(), errors);
         }
+    }
+    if path != "spec" && spec.ephemeral_containers.as_ref().is_some_and(|containers| !containers.is_empty()) {
+        errors.push(FieldError::new(&format!("{path}.ephemeralContainers"), "must not be set in a pod template"));
     }
     one_of(&format!("{path}.restartPolicy"), spec.restart_policy.as_deref(), &["Always", "OnFailure", "Never"], errors);
     one_of(
@@ -99,6 +104,37 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     }
     for (index, toleration) in spec.tolerations.iter().flatten().enumerate() {
         self::toleration(&format!("{path}.tolerations[{index}]"), toleration, errors);
+    }
+}
+
+/// Validates the ephemeral containers of a pod. They get no resources and take no part in the pod's
+/// lifecycle.
+pub(crate) fn ephemeral_containers(pod: &Field<'_>) {
+    let names = |list: &str| pod.each(list).iter().filter_map(|item| item.get("name").text()).collect::<BTreeSet<_>>();
+    let (volumes, targets) = (names("spec.volumes"), &names("spec.containers") | &names("spec.initContainers"));
+    pod.unique("spec.ephemeralContainers", "name");
+    for added in pod.each("spec.ephemeralContainers") {
+        added.typed(|path, typed: &Container, errors| {
+            container::container(path, typed, false, &volumes, errors);
+            if let Some(own) = &typed.security_context {
+                profiles(
+                    &format!("{path}.securityContext"),
+                    own.seccomp_profile.as_ref(),
+                    own.app_armor_profile.as_ref(),
+                    errors,
+                );
+            }
+        });
+        if let Some(name) = added.get("name").text().filter(|name| targets.contains(name)) {
+            added.get("name").error(format!("`{}` is used twice", truncate(name)));
+        }
+        added.get("targetContainerName").one_of(&targets.iter().copied().collect::<Vec<_>>());
+        let probes = ["livenessProbe", "readinessProbe", "startupProbe"];
+        for field in
+            ["ports", "resources.requests", "resources.limits", "lifecycle", "restartPolicy"].iter().chain(&probes)
+        {
+            added.get(field).forbidden("for an ephemeral container");
+        }
     }
 }
 

@@ -45,6 +45,16 @@ pub(crate) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError
     {
         allowed.set(&["spec", "tolerations"], tolerations.clone());
     }
+    // `pipeline::subresources` restricts these two changes to their subresources.
+    const EPHEMERAL: [&str; 2] = ["spec", "ephemeralContainers"];
+    if let Some(containers) =
+        next.at(&EPHEMERAL).filter(|_| next.items(&EPHEMERAL).starts_with(stored.items(&EPHEMERAL)))
+    {
+        allowed.set(&EPHEMERAL, containers.clone());
+    }
+    if let Some(node) = next.as_pod().node_name().filter(|_| stored.as_pod().node_name().is_none()) {
+        allowed.set(&["spec", "nodeName"], node);
+    }
     const GATES: [&str; 2] = ["spec", "schedulingGates"];
     if next.items(&GATES).iter().all(|gate| stored.items(&GATES).contains(gate)) {
         match next.at(&GATES) {

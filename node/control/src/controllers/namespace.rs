@@ -40,7 +40,11 @@ pub(crate) fn reconcile(
             ));
         }
     }
-    if left.is_empty() {
+    // This controller is the finalizer `kubernetes`. Others are removed through `finalize`.
+    let foreign = namespace.object.items(&["spec", "finalizers"]).iter().find(|name| **name != "kubernetes");
+    if let Some(name) = foreign.filter(|_| left.is_empty()) {
+        decision.explain(&namespace.key, format!("waiting for the removal of {name} from `spec.finalizers`"));
+    } else if left.is_empty() {
         decision.propose(delete(Txn::new(), namespace, context.wall));
     } else {
         decision.explain(&namespace.key, format!("waiting for {} to be deleted", left.join(", ")));

@@ -6,7 +6,6 @@
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use quorate_objects::{
-    kinds::PODS,
     object::Object,
     pod::priority::{self, Priority},
     snapshot::{Snapshot, Stored},
@@ -15,14 +14,9 @@ use quorate_proto::kv::{key::Key, txn::Revision};
 
 use super::{equivalence_class::Presence, resources::Resources};
 use crate::{
-    decision::{Decision, ReconcileContext},
+    controllers::deferred_pod::{BIN_PACKING_SCHEDULER, is_pending},
     object::host_port::{HostPort, host_ports},
-    state::ClusterState,
 };
-
-/// The `schedulerName` that selects bin packing, like a Kubernetes scheduler profile with the
-/// `MostAllocated` strategy.
-pub(super) const BIN_PACKING_SCHEDULER: &str = "bin-packing-scheduler";
 
 /// A pending or bound pod.
 #[derive(Debug)]
@@ -104,26 +98,4 @@ impl PodInfo {
 /// Returns whether the scheduler tracks a pod: it is unfinished, and either bound or pending.
 pub(super) fn is_relevant(pod: &Object) -> bool {
     !pod.as_pod().is_finished() && (pod.as_pod().node_name().is_some() || is_pending(pod))
-}
-
-fn is_pending(pod: &Object) -> bool {
-    pod.as_pod().is_active()
-        && pod.as_pod().spec().scheduling_gates().is_empty()
-        && matches!(pod.as_pod().spec().scheduler_name(), None | Some("" | "default-scheduler" | BIN_PACKING_SCHEDULER))
-}
-
-/// Returns whether an object is an unbound pod that has a scheduling gate or another scheduler.
-pub(crate) fn is_deferred(Stored { key, object, .. }: &Stored) -> bool {
-    PODS.matches_key(key) && object.as_pod().node_name().is_none() && object.as_pod().is_active() && !is_pending(object)
-}
-
-/// Reports what a deferred pod waits for.
-pub(crate) fn explain_deferred(_: &ClusterState<'_>, _: &ReconcileContext<'_>, pod: &Stored, decision: &mut Decision) {
-    let reason = match pod.object.items(&["spec", "schedulingGates"]).first() {
-        Some(gate) => format!("waiting for the removal of the scheduling gate {}", gate["name"]),
-        None => {
-            format!("waiting for the scheduler `{}`", pod.object.as_pod().spec().scheduler_name().unwrap_or_default())
-        }
-    };
-    decision.explain(&pod.key, reason);
 }

@@ -100,6 +100,7 @@ views! {
         node_name: Option<&'a str> = ["nodeName"];
         containers: Items<'a, Container<'a>> = ["containers"];
         init_containers: Items<'a, Container<'a>> = ["initContainers"];
+        ephemeral_containers: Items<'a, Container<'a>> = ["ephemeralContainers"];
         volumes: Items<'a, Volume<'a>> = ["volumes"];
         hostname: Option<&'a str> = ["hostname"];
         subdomain: Option<&'a str> = ["subdomain"];
@@ -160,6 +161,7 @@ views! {
         conditions: Items<'a, Condition<'a>> = ["conditions"];
         container_statuses: Items<'a, ContainerStatus<'a>> = ["containerStatuses"];
         init_container_statuses: Items<'a, ContainerStatus<'a>> = ["initContainerStatuses"];
+        ephemeral_container_statuses: Items<'a, ContainerStatus<'a>> = ["ephemeralContainerStatuses"];
     }
 }
 

@@ -315,7 +315,7 @@ fn items<'a>(value: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + 
 
 /// Iterates over all containers of a pod, init containers first.
 fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
-    items(spec, "initContainers").chain(items(spec, "containers"))
+    items(spec, "initContainers").chain(items(spec, "containers")).chain(items(spec, "ephemeralContainers"))
 }
 
 /// Returns the containers for which `has` finds violating values, and the union of those values.

@@ -2,12 +2,7 @@
 //!
 //! Invariant: a pod's `overhead` is that of its class.
 
-use crate::{
-    kinds::{NODES, RUNTIMECLASSES},
-    meta::resource_list::ResourceList,
-    object::Object,
-    snapshot::Snapshot,
-};
+use crate::{kinds::RUNTIMECLASSES, meta::resource_list::ResourceList, object::Object, snapshot::Snapshot};
 
 const OVERHEAD: [&str; 2] = ["spec", "overhead"];
 
@@ -22,12 +17,6 @@ pub(super) fn admit(pod: &mut Object, snapshot: &Snapshot) -> Result<(), String>
     };
     let class = snapshot.find(&RUNTIMECLASSES, None, name);
     let class = &class.ok_or_else(|| format!("RuntimeClass {name:?} not found"))?.object;
-    // An agent of 0.1 would run the pod in the default runtime, which may isolate it less.
-    let is_old =
-        |node: &Object| node.as_node().status().kubelet_version().is_some_and(|version| version.starts_with("v0.1."));
-    if let Some(node) = snapshot.list(&NODES).find(|node| is_old(&node.object)) {
-        return Err(format!("node {} does not support runtime classes: upgrade it first", node.object.name()));
-    }
     let overhead = class.at(&["overhead", "podFixed"]);
     if !own_overhead.0.is_empty() && own_overhead != ResourceList::from_quantities(overhead) {
         return Err(format!("the pod's `overhead` differs from that of RuntimeClass {name:?}"));

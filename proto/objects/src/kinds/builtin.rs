@@ -472,6 +472,33 @@ builtin_kinds! {
 /// The kinds that have a settable replica count.
 pub const SCALABLE: &[&Kind] = &[&DEPLOYMENTS, &REPLICASETS, &REPLICATIONCONTROLLERS, &STATEFULSETS];
 
+/// The kinds that release 0.1 serves. A client that must work with every release can list these.
+pub const RELEASE_0_1_KINDS: &[&Kind] = &[
+    &NAMESPACES,
+    &NODES,
+    &LIMITRANGES,
+    &RESOURCEQUOTAS,
+    &PRIORITYCLASSES,
+    &CONFIGMAPS,
+    &SECRETS,
+    &SERVICEACCOUNTS,
+    &SERVICES,
+    &DISRUPTIONBUDGETS,
+    &STORAGECLASSES,
+    &PERSISTENTVOLUMES,
+    &PERSISTENTVOLUMECLAIMS,
+    &PODS,
+    &REPLICASETS,
+    &DEPLOYMENTS,
+    &DAEMONSETS,
+    &STATEFULSETS,
+    &CONTROLLERREVISIONS,
+    &JOBS,
+    &CRONJOBS,
+    &HORIZONTALPODAUTOSCALERS,
+    &EVENTS,
+];
+
 /// The kinds in the `all` category, in `kubectl`'s display order.
 pub const ALL: [&Kind; 10] = [
     &PODS,

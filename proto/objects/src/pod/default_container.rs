@@ -37,10 +37,10 @@ pub fn default_container(pod: &Object) -> Option<DefaultContainer<'_>> {
     Some(DefaultContainer { name, notes })
 }
 
-/// Iterates over a pod's container names, init containers last.
+/// Iterates over a pod's container names, init and ephemeral containers last.
 pub fn names(pod: &Object) -> impl Iterator<Item = &str> {
     let spec = pod.as_pod().spec();
-    spec.containers().chain(spec.init_containers()).filter_map(Container::name)
+    spec.containers().chain(spec.init_containers()).chain(spec.ephemeral_containers()).filter_map(Container::name)
 }
 
 #[cfg(test)]

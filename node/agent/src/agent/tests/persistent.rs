@@ -111,3 +111,20 @@ async fn slow_volume_removal_runs_once() {
     let facts = sim.store.updates.lock().unwrap().clone();
     assert_eq!(facts, [StatusUpdate::VolumeRemoved { volume: "kept".into(), uid: "v".into() }]);
 }
+
+#[tokio::test]
+async fn docker_static_volumes_use_their_directories() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
+    volume(&store, "n1", false);
+    for (source, name) in [("hostPath", "first"), ("local", "second")] {
+        let directory = tempfile::tempdir().unwrap();
+        store.put(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "kept", "uid": name},
+            "spec": {"claimRef": {"uid": "claim"}, source: {"path": directory.path()}}}));
+        store.pod(name, database(&engine.image, name));
+        store.until_ready(name).await;
+        assert_eq!(std::fs::read_to_string(directory.path().join("of/db/names")).unwrap(), format!("{name}\n"));
+    }
+    running.stop().await;
+}

@@ -182,3 +182,21 @@ async fn docker_seccomp_and_apparmor_profiles_apply() {
     }
     running.stop().await;
 }
+
+#[tokio::test]
+async fn docker_runtime_class_never_falls_back_to_default_runtime() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
+    for handler in ["runc", "absent"] {
+        store.put(json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": handler}, "handler": handler}));
+        let containers = json!([{"name": "web", "image": engine.image, "command": ["/bin/sh", "-c", SERVE]}]);
+        store.pod(
+            handler,
+            json!({"runtimeClassName": handler, "terminationGracePeriodSeconds": 1, "containers": containers}),
+        );
+    }
+    store.until_ready("runc").await;
+    store.until("the engine rejects the handler", |store| message(store, "absent").contains("runtime")).await;
+    running.stop().await;
+}

@@ -77,6 +77,9 @@ pub(crate) fn parse_get(target: &Target, query: &Query, form: ResponseFormat) ->
             Ok(GetRequest::Row(Selection { fields, ..selection(target, query, form.output_format(), read) }))
         }
         (Subresource::Main | Subresource::Status, Some(_)) => Ok(GetRequest::One(target.reference(), read)),
+        (Subresource::Part(part), Some(_)) if part.verbs().contains(&"get") => {
+            Ok(GetRequest::One(target.reference(), read))
+        }
         (Subresource::Main, None) if query.flag("watch") => {
             check_watch_options(query)?;
             let send_initial_events = query.flag("sendInitialEvents");

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use crate::{
     backend::WriteResult,
     errors::{ErrorSubject, Verb},
-    pipeline::{decode, field_validation, managed_fields::MAX_MANAGER, status::STATUS},
+    pipeline::{decode, field_validation, managed_fields::MAX_MANAGER, status::STATUS, subresources::Part},
     rest::{
         handler::RestHandler,
         protobuf,
@@ -58,6 +58,8 @@ pub(crate) enum Mutation {
         full: bool,
     },
     Evict,
+    /// Assigns a pod to a node.
+    Bind,
     Delete,
     /// Deletes all selected objects.
     DeleteAll,
@@ -79,6 +81,12 @@ impl Mutation {
             // Programs omit names by mistake. As in Kubernetes, that must not delete all namespaces
             // and their contents.
             ("DELETE", Subresource::Main, false) if !all_namespaces && target.kind != NAMESPACES => Ok(Self::DeleteAll),
+            ("POST", Subresource::Part(Part::Binding), true) => Ok(Self::Bind),
+            ("PUT", Subresource::Part(part), true) if part.verbs().contains(&"update") => Ok(Self::Replace),
+            ("PATCH", Subresource::Part(part), true) if part.verbs().contains(&"patch") => match content_type {
+                APPLY_PATCH => Ok(Self::Apply),
+                _ => patch_type(&target.kind, content_type).map(Self::Patch),
+            },
             ("POST", Subresource::Eviction, true) => Ok(Self::Evict),
             ("PUT" | "PATCH", Subresource::Scale, true) => Ok(Self::Scale { full: method == Method::PUT }),
             (method, ..) => {
@@ -91,6 +99,20 @@ impl Mutation {
             }
         }
     }
+}
+
+/// Converts a `Binding` to a merge patch of its pod.
+fn binding_patch(binding: &Value) -> Result<Value, HttpError> {
+    let is_node = binding["target"]["kind"].as_str().is_none_or(|kind| kind.is_empty() || kind == "Node");
+    let node = binding["target"]["name"].as_str().filter(|name| is_node && !name.is_empty());
+    let node = node.ok_or_else(|| HttpError::bad_request("`target` of the Binding must name a Node"))?;
+    let metadata = json!(
+        ["uid", "resourceVersion", "annotations"]
+            .into_iter()
+            .map(|field| (field, &binding["metadata"][field]))
+            .collect::<std::collections::BTreeMap<_, _>>()
+    );
+    Ok(json!({"metadata": quorate_objects::patch::without_nulls(&metadata), "spec": {"nodeName": node}}))
 }
 
 /// Maps a content type to a patch type. Custom resources have no strategic merge keys.
@@ -201,6 +223,11 @@ impl RestHandler {
                     &scale::from_object(kind, registry.kinds(), &parse_object(&result.object)?),
                 ))
             }
+            Mutation::Bind => {
+                let operation = patch(PatchType::Merge, &binding_patch(&parse_body(body)?)?);
+                self.submit(target, operation, query, dry_run).await?;
+                Ok(response::json(StatusCode::CREATED, &delete_options::success(&json!({}))))
+            }
             Mutation::Evict => {
                 let eviction = parse_body(body)?;
                 let (options, dry_run) =
@@ -247,6 +274,7 @@ impl RestHandler {
         let field_manager = Some(query.text("fieldManager")).filter(|name| !name.is_empty()).map(str::to_owned);
         let subresource = match target.subresource {
             Subresource::Status => Some(STATUS.to_owned()),
+            Subresource::Part(part) => Some(part.name().to_owned()),
             Subresource::Scale => Some("scale".to_owned()),
             _ => None,
         };

@@ -22,6 +22,7 @@ use crate::proxy::{
     tunnel::header::{self, Flow, Header, TunnelStatus},
 };
 
+mod external;
 mod pod_ip;
 
 #[tokio::test]

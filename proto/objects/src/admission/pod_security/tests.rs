@@ -205,7 +205,7 @@ fn fields_without_control_are_rejected_by_schema() {
     let profiles = &["RuntimeDefault", "Localhost", "Unconfined"][..];
     for (path, unless) in [
         ("metadata.annotations[container.apparmor.security.beta.kubernetes.io/…]", &["runtime/default"][..]),
-        ("spec.ephemeralContainers", &[]),
+        ("spec.ephemeralContainers[].securityContext.procMount", &["Default"]),
         ("spec.hostUsers", &["true"]),
         ("spec.securityContext.appArmorProfile.type", profiles),
         ("spec.securityContext.seccompProfile.type", profiles),

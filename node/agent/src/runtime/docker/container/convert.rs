@@ -321,7 +321,7 @@ pub(crate) fn container_body(
         host_config: Some(HostConfig {
             network_mode: Some(joined.clone()),
             ipc_mode: Some(if container.host_ipc { "host".to_owned() } else { joined }),
-            pid_mode: processes,
+            pid_mode: processes.or_else(|| container.process_target.as_ref().map(|id| format!("container:{id}"))),
             cpu_shares: Some(limits.cpu_shares),
             cpu_period: limits.cpu_quota.map(|_| CPU_PERIOD),
             cpu_quota: limits.cpu_quota,

@@ -1,0 +1,16 @@
+//! Tests of `externalIPs` and of endpoints outside the pod network.
+
+use super::*;
+
+#[tokio::test]
+async fn own_external_ip_forwards_to_endpoint_without_a_node() {
+    let cluster = TestCluster::new();
+    let n1 = cluster.node("n1");
+    n1.publish_addresses(vec![[127, 9, 90, 1].into()]);
+    let backend = echo().await;
+    let external_ips = vec![[127, 9, 90, 1].into(), [127, 9, 90, 2].into()];
+    cluster.publish(&[ServiceEndpoints { external_ips, ..service(90, Tcp, &[endpoint("", backend, true)]) }]);
+    wait_for_listeners(&n1, 3).await;
+    assert_eq!(connect_and_greet("127.9.90.1:8080".parse().unwrap()).await.unwrap().1, backend);
+    assert!(TcpStream::connect("127.9.90.2:8080").await.is_err(), "the node does not have this address");
+}
