@@ -26,7 +26,7 @@ use serde::Deserialize;
 use crate::{
     backend::Attributes,
     errors::{ErrorSubject, Verb, unknown_kind},
-    pipeline::decode,
+    pipeline::{decode, subresources::Part},
 };
 
 /// The API group of Quorate's own resources.
@@ -62,10 +62,17 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             dry_run: _,
         }) => {
             let attributes = written(operation, kinds)?;
-            // The pipeline restricts a write only to `status`. Any other needs access to the object.
-            match (operation, subresource.as_deref()) {
-                (WriteOperation::Replace(_) | WriteOperation::Patch(..), Some("status")) => {
+            let kind = Kind::from_name(&attributes.resource).filter(|kind| kind.group == attributes.group);
+            let part = kind.zip(subresource.as_deref()).and_then(|(kind, name)| Part::find(kind, name));
+            // The pipeline restricts a write only to `status` or to a part. Any other needs access
+            // to the object.
+            match (operation, subresource.as_deref(), part) {
+                (WriteOperation::Replace(_) | WriteOperation::Patch(..), Some("status"), _) => {
                     Attributes { subresource: "status".to_owned(), ..attributes }
+                }
+                (WriteOperation::Replace(_) | WriteOperation::Patch(..), _, Some(part)) => {
+                    let verb = if part == Part::Binding { "create".to_owned() } else { attributes.verb.clone() };
+                    Attributes { verb, subresource: part.name().to_owned(), ..attributes }
                 }
                 _ => attributes,
             }
@@ -192,5 +199,33 @@ fn on_object(verb: &str, kind: &Kind, subresource: &str, namespace: &str, name: 
     Attributes {
         subresource: subresource.to_owned(),
         ..Attributes::new(verb, &kind.group, &kind.plural).on(namespace, name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::{
+        ids::RequestId,
+        rpc::write::{Patch, PatchType},
+    };
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{document, reference};
+
+    #[test]
+    fn write_to_a_part_needs_permission_on_its_subresource() {
+        for (kind, subresource, expected) in [
+            ("pods", "binding", ["create", "binding"]),
+            ("pods", "ephemeralcontainers", ["patch", "ephemeralcontainers"]),
+            ("csr", "approval", ["patch", "approval"]),
+            ("configmaps", "resize", ["patch", ""]),
+        ] {
+            let patch = WriteOperation::Patch(reference(kind, "x"), Patch::new(PatchType::Merge, document(&json!({}))));
+            let mut write = WriteRequest::new(RequestId(1), patch, false);
+            write.subresource = Some(subresource.to_owned());
+            let found = attributes(&Request::Write(write), Registry::builtin()).unwrap().unwrap();
+            assert_eq!([found.verb.as_str(), found.subresource.as_str()], expected, "{kind}/{subresource}");
+        }
     }
 }
