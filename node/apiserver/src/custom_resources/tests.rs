@@ -297,6 +297,7 @@ async fn versions_are_converted_and_migrated_by_an_update() {
     (crd["spec"]["versions"][0]["storage"], crd["spec"]["versions"][1]["storage"]) = (json!(false), json!(true));
     assert_eq!(server.replace(&crd).await.unwrap()["status"]["storedVersions"], json!(["v1", "v2"]));
     assert!(matches!(watch.next().await, Some(Response::Error(error)) if error.reason == Reason::Expired));
+    assert!(watch.next().await.is_none());
     let unchanged = server.list("v2", "").await.unwrap().remove(0);
     assert_eq!(server.replace(&unchanged).await.unwrap()["metadata"]["generation"], 1);
     assert_eq!(server.stored_version("a"), "example.com/v2");

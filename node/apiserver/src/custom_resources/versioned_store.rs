@@ -236,13 +236,17 @@ impl ObjectStore for VersionedStore {
         // The deletions of the objects are sent before the end that the CRD's deletion causes.
         let merged =
             stream::select_with_strategy(store.changes(prefix, after, read), end, |(): &mut ()| PollNext::Left);
-        let view = Arc::clone(&self.0);
-        merged
-            .then(move |changes| {
-                let view = Arc::clone(&view);
-                Box::pin(async move { view.present_changes(changes?).await })
-            })
-            .boxed()
+        stream::unfold(Some((merged.boxed(), Arc::clone(&self.0))), |state| async move {
+            let (mut merged, view) = state?;
+            let changes = match merged.next().await? {
+                Ok(changes) => Box::pin(view.present_changes(changes)).await,
+                Err(error) => Err(error),
+            };
+            // An error must be the last item, or the watch would stay open.
+            let next = changes.is_ok().then_some((merged, view));
+            Some((changes, next))
+        })
+        .boxed()
     }
 
     fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
