@@ -190,7 +190,7 @@ fn parse_suffix(text: &str, suffix: &str) -> Result<(Style, i128, i128), Quantit
             let unknown = || QuantityError::Suffix { text: text.to_owned(), suffix: suffix.to_owned() };
             let exponent = suffix.strip_prefix(['e', 'E']).ok_or_else(unknown)?;
             let exponent: i32 = exponent.parse().map_err(|_| unknown())?;
-            if exponent.abs() > MAX_EXPONENT {
+            if exponent.saturating_abs() > MAX_EXPONENT {
                 return Err(QuantityError::Exponent(text.to_owned()));
             }
             let power = |exponent: i32| 10_i128.pow(exponent.max(0).unsigned_abs());
