@@ -137,6 +137,7 @@ async fn kind_is_served_only_once_established() {
     );
     assert_eq!(created["status"]["storedVersions"], json!(["v1"]));
     assert_fails(server.create(&widget("v1", "a", &json!({}))).await, "does not have a resource type");
+    assert_fails(server.list("v1", "").await, "`widgets.example.com/v1` is no longer served");
     assert_eq!(Server::with(&crd).await.list("v1", "").await, Ok(Vec::new()));
 }
 

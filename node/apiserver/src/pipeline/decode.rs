@@ -223,10 +223,15 @@ pub(crate) fn reference<'a>(
 
 /// Resolves a user-supplied name to a served kind.
 pub(crate) fn resolve_kind<'a>(verb: Verb, written: &str, registry: &'a Registry) -> Result<&'a Kind, ApiError> {
-    registry
-        .by_name(written)
-        .filter(|kind| kind.is_served())
-        .ok_or_else(|| unknown_kind(&ErrorSubject::unknown(verb), written, registry))
+    registry.by_name(written).filter(|kind| kind.is_served()).ok_or_else(|| {
+        let subject = ErrorSubject::unknown(verb);
+        // Clients derive this form of name from a CRD, so the CRD has changed or is gone.
+        if written.contains('/') {
+            return subject
+                .error(Reason::NotFound, format!("the resource `{}` is no longer served", truncate(written)));
+        }
+        unknown_kind(&subject, written, registry)
+    })
 }
 
 /// Parses the object's `metadata.resourceVersion`, if it is set.
