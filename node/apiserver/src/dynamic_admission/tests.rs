@@ -200,7 +200,7 @@ async fn mutation_cannot_rename_or_invalidate() {
 
 #[tokio::test]
 async fn failure_policy_decides_and_the_webhook_stays_deletable() {
-    for (path, cause) in [("/garbage", "response.uid"), ("/hang", "did not respond within 1 s")] {
+    for (path, cause) in [("/garbage", "is malformed"), ("/hang", "did not respond within 1 s")] {
         let cluster = Fixture::new().await;
         cluster.configure("Mutating", &[(path, json!({"timeoutSeconds": 1, "failurePolicy": "Ignore"}))]).await;
         cluster.apply(&settings()).await.unwrap();
