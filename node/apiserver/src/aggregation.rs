@@ -20,8 +20,8 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    backend::ClusterBackend,
-    egress::{self, Destination, EgressError, Security},
+    backend::{ClusterBackend, Destination, Security},
+    egress::{self, EgressError},
 };
 
 /// The header with the name of the user that a request is forwarded for.

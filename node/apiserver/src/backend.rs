@@ -4,6 +4,7 @@
 //! traits.
 
 mod caller;
+mod destination;
 
 use std::{io, net::Ipv4Addr, pin::Pin, sync::Arc, time::Duration};
 
@@ -29,7 +30,7 @@ use quorate_proto::{
 };
 
 pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
-use crate::egress::{Connection, Destination};
+pub use self::destination::{Connection, Destination, Security};
 
 /// A stream of changes with one item per revision.
 pub type ChangeStream = BoxStream<'static, Result<Arc<[Change]>, ApiError>>;

@@ -17,41 +17,11 @@ use hyper::{Request, Response, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use quorate_objects::{kinds::SERVICES, snapshot::Snapshot};
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{backend::ClusterBackend, errors::truncate};
-
-/// A bidirectional byte stream to a server.
-pub trait Connection: AsyncRead + AsyncWrite + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Send> Connection for T {}
-
-/// A server that the API server connects to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Destination {
-    /// An IP address, or a name for the host's resolver.
-    pub host: String,
-    /// The TCP port.
-    pub port: u16,
-    /// The name that the server's certificate must have.
-    pub server_name: String,
-    /// The protection of the connection.
-    pub security: Security,
-}
-
-/// The protection of an outbound connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Security {
-    /// Plain TCP.
-    None,
-    /// TLS with any certificate.
-    Unverified,
-    /// TLS with a certificate that this PEM bundle trusts. An empty bundle selects the host's roots.
-    Verified(Bytes),
-    /// Like [`Self::Verified`], or [`Self::Unverified`] without a bundle, and with the client
-    /// certificate for which an aggregated API server trusts the identity headers.
-    FrontProxy(Option<Bytes>),
-}
+use crate::{
+    backend::{ClusterBackend, Connection, Destination, Security},
+    errors::truncate,
+};
 
 /// The reason why an outbound request has no response.
 #[derive(Debug, Error)]

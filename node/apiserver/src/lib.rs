@@ -36,10 +36,9 @@ pub use self::{
     access::{AccessControl, AuditSink},
     authorization::rbac::is_allowed,
     backend::{
-        ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Credential, DeliveryStream, KeyValue,
-        ObjectStore, QueryError, User, UserInfo, WatchEnd, WriteResult,
+        ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Connection, Credential, DeliveryStream,
+        Destination, KeyValue, ObjectStore, QueryError, Security, User, UserInfo, WatchEnd, WriteResult,
     },
-    egress::{Connection, Destination, Security},
     errors::{FieldError, StatusError},
     handlers::{Api, PodReviewer},
     printers::Column,

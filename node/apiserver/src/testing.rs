@@ -47,9 +47,9 @@ use tokio::{net::TcpStream, sync::watch};
 
 use crate::{
     backend::{
-        ApiSettings, Caller, ChangeStream, ClusterBackend, DeliveryStream, KeyValue, ObjectStore, QueryError, WatchEnd,
+        ApiSettings, Caller, ChangeStream, ClusterBackend, Connection, DeliveryStream, Destination, KeyValue,
+        ObjectStore, QueryError, WatchEnd,
     },
-    egress::{Connection, Destination},
     handlers::Api,
     pipeline::{RequestContext, WritePlan},
 };

@@ -16,8 +16,8 @@ use thiserror::Error;
 use url::{Host, Url};
 
 use crate::{
-    backend::ClusterBackend,
-    egress::{self, Destination, EgressError, Security},
+    backend::{ClusterBackend, Destination, Security},
+    egress::{self, EgressError},
     errors::{FieldError, truncate},
 };
 

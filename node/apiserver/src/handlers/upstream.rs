@@ -18,7 +18,8 @@ use quorate_proto::{
 use super::Api;
 use crate::{
     aggregation,
-    egress::{self, Body, Destination, EgressError},
+    backend::Destination,
+    egress::{self, Body, EgressError},
 };
 
 impl Api {

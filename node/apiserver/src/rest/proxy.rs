@@ -26,8 +26,8 @@ use url::form_urlencoded;
 pub(crate) use self::target::ProxyTarget;
 use crate::{
     aggregation::{self, Delegation, USER_HEADER},
-    backend::UserInfo,
-    egress::{Body, Destination},
+    backend::{Destination, UserInfo},
+    egress::Body,
     rest::{
         handler::RestHandler,
         response::{self, Reply},

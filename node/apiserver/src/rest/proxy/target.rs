@@ -16,7 +16,7 @@ use quorate_proto::error::{ApiError, Reason};
 use serde_json::Value;
 
 use crate::{
-    egress::{Destination, Security},
+    backend::{Destination, Security},
     errors::{ErrorSubject, Verb, not_found, truncate},
 };
 
