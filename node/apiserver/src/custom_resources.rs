@@ -9,6 +9,7 @@
 
 mod conversion;
 pub(crate) mod definition;
+mod definition_strategy;
 mod formats;
 mod normalize;
 mod path;
@@ -32,6 +33,7 @@ use quorate_proto::{
 
 pub(crate) use self::{
     conversion::WebhookAccess,
+    definition_strategy::CustomResourceDefinitionStrategy,
     strategy::CustomStrategy,
     versioned_store::{Header, Scope, VersionedStore},
 };

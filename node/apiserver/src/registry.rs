@@ -17,7 +17,7 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Revision;
 
 use crate::{
-    custom_resources::CustomResource,
+    custom_resources::{CustomResource, CustomResourceDefinitionStrategy},
     printers::Column,
     strategy::{self, Strategy},
 };
@@ -75,6 +75,9 @@ impl ResourceRegistry {
         static BUILTIN: LazyLock<Vec<(Kind, Arc<dyn Strategy>)>> = LazyLock::new(strategy::builtin);
         if let Some((_, strategy)) = BUILTIN.iter().find(|(served, _)| served.is_same_resource(kind)) {
             return &**strategy;
+        }
+        if CUSTOMRESOURCEDEFINITIONS.is_same_resource(kind) {
+            return &CustomResourceDefinitionStrategy;
         }
         match self.custom(kind).and_then(|custom| custom.strategy(&kind.version)) {
             Some(strategy) => strategy,

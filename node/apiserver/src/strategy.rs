@@ -7,7 +7,6 @@
 //! Invariant: every served kind has exactly one strategy, and strategies are pure.
 
 mod admissionregistration;
-mod apiextensions;
 mod apiregistration;
 mod apps;
 mod autoscaling;
@@ -38,7 +37,8 @@ use serde_json::Value;
 
 use crate::{backend::UserInfo, errors::FieldError, printers::Column, validation};
 
-/// Returns the strategy of each served built-in kind.
+/// Returns the strategy of each served built-in kind, except for CustomResourceDefinition. The
+/// registry adds that one, because its module builds on this one.
 pub(crate) fn builtin() -> Vec<(Kind, Arc<dyn Strategy>)> {
     vec![
         (kinds::NAMESPACES, Arc::new(core::NamespaceStrategy)),
@@ -91,7 +91,6 @@ pub(crate) fn builtin() -> Vec<(Kind, Arc<dyn Strategy>)> {
         (kinds::CLUSTERROLES, Arc::new(rbac::RoleStrategy)),
         (kinds::ROLEBINDINGS, Arc::new(rbac::RoleBindingStrategy)),
         (kinds::CLUSTERROLEBINDINGS, Arc::new(rbac::RoleBindingStrategy)),
-        (kinds::CUSTOMRESOURCEDEFINITIONS, Arc::new(apiextensions::CustomResourceDefinitionStrategy)),
         (kinds::APISERVICES, Arc::new(apiregistration::ApiServiceStrategy)),
         (kinds::MUTATINGWEBHOOKCONFIGURATIONS, Arc::new(admissionregistration::WebhookConfigurationStrategy)),
         (kinds::VALIDATINGWEBHOOKCONFIGURATIONS, Arc::new(admissionregistration::WebhookConfigurationStrategy)),
@@ -258,6 +257,7 @@ mod tests {
     #[test]
     fn every_served_kind_has_exactly_one_strategy() {
         let mut listed: Vec<_> = builtin().iter().map(|(kind, _)| kind.qualified()).collect();
+        listed.push(kinds::CUSTOMRESOURCEDEFINITIONS.qualified());
         let mut served: Vec<_> = Registry::builtin().served().map(Kind::qualified).collect();
         listed.sort();
         served.sort();

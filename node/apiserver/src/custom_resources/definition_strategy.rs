@@ -1,12 +1,12 @@
-//! Strategies of the `apiextensions.k8s.io` group.
+//! The strategy of CustomResourceDefinitions.
 
 use quorate_objects::{kinds::Kind, object::Object, schema};
 use serde_json::Value;
 
-use super::Strategy;
-use crate::{custom_resources::definition, errors::FieldError, printers::Column};
+use super::definition;
+use crate::{errors::FieldError, printers::Column, strategy::Strategy};
 
-pub(super) struct CustomResourceDefinitionStrategy;
+pub(crate) struct CustomResourceDefinitionStrategy;
 
 impl Strategy for CustomResourceDefinitionStrategy {
     fn prune_unknown_fields(&self, kind: &Kind, object: &mut Value) -> Vec<String> {
