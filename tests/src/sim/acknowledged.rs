@@ -26,6 +26,10 @@ impl AcknowledgedWrites {
         match response {
             Ok(Response::Changed { change, object, .. }) => {
                 let object = Object::from_document(object).expect("valid object");
+                // Custom resources are converted on read and deleted with their definition.
+                if object.is_custom() {
+                    return;
+                }
                 let kind = Kind::from_type_meta(object.api_version(), object.kind()).expect("known kind");
                 if kind == &NAMESPACES && *change == ChangeKind::Deleted {
                     self.0.borrow_mut().retain(|key, _| key.namespace() != Some(object.name()));
@@ -57,7 +61,7 @@ impl AcknowledgedWrites {
             })
         };
         let written = |object: &Object| {
-            let mut object = object.clone();
+            let mut object = object.clone().with_unpacked_schemas();
             if scaled(&object) {
                 object.unset(&["spec", "replicas"]);
             }
