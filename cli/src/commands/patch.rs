@@ -23,8 +23,9 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(
     }
     let dry_run = arguments.trial.dry_run;
     let patched = async |session: &Session<'_>, kind: &Kind, name: &str| match arguments.patch_type {
-        PatchType::Strategic => session.strategic_patch(kind, name, &patch, dry_run).await,
-        PatchType::Merge => session.patch(kind, name, &patch, dry_run).await,
+        PatchType::Strategic if kind.is_builtin() => session.strategic_patch(kind, name, &patch, dry_run).await,
+        // A custom resource has no merge keys.
+        PatchType::Strategic | PatchType::Merge => session.patch(kind, name, &patch, dry_run).await,
     };
     write_each(session, &arguments.what, "patch", ["patched", "patched (no change)"], &arguments.trial, patched).await
 }

@@ -107,7 +107,8 @@ impl<'a> ThreeWayMerge<'a> {
     fn merge_value(&mut self, last: Option<&'a Value>, desired: &'a Value, live: Option<&Value>) -> Value {
         match (desired, live) {
             (Value::Object(desired), Some(Value::Object(live))) => match merge_key(self.kind, &self.fields) {
-                MergeStrategy::Replace => without_nulls(&Value::Object(desired.clone())),
+                // As in `kubectl`, all maps of a custom resource are merged.
+                MergeStrategy::Replace if self.kind.is_builtin() => without_nulls(&Value::Object(desired.clone())),
                 merge => {
                     Value::Object(self.merge_retaining_keys(merge == MergeStrategy::RetainKeys, last, desired, live))
                 }

@@ -391,6 +391,17 @@ async fn server_side_apply_follows_the_list_and_map_types() {
 }
 
 #[tokio::test]
+async fn client_side_apply_keeps_the_fields_of_other_writers() {
+    let server = Server::with(&crd(&json!({"type": "object", "additionalProperties": {"type": "integer"}}))).await;
+    let apply = |spec: Value| server.write(WriteOperation::Apply(document(&widget("v2", "a", &spec))), |_| {});
+    apply(json!({"a": 1, "b": 1})).await.unwrap();
+    server.patch(&json!({"metadata": {"finalizers": ["a.b/c"]}, "spec": {"c": 1}})).await.unwrap();
+    let applied = apply(json!({"a": 2})).await.unwrap();
+    assert_eq!(applied["spec"], json!({"a": 2, "c": 1}));
+    assert_eq!(applied["metadata"]["finalizers"], json!(["a.b/c"]));
+}
+
+#[tokio::test]
 async fn deleted_definition_waits_for_cleanup_and_admits_no_objects() {
     let server = Server::with(&crd(&json!({"type": "string"}))).await;
     let mut manifest = widget("v1", "a", &json!("x"));
