@@ -24,7 +24,7 @@ pub(crate) fn convert_response(kind: &Kind, response: Response) -> Response {
 
 /// Converts an object to the requested version of its kind.
 pub(crate) fn convert_document(kind: &Kind, object: Document) -> Document {
-    if kind.kind == CONTROLLERREVISIONS.kind {
+    if kind.is_same_resource(&CONTROLLERREVISIONS) {
         with_replace_directive(object)
     } else {
         version_conversion::convert_document(kind, object)
