@@ -40,6 +40,9 @@ const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 /// Line length of PEM (RFC 7468).
 const PEM_LINE: usize = 64;
 
+/// The delimiter around the label of a PEM block.
+const PEM_DASHES: &str = "-----";
+
 /// Returns the service account that a pod's `spec.serviceAccountName` selects.
 #[must_use]
 pub fn pod_service_account(name: Option<&str>) -> &str {
@@ -82,13 +85,13 @@ pub fn issuer(snapshot: &Snapshot) -> String {
 #[must_use]
 pub fn root_ca(snapshot: &Snapshot) -> Option<String> {
     let mut rest = encoded_root_ca(snapshot)?;
-    let mut pem = "-----BEGIN CERTIFICATE-----\n".to_owned();
+    let mut pem = format!("{PEM_DASHES}BEGIN CERTIFICATE{PEM_DASHES}\n");
     while !rest.is_empty() {
         let (line, tail) = rest.split_at_checked(PEM_LINE.min(rest.len()))?;
         pem.extend([line, "\n"]);
         rest = tail;
     }
-    Some(pem + "-----END CERTIFICATE-----\n")
+    Some(format!("{pem}{PEM_DASHES}END CERTIFICATE{PEM_DASHES}\n"))
 }
 
 /// Returns the name of a node that runs release 0.1, which has neither RBAC nor service account

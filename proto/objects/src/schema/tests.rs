@@ -352,8 +352,8 @@ fn pod_security_labels_are_validated() {
         [
             ["`metadata.labels[pod-security.kubernetes.io/enforce-version]: v1.25` is stored but not honoured: pods \
               are always checked against the latest Pod Security Standards"],
-            ["`metadata.labels[pod-security.kubernetes.io/audit]: baseline` is stored but not honoured: audit \
-              logging is not implemented"],
+            ["`metadata.labels[pod-security.kubernetes.io/audit]: baseline` is stored but not honoured: the audit \
+              log does not record Pod Security violations"],
         ]
     );
 }

@@ -66,7 +66,8 @@ impl ApiRedirect {
     /// # Errors
     /// Fails if `iptables` is missing or rejects the rules.
     pub async fn sync(&mut self, from: SocketAddrV4, to: SocketAddrV4) -> Result<(), RedirectError> {
-        let captured = format!("-d {} -p tcp --dport {} -j {API_CHAIN}", from.ip(), from.port());
+        let port = ["--dport", &from.port().to_string()].join(" ");
+        let captured = format!("-d {} -p tcp {port} -j {API_CHAIN}", from.ip());
         let render = |current: &[String]| {
             format!(
                 "*nat\n\
