@@ -142,7 +142,8 @@ pub fn bootstrap(
     let mut registration = allocate_node(&Snapshot::default(), settings, &candidate, context)?;
     let cluster = settings.to_object(secrets).ok_or_else(|| internal("the cluster settings are not a valid object"))?;
     let namespaces = ["default", "kube-system"].map(|name| {
-        json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": {"name": name}, "status": {"phase": "Active"}})
+        let metadata = json!({"name": name, "labels": {"kubernetes.io/metadata.name": name}});
+        json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": metadata, "status": {"phase": "Active"}})
     });
     let namespaces = namespaces.into_iter().map(|value| (&NAMESPACES, value));
     let mut txn = registration.txn;

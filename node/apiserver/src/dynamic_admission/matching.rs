@@ -13,6 +13,9 @@ use super::attributes::{Attributes, Operation};
 
 const WILDCARD: &str = "*";
 
+/// The label that holds a namespace's own name.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
 /// The resource rules and label selectors of a webhook, policy or binding.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -78,9 +81,11 @@ impl Matcher {
             let namespace = if request.object.is_null() { &request.old_object } else { &request.object };
             return selects(&self.namespace_selector, namespace);
         }
-        request.namespace.as_ref().is_none_or(|name| {
-            snapshot.find(&NAMESPACES, None, name).is_some_and(|stored| self.namespace_selector.selects(&stored.object))
-        })
+        let Some(name) = request.namespace.as_deref() else { return true };
+        let namespace = snapshot.find(&NAMESPACES, None, name);
+        // The first namespaces of a cluster from release 0.1 lack the name label.
+        let label = |label: &str| if label == NAME_LABEL { Some(name) } else { namespace?.object.label(label) };
+        self.namespace_selector.matches(label)
     }
 }
 

@@ -232,6 +232,7 @@ async fn rules_selectors_and_conditions_limit_the_calls() {
         (json!({"namespaceSelector": {"matchLabels": {"a": "b"}}}), false),
         (json!({"namespaceSelector": {"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}}), true),
         (condition("object.data.mode == 'fast' && request.operation == 'CREATE'"), true),
+        (json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "default"}}}), true),
         (condition("oldObject != null"), false),
     ] {
         let cluster = Fixture::new().await;
