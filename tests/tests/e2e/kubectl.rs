@@ -90,10 +90,10 @@ fn common_kubectl_workflows_work() {
     kubectl.assert_error("get namespace shop", "", "(NotFound)");
     println!("the kubectl workflow took {}", format_elapsed(started));
 
-    // Without the client certificate, access is denied regardless of other credentials.
+    // Without the client certificate, a token that the cluster did not issue is refused.
     let without = config.lines().filter(|line| !line.contains("client-")).collect::<Vec<_>>().join("\n");
     fs::write(cluster.directory().join("guessed"), without + "\n    token: guessed\n").unwrap();
-    kubectl.assert_error("get pods --kubeconfig guessed", "", "tls: ");
+    kubectl.assert_error("get pods --kubeconfig guessed", "", "You must be logged in");
 }
 
 /// Checks `exec`, `logs` and `port-forward`.
