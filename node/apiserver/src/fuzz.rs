@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn targets_survive_mutated_seeds_and_saved_inputs() {
-        let targets: [(_, fn(&[u8]), _); 2] =
+        type Run = fn(&[u8]);
+        let targets: [(_, Run, _); 2] =
             [("cel", run_expression, expression_seeds()), ("schemas", check_schema, schema_seeds())];
         let edits = prop::collection::vec((any::<Index>(), prop::sample::select(&b"019-.aeu\\'[](){}^?"[..])), 0..3);
         for (name, target, seeds) in targets {

@@ -93,10 +93,10 @@ impl Rule {
         }
         match self.compiled() {
             Ok((_, true)) if !is_correlatable => {
-                report("rule", "oldSelf cannot be used inside a list that is not of type `map`")
+                report("rule", "oldSelf cannot be used inside a list that is not of type `map`");
             }
             Ok((_, false)) if self.has_optional_old_self() => {
-                report("optionalOldSelf", "may not be set if oldSelf is not used in rule")
+                report("optionalOldSelf", "may not be set if oldSelf is not used in rule");
             }
             _ => {}
         }

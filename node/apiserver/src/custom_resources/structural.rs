@@ -182,10 +182,10 @@ impl Checker<'_> {
             match (keyword.as_str(), value) {
                 (_, Value::Null) => {}
                 _ if FORBIDDEN.contains(&keyword.as_str()) => {
-                    self.report(path, keyword, format!("Forbidden: {keyword} is not supported"))
+                    self.report(path, keyword, format!("Forbidden: {keyword} is not supported"));
                 }
                 _ if types.is_none() && !FREE_FORM.contains(&keyword.as_str()) => {
-                    self.report(path, keyword, "is an unknown keyword")
+                    self.report(path, keyword, "is an unknown keyword");
                 }
                 _ if let Some(types) = types.filter(|types| !types.contains(&type_name(value))) => {
                     self.invalid(path, source, keyword, &format!("must be of type {}", types.join(" or ")));
@@ -205,7 +205,7 @@ impl Checker<'_> {
                     );
                 }
                 (PRESERVE_UNKNOWN_FIELDS, Value::Bool(false)) => {
-                    self.invalid(path, source, keyword, "must be true or undefined")
+                    self.invalid(path, source, keyword, "must be true or undefined");
                 }
                 ("required" | LIST_MAP_KEYS, Value::Array(names)) if !names.iter().all(Value::is_string) => {
                     self.invalid(path, source, keyword, "must be a list of strings");
@@ -271,7 +271,7 @@ impl Checker<'_> {
                     );
                 }
                 Some(_) if source["type"] != type_ => {
-                    self.invalid(path, source, "type", &format!("must be {type_} if {keyword} is specified"))
+                    self.invalid(path, source, "type", &format!("must be {type_} if {keyword} is specified"));
                 }
                 _ => {}
             }
@@ -287,10 +287,10 @@ impl Checker<'_> {
         }
         match (source[LIST_TYPE] == "map", keys.is_empty()) {
             (true, true) => {
-                self.report(path, LIST_MAP_KEYS, format!("Required value: must not be empty if {LIST_TYPE} is map"))
+                self.report(path, LIST_MAP_KEYS, format!("Required value: must not be empty if {LIST_TYPE} is map"));
             }
             (false, false) => {
-                self.invalid(path, source, LIST_TYPE, &format!("must be map if {LIST_MAP_KEYS} is non-empty"))
+                self.invalid(path, source, LIST_TYPE, &format!("must be map if {LIST_MAP_KEYS} is non-empty"));
             }
             _ => {}
         }

@@ -377,7 +377,7 @@ async fn server_side_apply_follows_the_list_and_map_types() {
     let apply = |manager: &'static str, spec: Value| {
         let patch = Patch::new(PatchType::Apply { force: false }, document(&widget("v2", "a", &spec)));
         server.write(WriteOperation::Patch(reference("wd", "a"), patch), |write| {
-            write.field_manager = Some(manager.to_owned())
+            write.field_manager = Some(manager.to_owned());
         })
     };
     apply("one", json!({"keyed": [{"name": "a"}], "set": ["a"], "list": ["a"], "whole": {"a": "1"}})).await.unwrap();

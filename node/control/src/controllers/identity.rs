@@ -79,7 +79,7 @@ pub(crate) fn reconcile_namespace(
     let steps = [
         ensure(state.objects, context, &SERVICEACCOUNTS, &named(&SERVICEACCOUNTS, DEFAULT_SERVICE_ACCOUNT), |_| {}),
         ensure(state.objects, context, &CONFIGMAPS, &named(&CONFIGMAPS, ROOT_CA_CONFIG_MAP), |map| {
-            map.set(&["data"], data)
+            map.set(&["data"], data);
         }),
     ];
     decision.propose_each(steps.into_iter().flatten());
@@ -130,7 +130,7 @@ pub(crate) fn reconcile_api_service(state: &ClusterState<'_>, context: &Reconcil
             let subsets: Vec<_> = nodes_by_port.into_iter().map(subset).collect();
             let endpoints = new_object(&ENDPOINTS, "default", API_SERVICE);
             decision.propose_each(ensure(objects, context, &ENDPOINTS, &endpoints, |object| {
-                object.set(&["subsets"], subsets)
+                object.set(&["subsets"], subsets);
             }));
         }
     }

@@ -128,7 +128,7 @@ mod tests {
         snapshot
     }
 
-    fn pod(spec: Value) -> Object {
+    fn pod(spec: &Value) -> Object {
         object(&crate::kinds::PODS, "web", json!({"spec": spec}))
     }
 
@@ -141,7 +141,7 @@ mod tests {
             ("v0.2.0", Some(true), Some(false), false),
             ("v0.1.0+8cc39183b0dd", None, Some(true), false),
         ] {
-            let mut pod = pod(json!({"automountServiceAccountToken": own, "containers": [{"name": "web"}]}));
+            let mut pod = pod(&json!({"automountServiceAccountToken": own, "containers": [{"name": "web"}]}));
             admit(&mut pod, &cluster(version, account)).unwrap();
             assert_eq!(find_token_volume(&pod).is_some(), expected, "{version} {account:?} {own:?}");
         }
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn own_mount_at_the_token_path_is_kept() {
         let own = json!({"name": "own", "volumeMounts": [{"name": "vault", "mountPath": TOKEN_MOUNT_PATH}]});
-        let mut pod = pod(json!({"initContainers": [{"name": "setup"}], "containers": [own]}));
+        let mut pod = pod(&json!({"initContainers": [{"name": "setup"}], "containers": [own]}));
         admit(&mut pod, &cluster("v0.2.0", None)).unwrap();
         assert_eq!(pod.items(&["spec", "containers"]), [own]);
         assert_eq!(pod.items(&["spec", "initContainers"])[0]["volumeMounts"][0]["name"], TOKEN_VOLUME);
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn replacing_a_pod_with_its_manifest_keeps_the_token() {
-        let mut manifest = pod(json!({"containers": [{"name": "web"}], "volumes": [{"name": "data"}]}));
+        let mut manifest = pod(&json!({"containers": [{"name": "web"}], "volumes": [{"name": "data"}]}));
         let mut stored = manifest.clone();
         admit(&mut stored, &cluster("v0.2.0", None)).unwrap();
         preserve_service_account(&stored, &mut manifest);

@@ -133,7 +133,7 @@ fn add_resource_fields(schema: &mut Value, is_root: bool) {
     for (keyword, value) in &mut *keywords {
         match (keyword.as_str(), value) {
             ("properties", Value::Object(fields)) => {
-                fields.values_mut().for_each(|field| add_resource_fields(field, false))
+                fields.values_mut().for_each(|field| add_resource_fields(field, false));
             }
             ("items" | "additionalProperties", nested) => add_resource_fields(nested, false),
             _ => {}

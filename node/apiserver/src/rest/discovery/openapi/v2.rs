@@ -82,7 +82,7 @@ pub(super) fn downgrade(schema: Value) -> Value {
     for (keyword, value) in &mut keywords {
         match (keyword.as_str(), value) {
             ("properties", Value::Object(fields)) => {
-                fields.values_mut().for_each(|field| *field = downgrade(field.take()))
+                fields.values_mut().for_each(|field| *field = downgrade(field.take()));
             }
             ("items" | "additionalProperties", nested) => *nested = downgrade(nested.take()),
             _ => {}
@@ -121,9 +121,8 @@ fn strings(value: &Value, keywords: &[(u64, &str)]) -> Vec<u8> {
 /// Encodes an `Any`. Its content is YAML, of which JSON is a subset.
 fn any(value: &Value) -> Vec<u8> {
     // YAML forbids these characters even in quotes, and one error would spoil the whole document.
-    let text = value
-        .to_string()
-        .replace(|letter: char| letter.is_control() || letter >= '\u{fffe}' && letter <= '\u{ffff}', " ");
+    let text =
+        value.to_string().replace(|letter: char| letter.is_control() || matches!(letter, '\u{fffe}' | '\u{ffff}'), " ");
     field(2, text.as_bytes())
 }
 
