@@ -74,10 +74,8 @@ mod tests {
     #[test]
     fn targets_survive_mutated_seeds_and_saved_inputs() {
         type Run = fn(&[u8]);
-        let targets: [(_, Run, _); 2] = [
-            ("cel", run_expression as fn(&[u8]), expression_seeds()),
-            ("schemas", check_schema as fn(&[u8]), schema_seeds()),
-        ];
+        let targets: [(_, Run, _); 2] =
+            [("cel", run_expression, expression_seeds()), ("schemas", check_schema, schema_seeds())];
         let edits = prop::collection::vec((any::<Index>(), prop::sample::select(&b"019-.aeu\\'[](){}^?"[..])), 0..3);
         for (name, target, seeds) in targets {
             for seed in seeds {
