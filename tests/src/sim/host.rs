@@ -183,7 +183,7 @@ impl Host {
                 incarnation: self.incarnation,
                 addresses: vec![([10, 99, 0, number], 7443).into()],
                 // A fixed version makes runs identical across builds.
-                version: "0.1.0",
+                version: "0.2.0",
             },
             settings: settings.clone(),
             sealer: SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::clone(&node_random) as _),
