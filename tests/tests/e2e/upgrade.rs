@@ -194,6 +194,7 @@ fn is_built_in(object: &Value) -> bool {
     labels["kubernetes.io/bootstrapping"] == "rbac-defaults"
         || object["kind"] == "ServiceAccount" && name == "default"
         || name == "kube-root-ca.crt"
+        || name == "extension-apiserver-authentication"
         || name == "kubernetes"
         || labels["kubernetes.io/service-name"] == "kubernetes"
 }
