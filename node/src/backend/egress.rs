@@ -2,12 +2,14 @@
 //!
 //! The host reaches cluster IPs and pod addresses like any pod does, so a plain socket suffices.
 
-use std::{io, pin::Pin, sync::Arc};
+use std::{future::ready, io, pin::Pin, sync::Arc};
 
+use futures_util::StreamExt as _;
 use quorate_apiserver::{Connection, Destination, Security};
 use quorate_mesh::{Credentials, connect_outbound};
 use quorate_objects::identity::FRONT_PROXY_NAME;
 use tokio::net::TcpStream;
+use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::cluster::NodeClusterBackend;
 
@@ -23,7 +25,12 @@ impl NodeClusterBackend {
             Security::FrontProxy(bundle) => (bundle.as_deref(), Some(self.front_proxy_credentials()?)),
         };
         let (name, clock) = (destination.server_name.clone(), Arc::clone(&self.clock));
-        Ok(Box::pin(connect_outbound(stream, name, bundle, client, clock).await?))
+        let (reader, writer) = tokio::io::split(connect_outbound(stream, name, bundle, client, clock).await?);
+        // Servers such as Python's end a response by closing without a TLS `close_notify`, which Go
+        // clients accept. HTTP still detects the truncation of a body whose length is declared.
+        let is_closed = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
+        let chunks = ReaderStream::new(reader).take_while(move |chunk| ready(!chunk.as_ref().is_err_and(is_closed)));
+        Ok(Box::pin(tokio::io::join(StreamReader::new(chunks), writer)))
     }
 
     fn front_proxy_credentials(&self) -> io::Result<Credentials> {
