@@ -35,7 +35,7 @@ use quorate_proto::{
 };
 use quorate_raft::{
     LogLimits, MemoryEngine, MessagePriority, Retention, Status, Timing,
-    membership::{Policy, RegisteredNode, plan},
+    membership::{Policy, RegisteredNode, Step, plan},
     testing::durability::{AppliedEntry, Invariants},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -469,6 +469,9 @@ impl StoreSim {
                 return;
             }
             self.coverage.insert("the voters were changed");
+            if matches!(step, Step::Transfer(_)) {
+                self.transfer_term = Some(running.store.status().borrow().term);
+            }
             let (store, planning) = (running.store.clone(), ClearOnDrop(Arc::clone(&self.planning)));
             let take = async move {
                 // A rejected step is planned again.
@@ -497,11 +500,9 @@ impl StoreSim {
         }
         let healed_at = self.now();
         // If a fault swallowed a leadership transfer, the leader rejects writes until the next election.
-        while self.is_transferring() && self.now() < healed_at + TRANSFER_TICKS * self.timing_factor {
-            self.step_clients(workload, false);
-            self.tick();
-        }
-        while self.now() < healed_at + DISK_REPORT_TICKS || !self.has_converged() {
+        let awaits_election =
+            |world: &Self| world.is_transferring() && world.now() < healed_at + TRANSFER_TICKS * world.timing_factor;
+        while self.now() < healed_at + DISK_REPORT_TICKS || !self.has_converged() || awaits_election(self) {
             if self.now() > healed_at + RECOVERY_TICKS * self.timing_factor {
                 let diagnostics = self.diagnostics();
                 self.violations
