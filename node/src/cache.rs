@@ -11,6 +11,7 @@
 
 pub(crate) mod agent_view;
 pub(crate) mod local_overlay;
+mod sweeper;
 pub(crate) mod watch_router;
 
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::watch_router::WatchRouter;
+use self::{sweeper::Sweeper, watch_router::WatchRouter};
 
 /// Largest batch that is parsed on the runtime's worker, which takes about 2 ms.
 const MAX_INLINE_CHANGES: usize = 64;
@@ -86,6 +87,8 @@ pub(crate) async fn run(
     shutdown: CancellationToken,
 ) -> Result<(), CacheError> {
     let mut snapshot = Snapshot::clone(&publisher.snapshots.borrow());
+    let mut sweeper = Sweeper::default();
+    sweeper.schedule();
     loop {
         let mut changes = match store.watch(snapshot.revision()) {
             Ok(changes) => changes,
@@ -108,7 +111,19 @@ pub(crate) async fn run(
         let announcer = publisher.watches.start(snapshot.revision());
         // Runs until the watch's revision is compacted. Installing a Raft snapshot discards the
         // earlier changes.
-        while let Some(batch) = shutdown.run_until_cancelled(changes.next_batch_outside(PREFIX)).await {
+        loop {
+            let batch = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return Ok(()),
+                () = sweeper.due() => {
+                    if sweeper.step(&mut snapshot) {
+                        // Readers release the old objects only when they move to this snapshot.
+                        publisher.publish(&snapshot, true);
+                    }
+                    continue;
+                }
+                batch = changes.next_batch_outside(PREFIX) => batch,
+            };
             let batch = match batch {
                 Ok(batch) => batch,
                 // Retrying would fail immediately and spin forever.
@@ -121,9 +136,9 @@ pub(crate) async fn run(
             offload_if(is_long, || changes.try_for_each(|change| snapshot.apply(change)))?;
             snapshot.advance(batch.upto);
             publisher.publish(&snapshot, !batch.revisions.is_empty());
-        }
-        if shutdown.is_cancelled() {
-            return Ok(());
+            if !batch.revisions.is_empty() {
+                sweeper.schedule();
+            }
         }
     }
 }

@@ -68,7 +68,7 @@ pub trait ObjectStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns `Expired` if the revision was compacted.
-    fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError>;
+    async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError>;
 
     /// Runs a range query at a revision that this node has reached.
     ///

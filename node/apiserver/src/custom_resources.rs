@@ -47,9 +47,10 @@ pub(crate) struct CustomResource {
 }
 
 impl CustomResource {
-    pub(crate) fn new(crd: &Arc<Stored>, definition: &Arc<Definition>) -> Self {
-        let versions = definition.versions.iter().map(|version| CustomStrategy::new(Arc::clone(crd), version.clone()));
-        Self { crd: Arc::clone(crd), definition: Arc::clone(definition), versions: versions.collect() }
+    pub(crate) fn new(crd: &Stored, definition: &Arc<Definition>) -> Self {
+        let crd = Arc::new(crd.unparsed());
+        let versions = definition.versions.iter().map(|version| CustomStrategy::new(Arc::clone(&crd), version.clone()));
+        Self { versions: versions.collect(), definition: Arc::clone(definition), crd }
     }
 
     /// Returns the strategy of a version, such as `v1` or `example.com/v1`.

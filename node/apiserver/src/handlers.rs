@@ -334,21 +334,22 @@ impl Shared {
     async fn watch(&self, selection: &Selection, after: Option<Revision>) -> Result<ResponseStream, ApiError> {
         // A resumed watch needs this read too: a partitioned node must fail it.
         let snapshot = self.objects.snapshot(selection.read).await?;
-        let watch = ObjectWatch::new(selection, &self.registry(), Arc::clone(&self.clock), self.version_cache.clone())?;
+        let (store, clock) = (Arc::clone(&self.objects), Arc::clone(&self.clock));
+        let watch = ObjectWatch::new(selection, &self.registry(), store, clock, self.version_cache.clone())?;
         let Some(after) = after else {
             let changes = self.objects.changes(watch.prefix(), snapshot.revision(), selection.read);
             return Ok(watch.resumable(&snapshot, changes).boxed());
         };
-        let snapshot = self.objects.snapshot(ReadConsistency::AtLeast(after)).await?;
+        self.objects.snapshot(ReadConsistency::AtLeast(after)).await?;
         let changes = self.objects.changes(watch.prefix(), after, selection.read);
-        Ok(watch.resume(&snapshot, after, changes, Arc::clone(&self.objects)).boxed())
+        Ok(watch.resume(after, changes).boxed())
     }
 
     async fn get(&self, reference: &Reference, read: ReadConsistency) -> Result<ResponseStream, ApiError> {
         let snapshot = self.objects.snapshot(read).await?;
         let registry = self.registry();
         let (_, _, stored) = pipeline::existing(Verb::Read, reference, &snapshot, &registry)?;
-        let objects = vec![stored.to_served_object().to_document()];
+        let objects = vec![stored.to_served_document()];
         Ok(single_response(Response::Objects { revision: snapshot.revision(), objects }))
     }
 

@@ -53,7 +53,7 @@ pub fn registry<'a>(manifests: impl IntoIterator<Item = &'a Object>) -> Resource
         let conditions = json!([{"type": "Established", "status": "True"}]);
         object.set(&["status"], json!({"acceptedNames": object.at(&["spec", "names"]), "conditions": conditions}));
         if let Ok(key) = CUSTOMRESOURCEDEFINITIONS.key(None, object.name()) {
-            snapshot.replace(&key.clone(), Some(Stored { key, object, created: Revision(0), modified: Revision(0) }));
+            snapshot.replace(&key.clone(), Some(Stored::from_object(key, object, Revision(0), Revision(0))));
         }
     }
     ResourceRegistry::builtin().updated(&snapshot)

@@ -363,10 +363,15 @@ impl ObjectStore for MemoryStore {
         .boxed()
     }
 
-    fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
+    async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
         let state = self.state.lock().unwrap();
         let last = state.log.iter().rev().find(|change| change.key == *key && change.revision <= revision);
-        Ok(last.and_then(|change| change.now.clone()))
+        let initial = state.initial.get(key).map(|stored| Versioned {
+            document: stored.object.to_document(),
+            created: stored.created,
+            modified: stored.modified,
+        });
+        Ok(last.map_or(initial, |change| change.now.clone()))
     }
 
     async fn query(&self, query: &Query) -> Result<Page, ApiError> {

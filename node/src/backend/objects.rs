@@ -99,7 +99,7 @@ impl ObjectStore for RaftObjectStore {
         }
     }
 
-    fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
+    async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
         self.store.get_at(key, revision).map_err(|error| history_error(&error))
     }
 

@@ -7,7 +7,10 @@
 //! Invariant: equal objects have equal bytes on every node. Keys are sorted, and numbers and
 //! strings have one encoding.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use quorate_proto::{
@@ -18,10 +21,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use self::field_cache::{FieldCache, LazyFieldCache};
 pub use self::packed_schemas::unpack_schema;
+use self::{
+    encoded::Encoded,
+    field_cache::{FieldCache, LazyFieldCache},
+};
 use crate::kinds::{CLEANUP_FINALIZER, CUSTOMRESOURCEDEFINITIONS, is_custom_api_version};
 
+mod encoded;
 pub(crate) mod field_cache;
 mod packed_schemas;
 
@@ -40,11 +47,24 @@ const FINALIZERS: [&str; 2] = ["metadata", "finalizers"];
 ///
 /// Clones are copy-on-write, because controllers clone an object to compute its desired state and
 /// usually change nothing.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Object {
-    fields: Arc<Map<String, Value>>,
+    /// The parsed document. If it is absent, `encoded` is present.
+    fields: OnceLock<Arc<Map<String, Value>>>,
+    encoded: Option<Arc<Encoded>>,
     cache: LazyFieldCache,
 }
+
+impl PartialEq for Object {
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.encoded, &other.encoded) {
+            (Some(one), Some(other)) => Arc::ptr_eq(one, other) || one.document == other.document,
+            _ => self.parsed() == other.parsed(),
+        }
+    }
+}
+
+impl Eq for Object {}
 
 /// The reason a document is not a valid object.
 #[derive(Debug, Error)]
@@ -82,7 +102,7 @@ impl Object {
     /// Fails if the value is not a map or lacks `apiVersion`, `kind` or `metadata.name`.
     pub fn from_value(value: Value) -> Result<Self, ObjectError> {
         let object = match value {
-            Value::Object(fields) => Self { fields: Arc::new(fields), cache: LazyFieldCache::default() },
+            Value::Object(fields) => Self::from_fields(fields),
             Value::Null => return Err(ObjectError::NotAMap("null")),
             Value::Bool(_) => return Err(ObjectError::NotAMap("a boolean")),
             Value::Number(_) => return Err(ObjectError::NotAMap("a number")),
@@ -99,6 +119,10 @@ impl Object {
         Ok(object)
     }
 
+    fn from_fields(fields: Map<String, Value>) -> Self {
+        Self { fields: Arc::new(fields).into(), encoded: None, cache: LazyFieldCache::default() }
+    }
+
     /// Reads a stored document.
     ///
     /// # Errors
@@ -110,19 +134,26 @@ impl Object {
     /// The canonical bytes.
     #[must_use]
     pub fn to_document(&self) -> Document {
-        Document(Bytes::from(self.clone().with_unpacked_schemas().to_string()))
+        match &self.encoded {
+            Some(encoded) => Document(encoded.document.clone()),
+            None => Document(Bytes::from(self.clone().with_unpacked_schemas().to_string())),
+        }
+    }
+
+    fn parsed(&self) -> &Arc<Map<String, Value>> {
+        self.fields.get_or_init(|| self.encoded.as_deref().map(Encoded::parse).unwrap_or_default())
     }
 
     /// The document as JSON.
     #[must_use]
     pub fn as_map(&self) -> &Map<String, Value> {
-        &self.fields
+        self.parsed()
     }
 
     /// The document as a JSON value.
     #[must_use]
-    pub fn into_value(self) -> Value {
-        Value::Object(Arc::unwrap_or_clone(self.fields))
+    pub fn into_value(mut self) -> Value {
+        Value::Object(std::mem::take(self.fields_mut()))
     }
 
     /// A typed view of the whole object, for example of `k8s_openapi::api::core::v1::Pod`. Fields the type does not know are left out.
@@ -137,13 +168,16 @@ impl Object {
     #[must_use]
     pub fn at(&self, path: &[&str]) -> Option<&Value> {
         let (first, rest) = path.split_first()?;
-        rest.iter().try_fold(self.fields.get(*first)?, |value, field| value.get(field))
+        rest.iter().try_fold(self.parsed().get(*first)?, |value, field| value.get(field))
     }
 
     /// The string at a path.
     #[must_use]
     pub fn text(&self, path: &[&str]) -> Option<&str> {
-        self.at(path)?.as_str()
+        match &self.encoded {
+            Some(encoded) if Encoded::covers(path) => encoded.text(path),
+            _ => self.at(path)?.as_str(),
+        }
     }
 
     /// The items of a list at a path; none if there is no list.
@@ -157,10 +191,11 @@ impl Object {
         self.cache.get_or_compute(self)
     }
 
-    /// Returns the document for mutation and invalidates the field cache.
+    /// Returns the document for mutation, and discards everything that was derived from it.
     fn fields_mut(&mut self) -> &mut Map<String, Value> {
-        self.cache = LazyFieldCache::default();
-        Arc::make_mut(&mut self.fields)
+        self.parsed();
+        (self.encoded, self.cache) = (None, LazyFieldCache::default());
+        Arc::make_mut(self.fields.get_mut().unwrap_or_else(|| unreachable!("the document was parsed above")))
     }
 
     /// Sets the value at a path, creating intermediate maps.
@@ -267,7 +302,10 @@ impl Object {
     /// All labels.
     #[must_use]
     pub fn labels(&self) -> BTreeMap<&str, &str> {
-        self.strings(&["metadata", "labels"])
+        match &self.encoded {
+            Some(encoded) => encoded.labels().collect(),
+            None => self.strings(&["metadata", "labels"]),
+        }
     }
 
     /// A map of strings at a path; values that are not strings are left out.
@@ -286,8 +324,10 @@ impl Object {
     /// `metadata.ownerReferences`.
     #[must_use]
     pub fn owners(&self) -> Vec<Owner> {
-        let Some(Value::Array(references)) = self.at(&["metadata", "ownerReferences"]) else { return Vec::new() };
-        references
+        if self.encoded.is_some() && !self.is_owned() {
+            return Vec::new();
+        }
+        self.items(&["metadata", "ownerReferences"])
             .iter()
             .map(|reference| {
                 let text = |field: &str| reference.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -323,6 +363,9 @@ impl Object {
     /// `metadata.finalizers`.
     #[must_use]
     pub fn finalizers(&self) -> Vec<&str> {
+        if self.encoded.as_ref().is_some_and(|encoded| !encoded.has_finalizers) {
+            return Vec::new();
+        }
         self.items(&FINALIZERS).iter().filter_map(Value::as_str).collect()
     }
 

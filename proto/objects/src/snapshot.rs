@@ -13,7 +13,7 @@ use std::{ops::Bound, sync::Arc};
 use imbl::{OrdMap, ordmap::DiffItem};
 use quorate_proto::kv::{
     key::Key,
-    txn::{Change, Revision, Versioned},
+    txn::{Change, Document, Revision, Versioned},
 };
 use thiserror::Error;
 
@@ -43,6 +43,8 @@ pub struct Stored {
     pub created: Revision,
     /// The revision that last wrote it: its `resourceVersion`.
     pub modified: Revision,
+    /// The object's index terms, which could otherwise be found only by parsing it.
+    terms: Box<[Term]>,
 }
 
 /// An object that differs between two snapshots. At least one side is present.
@@ -85,15 +87,34 @@ impl Stored {
     /// # Errors
     /// Fails if the document is not a valid object.
     pub fn new(key: Key, versioned: &Versioned) -> Result<Self, SnapshotError> {
-        match Object::from_document(&versioned.document) {
-            Ok(object) => Ok(Self {
-                key,
-                object: object.with_packed_schemas(),
-                created: versioned.created,
-                modified: versioned.modified,
-            }),
-            Err(source) => Err(SnapshotError { key, source }),
-        }
+        let Versioned { document, created, modified } = versioned;
+        let object = Object::from_document(document).map_err(|source| SnapshotError { key: key.clone(), source })?;
+        let parsed = Self::from_object(key, object, *created, *modified);
+        Ok(Self { object: parsed.object.into_encoded(document), ..parsed })
+    }
+
+    /// Pairs an object with a key and revisions.
+    #[must_use]
+    pub fn from_object(key: Key, object: Object, created: Revision, modified: Revision) -> Self {
+        Self { terms: index::terms(&key, &object).into(), key, object, created, modified }
+    }
+
+    /// Returns a copy with another form of the object, such as another API version.
+    #[must_use]
+    pub fn with_object(&self, object: Object) -> Self {
+        Self::from_object(self.key.clone(), object, self.created, self.modified)
+    }
+
+    /// Returns a copy with the [unparsed](Object::unparsed) object, for holders that outlive a snapshot.
+    #[must_use]
+    pub fn unparsed(&self) -> Self {
+        Self { object: self.object.unparsed(), ..self.clone() }
+    }
+
+    /// Returns the bytes that are served, with `resourceVersion` set.
+    #[must_use]
+    pub fn to_served_document(&self) -> Document {
+        self.object.to_versioned_document(self.modified)
     }
 
     /// Returns the object as it is served, with `resourceVersion` set.
@@ -243,11 +264,23 @@ impl Snapshot {
         };
         self.index.update(key, before.as_deref(), after.as_deref());
         if CUSTOMRESOURCEDEFINITIONS.matches_key(key) {
-            let definition = after.and_then(|crd| Definition::established(crd.object.as_map()));
+            let definition = after.and_then(|crd| Definition::established(crd.object.unparsed().as_map()));
             let mut kinds = Registry::clone(&self.kinds);
             kinds.set(key.name(), definition);
             self.kinds = Arc::new(kinds);
         }
+    }
+
+    /// Releases the parsed form of up to `limit` objects whose keys follow `after`. No object changes.
+    /// Returns the key of the last one, or `None` if there was nothing to release.
+    pub fn release_parsed(&mut self, after: Option<&Key>, limit: usize) -> Option<Key> {
+        let later = self.objects.range::<_, Key>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let parsed = later.filter(|(_, stored)| stored.object.has_redundant_fields());
+        let released: Vec<_> =
+            parsed.take(limit).map(|(key, stored)| (key.clone(), Arc::new(stored.unparsed()))).collect();
+        let last = released.last().map(|(key, _)| key.clone());
+        self.objects.extend(released);
+        last
     }
 
     /// Advances to `revision` without changing any object. An older revision is ignored.
@@ -348,5 +381,22 @@ mod tests {
         assert_eq!(snapshot.commit(&Txn::new().remove(key.clone(), first)), Err(key.clone()));
         let stored = snapshot.get(&key).unwrap();
         assert_eq!((stored.created, stored.modified, snapshot.revision()), (first, second, second));
+    }
+
+    #[test]
+    fn releasing_parsed_objects_changes_nothing() {
+        let mut snapshot = Snapshot::default();
+        for name in ["1", "2", "3"] {
+            let (key, object) = pod("a", name);
+            snapshot.commit(&Txn::new().create(key, object.to_document())).unwrap();
+        }
+        assert_eq!(snapshot.release_parsed(None, 9), None, "a new object is not parsed");
+        assert!(snapshot.all().all(|stored| stored.object.at(&["spec"]).is_none()));
+        let older = snapshot.clone();
+        let last = snapshot.release_parsed(None, 2).unwrap();
+        assert_eq!(last.name(), "2");
+        assert_eq!(snapshot.release_parsed(Some(&last), 2).unwrap().name(), "3");
+        assert_eq!(snapshot.changes_since(&older).count(), 0);
+        assert!(snapshot.all().all(|stored| !stored.object.has_redundant_fields()));
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_objects::{object::Object, snapshot::Snapshot};
 use quorate_offload::offload;
 use quorate_proto::{
-    error::{ApiError, Reason},
+    error::{ApiError, Reason, chain},
     random::Random,
 };
 use serde::Deserialize as _;
@@ -37,7 +37,7 @@ pub(crate) struct WebhookAccess<'a> {
 
 impl CustomResource {
     /// Returns whether converting an object to `api_version` requires the webhook.
-    pub(super) fn needs_webhook(&self, object: &Object, api_version: &str) -> bool {
+    fn needs_webhook(&self, object: &Object, api_version: &str) -> bool {
         object.api_version() != api_version
             && self.crd.object.text(&["spec", "conversion", "strategy"]) == Some("Webhook")
     }
@@ -75,7 +75,7 @@ impl CustomResource {
     }
 
     /// Converts an object as the strategy `None` does.
-    pub(super) fn relabel(&self, object: Object, api_version: &str) -> Result<Object, ApiError> {
+    fn relabel(&self, object: Object, api_version: &str) -> Result<Object, ApiError> {
         let is_converted = object.api_version() != api_version;
         let mut value = self.conformed(object.into_value());
         if is_converted {
@@ -110,7 +110,7 @@ impl CustomResource {
             "request": {"uid": uid, "desiredAPIVersion": api_version, "objects": objects},
         });
         let mut answer =
-            config.call(access.cluster, access.snapshot, &review, TIMEOUT).await.map_err(|error| describe(&error))?;
+            config.call(access.cluster, access.snapshot, &review, TIMEOUT).await.map_err(|error| chain(&error))?;
         let response = &answer["response"];
         if response["uid"] != uid.as_str() {
             return Err("its response does not have the UID of the request".to_owned());
@@ -131,11 +131,6 @@ impl CustomResource {
         ApiError::new(Reason::Internal, format!("conversion webhook for {} failed", self.definition.name()), because)
             .hint("check the service in the CustomResourceDefinition's `spec.conversion.webhook`")
     }
-}
-
-/// Formats an error with all its causes.
-fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Checks an object from a webhook, and restores the metadata that the webhook must not change.

@@ -85,8 +85,8 @@ impl VersionedStore {
 impl View {
     /// Returns whether an object was written in the requested version under the current schema, so
     /// that converting it would change nothing.
-    fn is_current(&self, object: &Object, modified: Revision, api_version: &str) -> bool {
-        object.api_version() == api_version && modified > self.resource.crd.modified
+    fn is_current(&self, api_version: &str, modified: Revision) -> bool {
+        api_version == self.kind.api_version() && modified > self.resource.crd.modified
     }
 
     fn in_scope<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a Arc<Stored>> {
@@ -125,7 +125,7 @@ impl View {
         };
         let mut outdated = offload_if(is_list, || self.in_scope(&snapshot));
         outdated
-            .retain(|stored| must_migrate(stored) || !self.is_current(&stored.object, stored.modified, &api_version));
+            .retain(|stored| must_migrate(stored) || !self.is_current(stored.object.api_version(), stored.modified));
         if outdated.is_empty() {
             return Ok(snapshot);
         }
@@ -138,7 +138,7 @@ impl View {
                     object.set(&REWRITE_MARKER, "");
                 }
                 if object != stored.object {
-                    view.replace(&stored.key, Some(Stored { object, ..Stored::clone(stored) }));
+                    view.replace(&stored.key, Some(stored.with_object(object)));
                 }
             }
             view
@@ -146,7 +146,7 @@ impl View {
     }
 
     async fn present_changes(&self, changes: Arc<[Change]>) -> Result<Arc<[Change]>, ApiError> {
-        let (api_version, mut presented) = (self.kind.api_version(), changes.to_vec());
+        let mut presented = changes.to_vec();
         let namespace = match &self.scope {
             Scope::Many(namespace, _) => namespace.as_deref(),
             Scope::One(_) | Scope::Update(_) => None,
@@ -158,12 +158,17 @@ impl View {
             return Ok(changes.last().map(|last| Change { now: None, ..last.clone() }).into_iter().collect());
         }
         for version in presented.iter_mut().filter_map(|change| change.now.as_mut()) {
-            let header = serde_json::from_slice::<Header>(&version.document.0).unwrap_or_default();
-            if header.api_version != api_version || version.modified <= self.resource.crd.modified {
-                version.document = self.convert_document(self.parse(&version.document)?, &api_version).await?;
-            }
+            self.present_version(version).await?;
         }
         Ok(presented.into())
+    }
+
+    async fn present_version(&self, version: &mut Versioned) -> Result<(), ApiError> {
+        let (api_version, header) = (self.kind.api_version(), serde_json::from_slice::<Header>(&version.document.0));
+        if !self.is_current(&header.unwrap_or_default().api_version, version.modified) {
+            version.document = self.convert_document(self.parse(&version.document)?, &api_version).await?;
+        }
+        Ok(())
     }
 
     /// Returns the error that ends a watch if `changes` delete the CRD or change its `spec`.
@@ -249,19 +254,10 @@ impl ObjectStore for VersionedStore {
         .boxed()
     }
 
-    fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
-        let Some(version) = self.0.store.get_at(key, revision)? else { return Ok(None) };
-        let (object, api_version) = (self.0.parse(&version.document)?, self.0.kind.api_version());
-        if self.0.is_current(&object, version.modified, &api_version) {
-            return Ok(Some(version));
-        }
-        if self.0.resource.needs_webhook(&object, &api_version) {
-            let because = format!("revision {revision} of `{}` is not available in version {api_version}", key.name());
-            return Err(
-                ApiError::new(Reason::Expired, "failed to read the history", because).hint("list the objects again")
-            );
-        }
-        Ok(Some(Versioned { document: self.0.resource.relabel(object, &api_version)?.to_document(), ..version }))
+    async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
+        let Some(mut version) = self.0.store.get_at(key, revision).await? else { return Ok(None) };
+        self.0.present_version(&mut version).await?;
+        Ok(Some(version))
     }
 
     /// Lists use only the keys and revisions of the result.

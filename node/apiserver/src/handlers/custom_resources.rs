@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_objects::{
     kinds::{CUSTOMRESOURCEDEFINITIONS, Kind, Registry, is_custom_api_version},
-    snapshot::{Snapshot, Stored},
+    snapshot::Snapshot,
 };
 use quorate_offload::offload;
 use quorate_proto::{
@@ -113,7 +113,7 @@ impl Shared {
         let Some(stored) = self.definition.as_ref().and_then(|key| snapshot.get(key)) else { return snapshot };
         let (mut unpacked, object) =
             (Snapshot::clone(&snapshot), offload(|| stored.object.clone().with_unpacked_schemas()));
-        unpacked.replace(&stored.key, Some(Stored { object, ..Stored::clone(stored) }));
+        unpacked.replace(&stored.key, Some(stored.with_object(object)));
         Arc::new(unpacked)
     }
 

@@ -73,12 +73,12 @@ pub(super) async fn earlier_result(
 ) -> Result<Option<WriteResult>, ApiError> {
     let Some(revision) = applied_revision(store, write.request).await? else { return Ok(None) };
     store.snapshot(ReadConsistency::AtLeast(revision)).await?;
-    Ok(result_at(store, registry, write, revision))
+    Ok(result_at(store, registry, write, revision).await)
 }
 
 /// Reconstructs the result of a write that was applied at `revision`, which this node has reached.
 /// Returns `None` if the revision was compacted or the write does not address an object by name.
-pub(super) fn result_at(
+pub(super) async fn result_at(
     store: &dyn ObjectStore,
     registry: &Registry,
     write: &WriteRequest,
@@ -99,9 +99,11 @@ pub(super) fn result_at(
         }
         WriteOperation::Leave(node) => (ChangeKind::Configured, NODES.key(None, node).ok()?),
     };
-    let object_at = |at: u64| store.get_at(&key, Revision(at)).ok().flatten();
-    // For a deleted object, return its last state.
-    let last_state = object_at(revision.0).or_else(|| object_at(revision.0.saturating_sub(1)))?;
+    let last_state = match store.get_at(&key, revision).await.ok()? {
+        Some(state) => state,
+        // For a deleted object, return its last state.
+        None => store.get_at(&key, Revision(revision.0.saturating_sub(1))).await.ok()??,
+    };
     let object = Object::from_document(&last_state.document).ok()?;
     Some(WriteResult::new(change, object, Some(revision), Vec::new()))
 }

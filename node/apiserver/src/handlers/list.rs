@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Target size of one frame in bytes. A larger object gets its own frame.
-const FRAME_SIZE: usize = 512 << 10;
+const FRAME_SIZE: usize = 128 << 10;
 
 /// Maximum number of objects or rows per frame.
 const MAX_ITEMS: usize = 500;
@@ -67,7 +67,7 @@ impl Shared {
             objects.truncate(limit);
             let last = objects[limit - 1].key.clone();
             let remaining = match key_range(&selected)?.after(&last) {
-                _ if !selection.labels.is_empty() || !selection.fields.is_empty() => None,
+                _ if !selected.selects_all() => None,
                 Some(rest) if !is_current => {
                     Some(self.objects.query(&Query::new(rest).at(revision).select(Select::Count)).await?.count)
                 }
@@ -96,7 +96,7 @@ impl Shared {
                 let stored = match snapshot.get(&row.key).filter(|stored| stored.modified == row.modified) {
                     Some(unchanged) => Arc::clone(unchanged),
                     None => {
-                        let Some(past) = self.objects.get_at(&row.key, revision)? else { continue };
+                        let Some(past) = self.objects.get_at(&row.key, revision).await? else { continue };
                         let stored = Stored::new(row.key.clone(), &past);
                         Arc::new(
                             stored.map_err(|error| ApiError::new(Reason::Internal, LIST_FAILED, error.to_string()))?,
@@ -128,7 +128,8 @@ fn responses(
 ) -> impl Stream<Item = Response> + Send {
     let frames = stream::unfold(Some(0), move |next| {
         let frame = next.map(|start| {
-            let row = |stored: &Stored| sized_row(printers::row(&selected.columns, &stored.object, now));
+            // Reading a copy leaves the snapshot's object unparsed.
+            let row = |stored: &Stored| sized_row(printers::row(&selected.columns, &stored.object.clone(), now));
             let titled = |rows| {
                 let columns = if start == 0 { printers::headings(&selected.columns) } else { Vec::new() };
                 Response::Table(Table { columns, rows })
@@ -158,7 +159,7 @@ fn responses(
 }
 
 fn sized_document(stored: &Stored) -> (usize, Document) {
-    let document = stored.to_served_object().to_document();
+    let document = stored.to_served_document();
     (document.0.len(), document)
 }
 

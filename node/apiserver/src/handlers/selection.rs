@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use quorate_objects::{
-    kinds::{Kind, PODS, REPLICASETS},
+    kinds::{Kind, PODS},
     meta::selector::{FieldSelector, Selector, SelectorError},
     snapshot::{Snapshot, Stored},
 };
@@ -52,13 +52,18 @@ impl ParsedSelection {
             && self.fields.selects(&stored.object)
     }
 
+    /// Returns whether every object under the [prefix](Self::prefix) matches.
+    pub(crate) fn selects_all(&self) -> bool {
+        self.labels.is_empty() && self.fields == FieldSelector::default()
+    }
+
     /// Returns the prefix of the keys of all selected objects.
     pub(crate) fn prefix(&self) -> String {
         self.kind.prefix(self.namespace.as_deref())
     }
 
     /// Iterates over the matching objects in key order, starting after a key. A selector for a
-    /// name, a node or an indexed label avoids the scan.
+    /// name, a node or a label value avoids the scan.
     pub(crate) fn matching<'a>(
         &'a self,
         snapshot: &'a Snapshot,
@@ -67,7 +72,7 @@ impl ParsedSelection {
         let (kind, namespace) = (&self.kind, self.namespace.as_deref());
         let name = self.fields.required_value("metadata.name").filter(|_| namespace.is_some() || !kind.namespaced);
         let node = self.fields.required_value("spec.nodeName").filter(|node| kind == &PODS && !node.is_empty());
-        let has_label_index = [&PODS, &REPLICASETS].contains(&kind) && self.labels.required_labels().next().is_some();
+        let has_label_index = self.labels.required_labels().next().is_some();
         let candidates: Box<dyn Iterator<Item = &Arc<Stored>>> = match (name, node, namespace, after) {
             (Some(name), ..) => Box::new(snapshot.find(kind, namespace, name).into_iter()),
             (_, Some(node), ..) => Box::new(snapshot.pods_on_node(node)),

@@ -1,17 +1,16 @@
 //! Watch handler: sends the existing objects, then every change in store order.
 //!
 //! A resumable watch also sends bookmarks. At a bookmark's revision, the events so far add up to
-//! the selected set, so another node can resume from there. Objects that have changed since that
-//! revision are looked up in the store's MVCC history.
+//! the selected set, so another node can resume from there.
+//!
+//! A watch remembers no objects, so its memory does not grow with its selection. When an event
+//! depends on an object's previous state, that state comes from the store's MVCC history.
 //!
 //! Invariant: at every revision, the events add up to the selected set. An object that enters the
 //! selection is reported as added, and one that leaves it as deleted, whatever the cause. A watch
 //! always ends with an error, never silently.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use futures_util::{
     FutureExt as _, StreamExt,
@@ -21,10 +20,7 @@ use quorate_objects::snapshot::{Snapshot, Stored};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
-    kv::{
-        key::Key,
-        txn::{Change, Revision, Versioned},
-    },
+    kv::txn::{Change, Revision},
     rpc::{EventKind, OutputFormat, Response, Selection, Table},
 };
 
@@ -53,6 +49,7 @@ pub(crate) fn without_bookmarks(watch: impl Stream<Item = Response>) -> impl Str
 #[derive(Clone)]
 pub(crate) struct ObjectWatch {
     selected: Arc<ParsedSelection>,
+    store: Arc<dyn ObjectStore>,
     clock: Arc<dyn Clock>,
     versions: VersionCache,
 }
@@ -62,10 +59,11 @@ impl ObjectWatch {
     pub(crate) fn new(
         selection: &Selection,
         registry: &ResourceRegistry,
+        store: Arc<dyn ObjectStore>,
         clock: Arc<dyn Clock>,
         versions: VersionCache,
     ) -> Result<Self, ApiError> {
-        Ok(Self { selected: Arc::new(ParsedSelection::parse(selection, registry)?), clock, versions })
+        Ok(Self { selected: Arc::new(ParsedSelection::parse(selection, registry)?), store, clock, versions })
     }
 
     /// Returns the prefix of the watched keys.
@@ -79,8 +77,8 @@ impl ObjectWatch {
         snapshot: &Snapshot,
         changes: ChangeStream,
     ) -> impl Stream<Item = Response> + Send + use<> {
-        let present: BTreeMap<Key, Arc<Stored>> = self.present(snapshot, |_| true);
-        let first: Vec<Arc<Stored>> = present.values().cloned().collect();
+        let first: Vec<Arc<Stored>> =
+            quorate_offload::offload(|| self.selected.matching(snapshot, None).cloned().collect());
         let existing = {
             let watch = self.clone();
             // Yield regularly, because the consumer may never have to wait.
@@ -88,32 +86,31 @@ impl ObjectWatch {
                 .then(|stored| tokio::task::coop::consume_budget().map(|()| stored))
                 .flat_map(move |stored| stream::iter(watch.render(EventKind::Added, &ObjectVersion::new(stored))))
         };
-        let bookmark = stream::iter([Response::Bookmark(snapshot.revision())]);
-        let state = WatchState { present, last_bookmark: snapshot.revision(), resume: None };
-        stream::iter(self.table_header()).chain(existing).chain(bookmark).chain(stream_changes(self, state, changes))
+        stream::iter(self.table_header()).chain(existing).chain(self.follow(snapshot.revision(), changes))
     }
 
     /// Resumes a watch that this or another node delivered up to `after`. `changes` must start
-    /// directly after that revision, and `snapshot` must not be older.
-    pub(crate) fn resume(
-        self,
-        snapshot: &Snapshot,
-        after: Revision,
-        changes: ChangeStream,
-        store: Arc<dyn ObjectStore>,
-    ) -> impl Stream<Item = Response> + Send + use<> {
-        let since = ResumeState { after, snapshot_revision: snapshot.revision(), seen: BTreeSet::new(), store };
-        let present = self.present(snapshot, |stored| stored.modified <= after);
-        let state = WatchState { present, last_bookmark: after, resume: Some(since) };
-        // Send a bookmark immediately, so that the client knows the watch is established even if
-        // nothing changes.
-        let bookmark = stream::iter([Response::Bookmark(after)]);
-        stream::iter(self.table_header()).chain(bookmark).chain(stream_changes(self, state, changes))
+    /// directly after that revision.
+    pub(crate) fn resume(self, after: Revision, changes: ChangeStream) -> impl Stream<Item = Response> + Send + use<> {
+        stream::iter(self.table_header()).chain(self.follow(after, changes))
     }
 
-    fn present(&self, snapshot: &Snapshot, known: impl Fn(&Stored) -> bool) -> BTreeMap<Key, Arc<Stored>> {
-        let selected = || self.selected.matching(snapshot, None).filter(|stored| known(stored));
-        quorate_offload::offload(|| selected().map(|stored| (stored.key.clone(), Arc::clone(stored))).collect())
+    /// Streams the responses for all changes, ending with an error. The first response is a
+    /// bookmark, so that the client knows the watch is established even if nothing changes.
+    fn follow(self, start: Revision, changes: ChangeStream) -> impl Stream<Item = Response> + Send + use<> {
+        let later = stream::unfold(Some((self, changes, start)), async |state| {
+            let (watch, mut changes, mut last_bookmark) = state?;
+            let responses = match changes.next().await {
+                Some(Ok(changes)) => Box::pin(watch.on_revision(&mut last_bookmark, &changes)).await,
+                Some(Err(error)) => Err(error),
+                None => Err(node_unavailable()),
+            };
+            Some(match responses {
+                Ok(responses) => (responses, Some((watch, changes, last_bookmark))),
+                Err(error) => (vec![Response::Error(error)], None),
+            })
+        });
+        stream::iter([Response::Bookmark(start)]).chain(later.flat_map(stream::iter))
     }
 
     fn table_header(&self) -> Option<Response> {
@@ -128,7 +125,7 @@ impl ObjectWatch {
     fn render(&self, kind: EventKind, version: &ObjectVersion) -> Vec<Response> {
         let event = || Response::Event { kind, object: version.document() };
         let row = || {
-            let rows = vec![printers::row(&self.selected.columns, &version.stored.object, self.clock.wall())];
+            let rows = vec![printers::row(&self.selected.columns, &version.stored.object.clone(), self.clock.wall())];
             Response::Table(Table { columns: Vec::new(), rows })
         };
         match self.selected.shape {
@@ -139,104 +136,41 @@ impl ObjectWatch {
     }
 
     /// Returns the responses for the changes of one revision.
-    fn on_revision(&self, state: &mut WatchState, changes: &[Change]) -> Result<Vec<Response>, ApiError> {
-        let mut responses = Vec::new();
-        for change in changes {
-            responses.extend(self.on_change(state, change)?);
+    async fn on_revision(&self, last_bookmark: &mut Revision, changes: &[Change]) -> Result<Vec<Response>, ApiError> {
+        let (mut responses, prefix) = (Vec::new(), self.prefix());
+        for change in changes.iter().filter(|change| change.key.as_str().starts_with(&prefix)) {
+            responses.extend(self.on_change(change).await?);
         }
-        let revision = changes.last().map_or(state.last_bookmark, |change| change.revision);
-        if !responses.is_empty() || revision.0 >= state.last_bookmark.0 + BOOKMARK_INTERVAL {
-            state.last_bookmark = revision;
+        let revision = changes.last().map_or(*last_bookmark, |change| change.revision);
+        if !responses.is_empty() || revision.0 >= last_bookmark.0 + BOOKMARK_INTERVAL {
+            *last_bookmark = revision;
             responses.push(Response::Bookmark(revision));
         }
         Ok(responses)
     }
 
     /// Returns the responses for one change, which are empty if it does not affect the selection.
-    fn on_change(&self, state: &mut WatchState, change: &Change) -> Result<Vec<Response>, ApiError> {
-        if !self.selected.kind.matches_key(&change.key) {
-            return Ok(Vec::new());
-        }
-        let selected = |versioned: Option<&Versioned>| {
-            let version = versioned.map(|versioned| self.versions.read(&change.key, versioned)).transpose();
-            let version = version.map_err(|error| {
-                let because = format!("{error}: {}", error.source);
-                ApiError::new(Reason::Internal, "watch terminated", because)
-            })?;
-            Ok::<_, ApiError>(version.filter(|version| self.selected.selects(&version.stored)))
+    async fn on_change(&self, change: &Change) -> Result<Vec<Response>, ApiError> {
+        let is_selected = |version: &Arc<ObjectVersion>| self.selected.selects(&version.stored);
+        let after = self.versions.after(change)?.filter(is_selected);
+        let is_created = change.now.as_ref().is_some_and(|now| now.created == change.revision);
+        let before = match &after {
+            _ if is_created => None,
+            Some(after) if self.selected.selects_all() => return Ok(self.render(EventKind::Modified, after)),
+            _ => self.versions.before(change, &*self.store).await?.filter(is_selected),
         };
-        let past = match &mut state.resume {
-            Some(since) => since.version_at_resume(change)?,
-            None => None,
-        };
-        let before = match past {
-            Some(past) => selected(Some(&past))?.map(|version| Arc::clone(&version.stored)),
-            None => state.present.remove(&change.key),
-        };
-        let (kind, shown) = match (before, selected(change.now.as_ref())?) {
-            (None, None) => return Ok(Vec::new()),
-            (None, Some(version)) => (EventKind::Added, version),
-            (Some(_), Some(version)) => (EventKind::Modified, version),
-            (Some(stored), None) => {
-                // Use the revision of the deletion, so that a client that resumes from it does not
-                // see the event twice.
-                return Ok(self.render(EventKind::Deleted, &self.versions.deleted(&stored, change.revision)));
-            }
-        };
-        state.present.insert(change.key.clone(), Arc::clone(&shown.stored));
-        Ok(self.render(kind, &shown))
+        Ok(match (before, after) {
+            (None, None) => Vec::new(),
+            (None, Some(after)) => self.render(EventKind::Added, &after),
+            (Some(_), Some(after)) => self.render(EventKind::Modified, &after),
+            (Some(before), None) => self.render(EventKind::Deleted, &before),
+        })
     }
 }
 
-/// The selected objects according to the events sent so far.
-struct WatchState {
-    present: BTreeMap<Key, Arc<Stored>>,
-    /// The last bookmark.
-    last_bookmark: Revision,
-    resume: Option<ResumeState>,
-}
-
-/// State for a resumed watch, which must look up the earlier versions of objects that changed since
-/// the resume revision.
-struct ResumeState {
-    after: Revision,
-    /// Revision of the snapshot at resume time. Objects that first change after it are already in
-    /// `present`.
-    snapshot_revision: Revision,
-    seen: BTreeSet<Key>,
-    store: Arc<dyn ObjectStore>,
-}
-
-impl ResumeState {
-    /// Returns an object's version at the resume revision, if `change` is its first change since
-    /// then.
-    fn version_at_resume(&mut self, change: &Change) -> Result<Option<Versioned>, ApiError> {
-        if change.revision > self.snapshot_revision || !self.seen.insert(change.key.clone()) {
-            return Ok(None);
-        }
-        self.store.get_at(&change.key, self.after)
-    }
-}
-
-/// Streams the responses for all later changes, ending with an error.
-fn stream_changes(watch: ObjectWatch, state: WatchState, changes: ChangeStream) -> impl Stream<Item = Response> + Send {
-    let ended =
-        ApiError::new(Reason::Unavailable, "watch terminated", "the serving node is shutting down or partitioned")
-            .hint("restart the watch on any node");
-    let changes = changes.chain(stream::once(std::future::ready(Err(ended))));
-    let later = changes.scan(Some(state), move |state, changes| {
-        let responses = match (state.as_mut(), changes) {
-            (None, _) => return std::future::ready(None),
-            (Some(state), Ok(changes)) => watch.on_revision(state, &changes),
-            (Some(_), Err(error)) => Err(error),
-        };
-        let responses = responses.unwrap_or_else(|error| {
-            *state = None;
-            vec![Response::Error(error)]
-        });
-        std::future::ready(Some(stream::iter(responses)))
-    });
-    later.flatten()
+fn node_unavailable() -> ApiError {
+    ApiError::new(Reason::Unavailable, "watch terminated", "the serving node is shutting down or partitioned")
+        .hint("restart the watch on any node")
 }
 
 #[cfg(test)]

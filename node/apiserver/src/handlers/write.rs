@@ -67,7 +67,7 @@ impl Shared {
                     // retry, and the plan shows the change applied twice.
                     if revision <= snapshot.revision()
                         && let Some(result) =
-                            idempotency::result_at(&*self.objects, self.registry().kinds(), write, revision)
+                            idempotency::result_at(&*self.objects, registry.kinds(), write, revision).await
                     {
                         return Ok(WriteResult { warnings: plan.warnings, ..result });
                     }

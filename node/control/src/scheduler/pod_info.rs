@@ -54,7 +54,8 @@ impl PodInfo {
             Err(reason) => (Resources::one_pod(), Some(reason)),
         };
         Self {
-            stored: Arc::clone(stored),
+            // The scheduler rarely reads a bound pod again, and must not keep its parsed form alive.
+            stored: if pod.as_pod().node_name().is_some() { Arc::new(stored.unparsed()) } else { Arc::clone(stored) },
             priority,
             resources,
             host_ports: host_ports(pod),

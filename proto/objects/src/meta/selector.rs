@@ -346,9 +346,12 @@ fn field_value(object: &Object, field: &str) -> String {
         _ => (field, ""),
     };
     let path: Vec<&str> = path.split('.').collect();
+    // Unlike `at`, this reads a name without parsing the object.
+    if let Some(text) = object.text(&path) {
+        return text.to_owned();
+    }
     match object.at(&path) {
         None | Some(Value::Null) => missing.to_owned(),
-        Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
     }
 }

@@ -97,14 +97,6 @@ impl LazyFieldCache {
     }
 }
 
-impl PartialEq for LazyFieldCache {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for LazyFieldCache {}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -1,7 +1,7 @@
 //! Compact in-memory form of the schemas in a CustomResourceDefinition (CRD).
 //!
-//! A parsed schema takes about ten times as much memory as its JSON text, and every node holds
-//! every CRD. A snapshot therefore keeps each `openAPIV3Schema` as a string of JSON.
+//! A parsed schema takes about ten times as much memory as its JSON text, and few readers of a CRD
+//! need it. When a stored CRD is parsed, each `openAPIV3Schema` therefore stays a string of JSON.
 //!
 //! Invariant: the packed form never leaves the process. Documents and served objects are unpacked.
 
@@ -17,7 +17,7 @@ pub fn unpack_schema(schema: &Value) -> Value {
 
 impl Object {
     /// Packs the schemas of a CRD. Leaves other objects unchanged.
-    pub(crate) fn with_packed_schemas(self) -> Self {
+    pub(super) fn with_packed_schemas(self) -> Self {
         self.map_schemas(|schema| {
             let mut text = schema.to_string();
             text.shrink_to_fit();

@@ -14,7 +14,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::{Difference, Snapshot, index, term::Term};
+use super::{Difference, Snapshot, term::Term};
 
 /// The reads of the running task. Clones of a snapshot share the log.
 #[derive(Debug, Clone, Default)]
@@ -116,7 +116,7 @@ fn changed_terms(Difference { key, before, after }: Difference<'_>) -> Vec<Term>
     if before.map(|stored| stored.object.uid()) != after.map(|stored| stored.object.uid()) {
         terms.push(Term::identity(key));
     }
-    terms.extend(before.into_iter().chain(after).flat_map(|stored| index::terms(stored)));
+    terms.extend(before.into_iter().chain(after).flat_map(|stored| stored.terms.iter().copied()));
     terms
 }
 

@@ -13,13 +13,10 @@ use serde_json::Value;
 use super::{Snapshot, Stored, term::Term};
 use crate::{
     accessors::HOST_PORT_CONFLICT,
-    kinds::{CONTROLLERREVISIONS, ENDPOINTSLICES, Kind, PODS, REPLICASETS, SERVICES},
+    kinds::{Kind, PODS, SERVICES},
     meta::selector::Selector,
     object::Object,
 };
-
-/// The kinds whose labels are indexed: those that controllers and Services select.
-const SELECTABLE: [&Kind; 4] = [&PODS, &REPLICASETS, &CONTROLLERREVISIONS, &ENDPOINTSLICES];
 
 /// A rare property by which objects can be listed without a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -35,7 +32,7 @@ pub enum Flag {
 impl Flag {
     const ALL: [Self; 3] = [Self::EvictedPod, Self::HostPortPod, Self::LoadBalancer];
 
-    fn is_set(self, Stored { key, object, .. }: &Stored) -> bool {
+    fn is_set(self, key: &Key, object: &Object) -> bool {
         match self {
             Self::EvictedPod => {
                 PODS.matches_key(key)
@@ -59,14 +56,12 @@ fn owner_uids(object: &Object) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the index terms of an object.
-pub(super) fn terms(stored: &Stored) -> Vec<Term> {
-    let Stored { key, object, .. } = stored;
+pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
     let namespace = key.namespace().unwrap_or_default();
     let mut terms: Vec<Term> = owner_uids(object).map(Term::owner).collect();
-    terms.extend(Flag::ALL.into_iter().filter(|flag| flag.is_set(stored)).map(Term::flag));
-    if let Some(kind) = SELECTABLE.into_iter().find(|kind| kind.matches_key(key)) {
-        terms.extend(object.labels().into_iter().map(|(label, value)| Term::label(kind, namespace, label, value)));
-    }
+    terms.extend(Flag::ALL.into_iter().filter(|flag| flag.is_set(key, object)).map(Term::flag));
+    let labels = object.labels().into_iter();
+    terms.extend(labels.map(|(label, value)| Term::label(key.resource(), namespace, label, value)));
     if PODS.matches_key(key) {
         terms.extend(object.as_pod().node_name().map(Term::node));
         terms.extend(object.as_pod().claims().map(|claim| Term::claim(namespace, claim)));
@@ -81,7 +76,7 @@ pub(super) struct Index(OrdSet<(Term, Option<Key>)>);
 impl Index {
     /// Replaces the entries of `before` with those of `after`.
     pub(super) fn update(&mut self, key: &Key, before: Option<&Stored>, after: Option<&Stored>) {
-        let [before, after] = [before, after].map(|stored| stored.map(terms).unwrap_or_default());
+        let [before, after] = [before, after].map(|stored| stored.map_or(&[][..], |stored| &stored.terms));
         for term in before.iter().filter(|term| !after.contains(term)) {
             self.0.remove(&(*term, Some(key.clone())));
         }
@@ -148,18 +143,20 @@ impl Snapshot {
 
     /// Iterates over the objects that have a flag, in key order.
     pub fn flagged(&self, flag: Flag) -> impl Iterator<Item = &Arc<Stored>> {
-        self.lookup(Term::flag(flag)).filter(move |stored| flag.is_set(stored))
+        self.lookup(Term::flag(flag)).filter(move |stored| flag.is_set(&stored.key, &stored.object))
     }
 
     /// Returns the objects of a kind in one namespace that match a selector, in key order.
     ///
-    /// For the kinds whose labels are indexed, a selector that requires a label value reads
-    /// only the objects with that value.
+    /// A selector that requires a label value reads only the objects with that value.
     #[must_use]
     pub fn select(&self, kind: &Kind, namespace: &str, selector: &Selector) -> Vec<&Stored> {
-        let required = selector.required_labels().filter(|_| SELECTABLE.contains(&kind));
-        let alternatives: Vec<Vec<Term>> = required
-            .map(|(label, values)| values.iter().map(|value| Term::label(kind, namespace, label, value)).collect())
+        let indexed_namespace = if kind.namespaced { namespace } else { "" };
+        let alternatives: Vec<Vec<Term>> = selector
+            .required_labels()
+            .map(|(label, values)| {
+                values.iter().map(|value| Term::label(&kind.plural, indexed_namespace, label, value)).collect()
+            })
             .collect();
         let mut found: Vec<&Stored> = match self.index.most_selective(&alternatives) {
             Some(terms) => terms.iter().flat_map(|term| self.lookup(*term)).map(AsRef::as_ref).collect(),

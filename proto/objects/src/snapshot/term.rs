@@ -7,8 +7,6 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use quorate_proto::kv::key::Key;
 
-use crate::kinds::Kind;
-
 /// The hash of a description of a set of objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Term(u64);
@@ -50,9 +48,9 @@ impl Term {
         Self::new(("claim", namespace, name))
     }
 
-    /// The objects of a kind in a namespace that have a label value.
-    pub(super) fn label(kind: &Kind, namespace: &str, label: &str, value: &str) -> Self {
-        Self::new(("label", &*kind.plural, namespace, label, value))
+    /// The objects of a resource in a namespace that have a label value.
+    pub(super) fn label(resource: &str, namespace: &str, label: &str, value: &str) -> Self {
+        Self::new(("label", resource, namespace, label, value))
     }
 
     /// The objects that have a flag.

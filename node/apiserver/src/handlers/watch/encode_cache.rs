@@ -9,11 +9,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
-use quorate_objects::snapshot::{SnapshotError, Stored};
-use quorate_proto::kv::{
-    key::Key,
-    txn::{Document, Revision, Versioned},
+use quorate_objects::snapshot::Stored;
+use quorate_proto::{
+    error::{ApiError, Reason, chain},
+    kv::{
+        key::Key,
+        txn::{Change, Document, Revision, Versioned},
+    },
 };
+
+use crate::backend::ObjectStore;
 
 /// Capacity in bytes of documents, which also serves watches that lag slightly. The newest entry is
 /// retained regardless of its size.
@@ -35,9 +40,8 @@ struct CacheEntries {
 struct VersionKey {
     revision: Revision,
     key: Key,
-    /// Whether this is the object's previous state, for watches that see a deletion at this
-    /// revision.
-    deleted: bool,
+    /// Whether this is the state that the revision replaced.
+    is_previous: bool,
 }
 
 /// An object at one revision.
@@ -47,32 +51,48 @@ pub(super) struct ObjectVersion {
 }
 
 impl VersionCache {
+    /// Returns the object that a change wrote, or `None` for a deletion.
+    pub(super) fn after(&self, change: &Change) -> Result<Option<Arc<ObjectVersion>>, ApiError> {
+        change.now.as_ref().map(|now| self.decode(VersionKey::new(change, false), now)).transpose()
+    }
+
+    /// Returns the object that a change replaced or deleted. It has the revision of the change, so
+    /// that a client that resumes from a deletion does not see the event twice.
+    pub(super) async fn before(
+        &self,
+        change: &Change,
+        store: &dyn ObjectStore,
+    ) -> Result<Option<Arc<ObjectVersion>>, ApiError> {
+        let version_key = VersionKey::new(change, true);
+        if let Some(version) = self.lock().find(&version_key) {
+            return Ok(Some(version));
+        }
+        let previous = store.get_at(&change.key, Revision(change.revision.0.saturating_sub(1))).await?;
+        previous
+            .map(|previous| self.decode(version_key, &Versioned { modified: change.revision, ..previous }))
+            .transpose()
+    }
+
     /// Decodes a stored value, or returns the cached version.
-    pub(super) fn read(&self, key: &Key, versioned: &Versioned) -> Result<Arc<ObjectVersion>, SnapshotError> {
+    fn decode(&self, version_key: VersionKey, versioned: &Versioned) -> Result<Arc<ObjectVersion>, ApiError> {
         // Hold the lock while decoding, because other watches would only repeat the work.
         let mut entries = self.lock();
-        let version_key = VersionKey { revision: versioned.modified, key: key.clone(), deleted: false };
         if let Some(version) = entries.find(&version_key) {
             return Ok(version);
         }
-        let version = ObjectVersion::new(Arc::new(Stored::new(key.clone(), versioned)?));
-        Ok(entries.insert(version_key, version, versioned.document.0.len()))
-    }
-
-    /// Returns an object's last state, with the revision that deleted it or removed it from a
-    /// selection.
-    pub(super) fn deleted(&self, last: &Stored, revision: Revision) -> Arc<ObjectVersion> {
-        let mut entries = self.lock();
-        let version_key = VersionKey { revision, key: last.key.clone(), deleted: true };
-        entries.find(&version_key).unwrap_or_else(|| {
-            let version = ObjectVersion::new(Arc::new(Stored { modified: revision, ..last.clone() }));
-            let bytes = version.document().0.len();
-            entries.insert(version_key, version, bytes)
-        })
+        let stored = Stored::new(version_key.key.clone(), versioned)
+            .map_err(|error| ApiError::new(Reason::Internal, "watch terminated", chain(&error)))?;
+        Ok(entries.insert(version_key, ObjectVersion::new(Arc::new(stored)), versioned.document.0.len()))
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheEntries> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl VersionKey {
+    fn new(change: &Change, is_previous: bool) -> Self {
+        Self { revision: change.revision, key: change.key.clone(), is_previous }
     }
 }
 
@@ -103,7 +123,7 @@ impl ObjectVersion {
 
     /// Returns the encoded document, including `resourceVersion`.
     pub(super) fn document(&self) -> Document {
-        self.encoded.get_or_init(|| self.stored.to_served_object().to_document()).clone()
+        self.encoded.get_or_init(|| self.stored.to_served_document()).clone()
     }
 }
 
@@ -121,7 +141,8 @@ mod tests {
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "large"}, "data": {"x": "x".repeat(bytes)}});
             let document = Document(object.to_string().into());
             let versioned = Versioned { document, created: Revision(1), modified: Revision(revision) };
-            let [first, again] = [(); 2].map(|()| versions.read(&key, &versioned).unwrap());
+            let change = Change { revision: Revision(revision), key: key.clone(), now: Some(versioned) };
+            let [first, again] = [(); 2].map(|()| versions.after(&change).unwrap().unwrap());
             Arc::ptr_eq(&first, &again)
         };
         assert!(is_cached(2, 10) && is_cached(1, 10));

@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use futures_util::stream::BoxStream;
 use proptest::prelude::*;
 use quorate_objects::{
@@ -56,15 +58,15 @@ fn selection(labels: &str, format: OutputFormat) -> Selection {
 }
 
 /// Creates a watch with its own version cache.
-fn new_watch(selection: &Selection) -> ObjectWatch {
-    ObjectWatch::new(selection, ResourceRegistry::builtin(), Arc::new(FakeClock::default()), VersionCache::default())
-        .unwrap()
+fn new_watch(memory: &Arc<MemoryStore>, selection: &Selection) -> ObjectWatch {
+    let clock = Arc::new(FakeClock::default());
+    ObjectWatch::new(selection, ResourceRegistry::builtin(), memory.clone(), clock, VersionCache::default()).unwrap()
 }
 
 async fn watch(memory: &Arc<MemoryStore>, selection: &Selection) -> BoxStream<'static, Response> {
     let snapshot = memory.snapshot(ReadConsistency::Stale).await.unwrap();
     let changes = memory.changes(String::new(), snapshot.revision(), ReadConsistency::Stale);
-    without_bookmarks(new_watch(selection).resumable(&snapshot, changes)).boxed()
+    without_bookmarks(new_watch(memory, selection).resumable(&snapshot, changes)).boxed()
 }
 
 fn selected(memory: &MemoryStore) -> BTreeMap<String, String> {
@@ -161,10 +163,9 @@ proptest! {
                 memory.commit(&txn(step));
                 states.push((memory.current().revision(), selected(&memory)));
             }
-            let snapshot = memory.current();
             let resume = |after| {
                 let changes = memory.changes(String::new(), after, ReadConsistency::Stale);
-                new_watch(&selection("app=1", OutputFormat::Objects)).resume(&snapshot, after, changes, memory.clone()).boxed()
+                new_watch(&memory, &selection("app=1", OutputFormat::Objects)).resume(after, changes).boxed()
             };
             let watches: Vec<_> = states.into_iter().map(|(revision, state)| (resume(revision), state)).collect();
             for step in &later {
@@ -186,7 +187,7 @@ fn bookmarks_mark_resume_points() {
         let snapshot = memory.current();
         let selection = selection("", OutputFormat::Objects);
         let changes = memory.changes(String::new(), snapshot.revision(), ReadConsistency::Stale);
-        let mut events = new_watch(&selection).resumable(&snapshot, changes).boxed();
+        let mut events = new_watch(&memory, &selection).resumable(&snapshot, changes).boxed();
         let mut next = async || match events.next().await {
             Some(Response::Event { object, .. }) => Err(Object::from_document(&object).unwrap().name().to_owned()),
             Some(Response::Bookmark(revision)) => Ok(revision),
@@ -207,7 +208,7 @@ fn bookmarks_mark_resume_points() {
         assert_eq!(next().await, Ok(memory.current().revision()));
 
         let changes = memory.changes(String::new(), after, ReadConsistency::Stale);
-        let mut again = new_watch(&selection).resume(&memory.current(), after, changes, memory.clone()).boxed();
+        let mut again = new_watch(&memory, &selection).resume(after, changes).boxed();
         assert_eq!(again.next().await, Some(Response::Bookmark(after)), "a resumed watch starts with a bookmark");
     });
 }
@@ -249,11 +250,13 @@ fn combined_format_sends_row_before_event() {
 #[test]
 fn failed_watch_ends_with_error() {
     runtime().block_on(async {
-        let snapshot = TestCluster::new().snapshot;
+        let memory = MemoryStore::new(TestCluster::new().snapshot);
+        let snapshot = memory.current();
         let compacted = ApiError::new(Reason::Expired, "the watch ended", "revision 1 is no longer kept");
         for (changes, reason) in [(vec![Err(compacted)], Reason::Expired), (vec![], Reason::Unavailable)] {
             let events = without_bookmarks(
-                new_watch(&selection("", OutputFormat::Objects)).resumable(&snapshot, stream::iter(changes).boxed()),
+                new_watch(&memory, &selection("", OutputFormat::Objects))
+                    .resumable(&snapshot, stream::iter(changes).boxed()),
             );
             let events: Vec<_> = events.collect().await;
             assert!(matches!(&events[..], [Response::Error(error)] if error.reason == reason), "{events:?}");
@@ -271,6 +274,7 @@ fn ten_thousand_watches_share_encoded_events() {
             let watch = ObjectWatch::new(
                 &selection,
                 ResourceRegistry::builtin(),
+                memory.clone(),
                 Arc::new(FakeClock::default()),
                 versions.clone(),
             )
