@@ -23,7 +23,7 @@ use quorate_control::{
     ClusterState, ControllerManager, Decision, HeldProposal, ReadinessTracker, Recommendations, ReconcileContext,
     Scheduler, Settings,
 };
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{kinds::CERTIFICATESIGNINGREQUESTS, snapshot::Snapshot};
 use quorate_offload::offload_if;
 use quorate_proto::{
     clock::{Clock, Instant},
@@ -112,6 +112,7 @@ impl LeaderTasks {
             let admission = PodAdmission::new(tasks.clone(), end.clone());
             task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, admission, end.clone()));
             task::spawn(&tasks, "api_services", api_services::run(self.clone(), end.clone()));
+            task::spawn(&tasks, "certificate_signer", self.clone().run_certificate_signer(end.clone()));
             task::spawn(&tasks, "scheduler", self.clone().run_scheduler(end.clone()));
             task::spawn(&tasks, "rebalance", rebalance::run(self.clone(), end.clone()));
             task::spawn(&tasks, "token_secrets", token_secrets::run(self.clone(), end.clone()));
@@ -190,6 +191,22 @@ impl LeaderTasks {
                 // could appear free.
                 leading.catch_up(&end).await.ok().and(wake_at)
             }
+        };
+        reconcile_loop::run(snapshots, idle_trigger.subscribe(), clock, end, pass).await;
+    }
+
+    async fn run_certificate_signer(self, end: CancellationToken) {
+        let (snapshots, clock, idle_trigger) = (self.snapshots.clone(), Arc::clone(&self.clock), Trigger::new());
+        let (leading, mut seen) = (&self, Arc::<Snapshot>::default());
+        let pass = move |snapshot: Arc<Snapshot>| {
+            let signed = offload_if(snapshot.differs_widely_from(&seen), || {
+                let is_due =
+                    snapshot.changes_since(&seen).any(|change| CERTIFICATESIGNINGREQUESTS.matches_key(change.key));
+                if is_due { leading.api.sign_approved_requests(&snapshot) } else { Vec::new() }
+            });
+            // After a proposal, the next pass looks at all requests again.
+            seen = if signed.is_empty() { snapshot } else { Arc::default() };
+            async move { (!leading.commit(signed).await).then(|| leading.clock.now() + RETRY_DELAY) }
         };
         reconcile_loop::run(snapshots, idle_trigger.subscribe(), clock, end, pass).await;
     }

@@ -115,10 +115,6 @@ pub(crate) fn authorize_verb(verb: Verb, kind: &Kind, subject: &ErrorSubject) ->
                 format!("a {} is created when a machine joins, and cannot be created from a manifest", kind.singular),
             )
             .hint("run `quorate join` on the machine, or patch an existing node")),
-        (Access::ReadOnly, _) => {
-            Err(subject
-                .error(Reason::Forbidden, format!("{} are managed by the cluster and are read-only", kind.plural)))
-        }
         (Access::Internal, _) => {
             Err(subject.error(Reason::Forbidden, format!("{} are internal to the cluster", kind.plural)))
         }

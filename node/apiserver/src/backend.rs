@@ -261,6 +261,7 @@ pub trait ClusterBackend: Send + Sync + 'static {
 
     /// Issues a user certificate for the key in a signing request. Returns it with the CA
     /// certificate, both in DER. Without a credential ID, it is an administrator's certificate.
+    /// `lifetime` shortens the validity of a registered user's certificate.
     ///
     /// # Errors
     /// Returns `Invalid` if the user name or the signing request is invalid.
@@ -269,6 +270,7 @@ pub trait ClusterBackend: Send + Sync + 'static {
         user: &str,
         credential_id: Option<&str>,
         signing_request: &[u8],
+        lifetime: Option<std::time::Duration>,
     ) -> Result<(Bytes, Bytes), ApiError>;
 
     /// Returns the key that signs service account tokens.

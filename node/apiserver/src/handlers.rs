@@ -35,7 +35,7 @@ use quorate_proto::{
     kv::{
         key::Key,
         query::ReadConsistency,
-        txn::{Outcome, Revision},
+        txn::{Document, Outcome, Revision},
     },
     random::Random,
     rpc::{
@@ -44,6 +44,7 @@ use quorate_proto::{
         write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
     },
 };
+use serde_json::json;
 
 pub use self::pod_review::PodReviewer;
 use self::{
@@ -53,7 +54,8 @@ use self::{
 use crate::{
     access::AccessControl,
     authorization,
-    backend::{ApiSettings, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
+    backend::{ApiSettings, Attributes, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
+    custom_resources::Header,
     dynamic_admission::RulesCache,
     errors::{StatusError, Verb, contention_error},
     pipeline,
@@ -201,6 +203,13 @@ impl Api {
 
 pub(crate) fn single_response(response: Response) -> ResponseStream {
     stream::once(std::future::ready(response)).boxed()
+}
+
+/// Reduces an object to its type and name.
+fn identity_only(object: &Document) -> Document {
+    let Header { api_version, kind, metadata } = serde_json::from_slice(&object.0).unwrap_or_default();
+    let metadata = json!({"name": metadata["name"], "namespace": metadata["namespace"]});
+    Document(json!({"apiVersion": api_version, "kind": kind, "metadata": metadata}).to_string().into())
 }
 
 impl Shared {
@@ -354,7 +363,16 @@ impl Shared {
     }
 
     async fn respond_to_write(&self, caller: &Caller, write: WriteRequest) -> Result<ResponseStream, ApiError> {
-        Ok(single_response(self.write(caller, &write).await?.into()))
+        let mut result = self.write(caller, &write).await?;
+        // The wire format has no `Scale` or `Eviction`, and their writers may be unable to read the object.
+        if let Some(attributes) = caller.authorized().filter(|used| matches!(&*used.subresource, "scale" | "eviction"))
+        {
+            let read = Attributes { verb: "get".to_owned(), subresource: String::new(), ..attributes.clone() };
+            if authorization::rbac::check(&caller.user(), &read, &self.objects.latest()).is_err() {
+                result.object = identity_only(&result.object);
+            }
+        }
+        Ok(single_response(result.into()))
     }
 
     /// Streams a container's log, optionally from the Unix timestamp `since`.

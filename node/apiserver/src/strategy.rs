@@ -35,6 +35,7 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
+pub(crate) use self::certificates::CLIENT_SIGNER;
 use crate::{backend::UserInfo, errors::FieldError, printers::Column, validation};
 
 /// Returns the strategy of each served built-in kind, except for CustomResourceDefinition. The

@@ -496,7 +496,13 @@ impl ClusterBackend for StubBackend {
         Ok(())
     }
 
-    fn certify(&self, user: &str, id: Option<&str>, signing_request: &[u8]) -> Result<(Bytes, Bytes), ApiError> {
+    fn certify(
+        &self,
+        user: &str,
+        id: Option<&str>,
+        signing_request: &[u8],
+        _: Option<std::time::Duration>,
+    ) -> Result<(Bytes, Bytes), ApiError> {
         Ok((Bytes::from(format!("{user}{}", id.unwrap_or_default())), Bytes::copy_from_slice(signing_request)))
     }
 

@@ -339,12 +339,13 @@ impl ClusterBackend for NodeClusterBackend {
         user: &str,
         credential_id: Option<&str>,
         signing_request: &[u8],
+        lifetime: Option<Duration>,
     ) -> Result<(Bytes, Bytes), ApiError> {
         // The local state is enough, even without a quorum, because the CA never changes.
         let authority = self.sealer.authority(&self.snapshots.borrow())?;
         let (wall, random) = (self.clock.wall(), &*self.random);
         let leaf = match credential_id {
-            Some(id) => authority.issue_registered_user(signing_request, (user, id), wall, random),
+            Some(id) => authority.issue_registered_user(signing_request, (user, id), lifetime, wall, random),
             None => authority.issue_user(signing_request, user, wall, random),
         };
         let leaf =

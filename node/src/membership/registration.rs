@@ -10,6 +10,7 @@ use ipnet::Ipv4Net;
 use quorate_mesh::join::errors;
 use quorate_objects::{
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, Kind, NAMESPACES, NODES, PRIORITYCLASSES, STORAGECLASSES},
+    meta::NAMESPACE_NAME_LABEL,
     object::Object,
     persistent_volume,
     pod::priority,
@@ -142,7 +143,7 @@ pub fn bootstrap(
     let mut registration = allocate_node(&Snapshot::default(), settings, &candidate, context)?;
     let cluster = settings.to_object(secrets).ok_or_else(|| internal("the cluster settings are not a valid object"))?;
     let namespaces = ["default", "kube-system"].map(|name| {
-        let metadata = json!({"name": name, "labels": {"kubernetes.io/metadata.name": name}});
+        let metadata = json!({"name": name, "labels": {NAMESPACE_NAME_LABEL: name}});
         json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": metadata, "status": {"phase": "Active"}})
     });
     let namespaces = namespaces.into_iter().map(|value| (&NAMESPACES, value));

@@ -50,11 +50,8 @@ pub struct Kind {
 pub enum Access {
     /// Users create, change and delete it.
     Full,
-    /// Users can read, update and delete objects, but only the cluster creates them (nodes,
-    /// persistent volumes).
+    /// Users can read, update and delete objects, but only the cluster creates them (nodes).
     NoCreate,
-    /// Users can only read objects. The cluster writes them (events, controller revisions).
-    ReadOnly,
     /// Not served: the cluster's own records.
     Internal,
 }

@@ -8,3 +8,6 @@ pub mod quantity;
 pub mod resource_list;
 pub mod selector;
 pub mod version_conversion;
+
+/// The label that lets a selector match a namespace by name.
+pub const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";

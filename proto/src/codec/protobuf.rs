@@ -1,7 +1,7 @@
 //! The protobuf wire format (<https://protobuf.dev/programming-guides/encoding>), without schemas.
 //!
 //! Used for the few protobuf messages that Quorate exchanges with other programs: Kubernetes
-//! request bodies, OpenAPI v2 and gRPC health checks.
+//! requests and responses, OpenAPI v2 and gRPC health checks.
 //!
 //! Invariant: the decoder does not copy and never reads past the end of a message.
 
@@ -68,6 +68,12 @@ pub fn put_bytes(message: &mut impl BufMut, number: u64, value: &[u8]) {
 pub fn put_number(message: &mut impl BufMut, number: u64, value: u64) {
     put_varint(message, number << 3 | VARINT);
     put_varint(message, value);
+}
+
+/// Appends a `double` field to a message.
+pub fn put_double(message: &mut impl BufMut, number: u64, value: f64) {
+    put_varint(message, number << 3 | FIXED_64);
+    message.put_f64_le(value);
 }
 
 /// Consumes the next field of a message and returns its number and value. Returns `None` if the

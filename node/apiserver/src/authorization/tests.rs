@@ -192,7 +192,7 @@ fn verbs_are_authorized_by_kind_access() {
         let expected = match kind.access {
             Access::Full => verbs.to_vec(),
             Access::NoCreate => verbs.into_iter().filter(|verb| !matches!(verb, Verb::Create)).collect(),
-            Access::ReadOnly | Access::Internal => vec![Verb::Read],
+            Access::Internal => vec![Verb::Read],
         };
         assert_eq!(allowed, expected, "{}", kind.plural);
     }

@@ -3,7 +3,7 @@
 use quorate_objects::{
     k8s::apimachinery::pkg::apis::meta::v1::LabelSelector,
     kinds::{Kind, NAMESPACES, Registry},
-    meta::selector::Selector,
+    meta::{NAMESPACE_NAME_LABEL, selector::Selector},
     snapshot::Snapshot,
 };
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -12,9 +12,6 @@ use serde_json::{Value, json};
 use super::attributes::{Attributes, Operation};
 
 const WILDCARD: &str = "*";
-
-/// The label that holds a namespace's own name.
-const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// The resource rules and label selectors of a webhook, policy or binding.
 #[derive(Debug, Default, Deserialize)]
@@ -84,7 +81,8 @@ impl Matcher {
         let Some(name) = request.namespace.as_deref() else { return true };
         let namespace = snapshot.find(&NAMESPACES, None, name);
         // The first namespaces of a cluster from release 0.1 lack the name label.
-        let label = |label: &str| if label == NAME_LABEL { Some(name) } else { namespace?.object.label(label) };
+        let label =
+            |label: &str| if label == NAMESPACE_NAME_LABEL { Some(name) } else { namespace?.object.label(label) };
         self.namespace_selector.matches(label)
     }
 }

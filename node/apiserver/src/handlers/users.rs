@@ -6,6 +6,8 @@
 //!
 //! Invariant: a user and the binding of the user's role are created and removed in one transaction.
 
+mod signer;
+
 use std::collections::BTreeMap;
 
 use quorate_objects::{
@@ -59,7 +61,7 @@ impl Shared {
                 let what = format!("failed to add user `{}`", truncate(&user.name));
                 let id = credential_id_of(user.request);
                 // Issuing validates the name. The certificate is useless until the object is stored.
-                let (leaf, authority) = self.cluster.certify(&user.name, Some(&id), &user.signing_request)?;
+                let (leaf, authority) = self.cluster.certify(&user.name, Some(&id), &user.signing_request, None)?;
                 let plan = |snapshot: &Snapshot| self.plan_add(&what, &caller.user(), &user, snapshot);
                 self.commit(&what, user.request, plan).await?;
                 Ok(Response::Certified { leaf, authority })
@@ -93,7 +95,7 @@ impl Shared {
                 return Err(unauthorized("only a client certificate can be renewed"));
             }
         };
-        let (leaf, authority) = self.cluster.certify(name, id.as_deref(), signing_request)?;
+        let (leaf, authority) = self.cluster.certify(name, id.as_deref(), signing_request, None)?;
         Ok(Response::Certified { leaf, authority })
     }
 

@@ -13,6 +13,7 @@ use hyper::{
     HeaderMap, Method, Request as HttpRequest, Uri,
     body::Incoming,
     header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL},
+    upgrade,
 };
 use quorate_objects::identity::{AUTHENTICATED, UNAUTHENTICATED, parse_service_account_user};
 use quorate_proto::error::ApiError;
@@ -26,10 +27,11 @@ use crate::{
     },
     backend::{Attributes, Caller, Credential, User, UserInfo},
     rest::{
-        handler::RestHandler,
+        handler::{RestHandler, Session},
         query::Query,
         response::{self, Reply},
         status::HttpError,
+        streaming::response_relay,
     },
 };
 
@@ -52,7 +54,7 @@ pub struct Client {
 
 impl RestHandler {
     /// Authenticates and authorizes a request, and handles it as its user.
-    pub(crate) async fn authorize_and_handle(&self, request: HttpRequest<Incoming>) -> Reply {
+    pub(crate) async fn authorize_and_handle(&self, mut request: HttpRequest<Incoming>) -> Reply {
         let access = &self.client.access;
         let (user, attributes) = match self.client.admit(request.method(), request.uri(), request.headers()).await {
             Ok(admitted) => admitted,
@@ -60,14 +62,21 @@ impl RestHandler {
         };
         let audit = access.audit(&user, &attributes, Some(path_and_query(request.uri())));
         let handler = Self { user: Caller::User(user), ..self.clone() };
-        let is_long_running = attributes.verb == "watch" || matches!(&*attributes.subresource, "log" | "proxy");
-        let revoked = is_long_running.then(|| access.revoked(&handler.user));
-        let reply = handler.handle(request).await;
+        let is_stream = attributes.verb == "watch" || attributes.subresource == "log";
+        let revoked = (is_stream || attributes.subresource == "proxy").then(|| access.revoked(&handler.user));
+        let handshake = is_stream.then(|| response_relay::accept(request.headers())).flatten();
+        let handshake = handshake.map(|handshake| (handshake, upgrade::on(&mut request)));
+        let mut reply = handler.handle(request).await;
         audit.finish(reply.status().as_u16());
-        match revoked {
-            Some(revoked) => {
-                reply.map(|body| StreamBody::new(BodyStream::new(body).take_until(revoked)).boxed_unsync())
+        if let Some(revoked) = revoked {
+            reply = reply.map(|body| StreamBody::new(BodyStream::new(body).take_until(revoked)).boxed_unsync());
+        }
+        match handshake.filter(|_| reply.status().is_success()) {
+            Some((Ok(handshake), upgrade)) => {
+                self.upgrade(upgrade, Session::Response(Box::new(reply)));
+                handshake
             }
+            Some((Err(failure), _)) => response::error_status(&failure),
             None => reply,
         }
     }

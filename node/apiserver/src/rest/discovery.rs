@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use hyper::StatusCode;
 use quorate_objects::{
-    kinds::{Access, Kind, NAMESPACES, PODS, Registry, SERVICEACCOUNTS, is_reserved_group},
+    kinds::{Access, Kind, NAMESPACES, NODES, PODS, Registry, SERVICEACCOUNTS, SERVICES, is_reserved_group},
     schema,
 };
 use quorate_offload::offload_if;
@@ -168,7 +168,7 @@ fn verbs(kind: &Kind) -> &'static [&'static str] {
         _ if kind == &NAMESPACES => &["create", "delete", "get", "list", "patch", "update", "watch"],
         Access::Full => &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"],
         Access::NoCreate => &["delete", "deletecollection", "get", "list", "patch", "update", "watch"],
-        Access::ReadOnly | Access::Internal => &["get", "list", "watch"],
+        Access::Internal => &["get", "list", "watch"],
     }
 }
 
@@ -189,6 +189,14 @@ fn subresources<'a>(kind: &'a Kind, registry: &Registry) -> Vec<SubresourceInfo<
     for &part in Part::of(kind) {
         let gvk = if part == Part::Binding { ["", "v1", "Binding"] } else { own };
         found.push(SubresourceInfo { name: part.name(), gvk, verbs: part.verbs() });
+    }
+    for (proxied, options) in
+        [(&NODES, "NodeProxyOptions"), (&PODS, "PodProxyOptions"), (&SERVICES, "ServiceProxyOptions")]
+    {
+        if kind == proxied {
+            let verbs = &["create", "delete", "get", "patch", "update"];
+            found.push(SubresourceInfo { name: "proxy", gvk: ["", "v1", options], verbs });
+        }
     }
     if kind == &PODS {
         found.push(SubresourceInfo { name: "log", gvk: own, verbs: &["get"] });

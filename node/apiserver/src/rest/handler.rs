@@ -41,12 +41,13 @@ use crate::rest::{
     conversion, discovery,
     encoding::ResponseEncoding,
     negotiation::{self, ResponseFormat},
-    proxy::{Forwarded, ProxyTarget},
+    protobuf,
+    proxy::{Forwarded, NodeProxyTarget, ProxyTarget},
     query::Query,
     resources::scale,
     response::{self, JSON, Reply},
     route::{self, NonResourcePath, Route, Subresource, Target},
-    server::{Backend, limits},
+    server::{Backend, backpressure::UnreadChunks, limits},
     status::{HttpError, HttpErrorKind, truncate},
     streaming::{self, PodConnections, StreamProtocol},
     verbs::{
@@ -86,14 +87,16 @@ pub(crate) struct RestHandler {
     /// Ends watches and log streams.
     pub(crate) shutdown: CancellationToken,
     /// The negotiated protocol upgrade, if any.
-    pub(crate) pending_upgrade: Arc<Mutex<Option<Upgrade>>>,
+    pub(crate) pending_upgrade: Arc<Mutex<Option<(OnUpgrade, Session)>>>,
+    pub(crate) unread: Arc<UnreadChunks>,
 }
 
-/// A negotiated upgrade: the protocol and the pod connections that take over the connection.
-pub(crate) struct Upgrade {
-    pub(crate) upgrade: OnUpgrade,
-    pub(crate) protocol: Box<dyn StreamProtocol>,
-    pub(crate) pods: PodConnections,
+/// The use of a connection after a protocol upgrade.
+pub(crate) enum Session {
+    /// Connections to a pod, over a protocol.
+    Pod(Box<dyn StreamProtocol>, Box<PodConnections>),
+    /// A log or a watch, over WebSocket.
+    Response(Box<Reply>),
 }
 
 impl RestHandler {
@@ -110,7 +113,12 @@ impl RestHandler {
         };
         let code = reply.status().as_u16();
         tracing::debug!(user = self.user.user().username, method = %head.method, path = head.uri.path(), code, "served request");
-        ResponseEncoding::from_request(&head.uri, &head.headers).apply(reply).await
+        self.unread.track(&head.method, ResponseEncoding::from_request(&head.uri, &head.headers).apply(reply).await)
+    }
+
+    /// Hands the connection to a session once the response has been sent.
+    pub(crate) fn upgrade(&self, upgrade: OnUpgrade, session: Session) {
+        *self.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some((upgrade, session));
     }
 
     async fn dispatch(
@@ -127,6 +135,9 @@ impl RestHandler {
         }
         if let Some(target) = ProxyTarget::parse(uri.path()) {
             return Box::pin(self.proxy(&target, Forwarded { method, uri, headers, body })).await;
+        }
+        if let Some(target) = NodeProxyTarget::parse(uri.path()) {
+            return target.respond(method, &*self.backend.api().snapshot(ReadConsistency::Linearizable).await?);
         }
         let mut query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
@@ -169,12 +180,12 @@ impl RestHandler {
             }
             None => return Box::pin(self.aggregate(Forwarded { method, uri, headers, body })).await,
         };
+        let is_protobuf = negotiation::requires_protobuf(header(ACCEPT), &target.kind)?;
         let done = match target.subresource {
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
                 streaming::negotiate(&target, uri.query(), headers).map(|(reply, protocol, pod)| {
                     let pods = PodConnections::new(self.user.clone(), Arc::clone(&self.backend), pod);
-                    let negotiated = Upgrade { upgrade, protocol, pods };
-                    *self.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some(negotiated);
+                    self.upgrade(upgrade, Session::Pod(protocol, Box::new(pods)));
                     reply
                 })
             }
@@ -207,8 +218,13 @@ impl RestHandler {
         };
         let deprecation =
             registry.kinds().custom_version(&target.kind).and_then(|version| version.deprecation_warning.clone());
-        done.map(|reply| response::with_warnings(reply, deprecation.as_slice()))
-            .map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()))
+        let reply = match done {
+            Ok(reply) => response::with_warnings(reply, deprecation.as_slice()),
+            Err(failure) => {
+                response::error_status(&failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()))
+            }
+        };
+        if is_protobuf { Box::pin(protobuf::response::convert(reply, query.flag("watch"))).await } else { Ok(reply) }
     }
 
     /// Handles a GET request.

@@ -1,7 +1,7 @@
 //! Content negotiation: full objects, their metadata, or the table rows that `kubectl get` prints.
 //!
-//! The client gets the first supported format that it accepts. Every format is encoded as JSON, which
-//! clients that prefer protobuf or YAML also decode.
+//! The client gets the first supported format that it accepts. It is encoded as JSON, which is how
+//! objects are stored, unless the client accepts only protobuf.
 
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
@@ -12,13 +12,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::rest::{
+    protobuf,
     query::Query,
     status::{HttpError, HttpErrorKind},
 };
 
 /// The media types that a client may accept.
 const MEDIA_TYPES: [&str; 6] =
-    ["", "*/*", "application/*", "application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
+    ["", "*/*", "application/*", "application/json", "application/yaml", protobuf::MEDIA_TYPE];
 
 /// The format of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +125,20 @@ impl ResponseFormat {
         };
         text.extend_from_slice(item.to_string().as_bytes());
     }
+}
+
+/// Returns whether a response about a kind must be encoded as protobuf.
+pub(crate) fn requires_protobuf(accept: &str, kind: &Kind) -> Result<bool, HttpError> {
+    let is_required = accept.split(',').all(|range| range.trim_start().starts_with(protobuf::MEDIA_TYPE));
+    let has_message = match parameter(accept.split(',').next().unwrap_or_default(), "as") {
+        Some(format) => format != "Table",
+        None => kind.is_builtin(),
+    };
+    if is_required && !has_message {
+        let because = "tables and custom resources have no protobuf encoding";
+        return Err(HttpError::new(HttpErrorKind::NotAcceptable, because, "accept `application/json`"));
+    }
+    Ok(is_required)
 }
 
 /// Returns an object's `metadata`.

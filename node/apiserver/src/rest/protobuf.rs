@@ -5,8 +5,12 @@
 //! `protobuf/fields.txt` maps numbers to names and records whether a zero value is significant. All
 //! other validation happens on the JSON.
 //!
+//! Responses are converted in the other direction by [`response`].
+//!
 //! Invariant: a non-zero field is decoded or rejected, never dropped. Recursion is bounded by
 //! [`MAX_DEPTH`].
+
+pub(crate) mod response;
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -19,6 +23,9 @@ use quorate_proto::{
 use serde_json::{Map, Value, json};
 
 use crate::rest::status::{HttpError, truncate};
+
+/// The media type of Kubernetes' protobuf encoding.
+pub(crate) const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
 /// Prefix of a Kubernetes protobuf body.
 pub(crate) const MAGIC: &[u8] = b"k8s\0";
@@ -64,11 +71,15 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, HttpError> {
     let mut object = Map::new();
     object.insert("apiVersion".to_owned(), version.into());
     object.insert("kind".to_owned(), kind.into());
-    // A type whose name is not unique is prefixed with its version or its group.
-    let prefixes = [version.rsplit('/').next(), version.split('.').next()].into_iter().flatten();
-    let prefixed = prefixes.map(|prefix| format!("{prefix}.{kind}")).find(|name| TYPES.contains_key(name.as_str()));
-    decode_message(prefixed.as_deref().unwrap_or(kind), message, &mut object, 0)?;
+    decode_message(&type_name(version, kind), message, &mut object, 0)?;
     Ok(Value::Object(object))
+}
+
+/// Returns a kind's name in [`TYPES`]. A name that is not unique is prefixed with its version or group.
+fn type_name(api_version: &str, kind: &str) -> String {
+    let prefixes = [api_version.rsplit('/').next(), api_version.split('.').next()].into_iter().flatten();
+    let prefixed = prefixes.map(|prefix| format!("{prefix}.{kind}")).find(|name| TYPES.contains_key(name.as_str()));
+    prefixed.unwrap_or_else(|| kind.to_owned())
 }
 
 /// Returns the API version, kind and message of an envelope.

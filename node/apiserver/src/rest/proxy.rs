@@ -4,6 +4,7 @@
 //! the headers from which an aggregated API server learns the user.
 
 mod links;
+mod node;
 mod target;
 
 use std::{io, time::Duration};
@@ -23,7 +24,7 @@ use quorate_proto::{
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
-pub(crate) use self::target::ProxyTarget;
+pub(crate) use self::{node::NodeProxyTarget, target::ProxyTarget};
 use crate::{
     aggregation::{self, Delegation, USER_HEADER},
     backend::{Destination, UserInfo},

@@ -6,6 +6,7 @@
 //! Invariant: the memory of each request in progress is bounded by its head, its body and the
 //! unsent part of one frame.
 
+pub(crate) mod backpressure;
 pub(crate) mod limits;
 mod write_timeout;
 
@@ -17,7 +18,7 @@ use std::{
 };
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
-use hyper::{Request as HttpRequest, body::Incoming, service::service_fn};
+use hyper::{Request as HttpRequest, body::Incoming, service::service_fn, upgrade::OnUpgrade};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
@@ -47,8 +48,8 @@ use crate::{
     registry::ResourceRegistry,
     rest::{
         access::Client,
-        handler::{RestHandler, Upgrade},
-        streaming::pump,
+        handler::{RestHandler, Session},
+        streaming::{pump, response_relay},
     },
 };
 
@@ -119,9 +120,17 @@ pub async fn serve<C>(
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (user, pending_upgrade) = (Caller::anonymous(), Arc::default());
-    let handler =
-        Arc::new(RestHandler { client, user, backend, clock, random, shutdown: shutdown.clone(), pending_upgrade });
+    let (user, pending_upgrade, unread) = (Caller::anonymous(), Arc::default(), Arc::default());
+    let handler = Arc::new(RestHandler {
+        client,
+        user,
+        backend,
+        clock,
+        random,
+        shutdown: shutdown.clone(),
+        pending_upgrade,
+        unread,
+    });
     let (shared, first_request) = (Arc::clone(&handler), CancellationToken::new());
     let no_request = tokio::time::timeout(HEADER_READ_TIMEOUT, first_request.clone().cancelled_owned());
     let service = service_fn(move |request: HttpRequest<Incoming>| {
@@ -142,6 +151,7 @@ pub async fn serve<C>(
             result = served.as_mut() => result,
             // The HTTP/1.1 timeout starts only once the protocol is known.
             Err(_) = no_request => Ok(()),
+            () = handler.unread.stalled() => Err("the client has stopped reading a response".into()),
             () = shutdown.cancelled() => {
                 served.as_mut().graceful_shutdown();
                 tokio::time::timeout(SHUTDOWN_GRACE, served).await.unwrap_or(Ok(()))
@@ -159,18 +169,26 @@ pub async fn serve<C>(
 }
 
 /// Serves a connection after its upgrade from HTTP.
-async fn serve_upgraded<C>(pending_upgrade: Upgrade, shutdown: &CancellationToken)
+async fn serve_upgraded<C>((upgrade, session): (OnUpgrade, Session), shutdown: &CancellationToken)
 where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Upgrade { upgrade, mut protocol, pods } = pending_upgrade;
     let relay = async {
         let upgraded = upgrade.await.map(auto::upgrade::downcast::<TokioIo<WriteTimeout<C>>>);
         let Ok(Ok(parts)) = upgraded else { return };
-        // Drop the write timeout: a user who pages through a command's output may read nothing for
-        // a long time. Little data is buffered meanwhile.
-        let connection = parts.io.into_inner().into_inner();
-        pump(connection, &parts.read_buf, &mut *protocol, pods, shutdown).await;
+        let (connection, early) = (parts.io.into_inner(), &parts.read_buf);
+        match session {
+            // Drop the write timeout: a user who pages through a command's output may read nothing
+            // for a long time. Little data is buffered meanwhile.
+            Session::Pod(mut protocol, pods) => {
+                pump(connection.into_inner(), early, &mut *protocol, *pods, shutdown).await
+            }
+            Session::Response(reply) => {
+                if let Err(error) = response_relay::relay(connection, early, *reply).await {
+                    tracing::debug!(%error, "WebSocket connection failed");
+                }
+            }
+        }
     };
     let stopped = async {
         shutdown.cancelled().await;

@@ -11,6 +11,7 @@ mod channels;
 mod port_forward;
 pub(crate) mod pump;
 mod remote_command;
+pub(crate) mod response_relay;
 mod spdy;
 mod spdy_tunnel;
 mod websocket;
@@ -143,8 +144,8 @@ impl SessionRequest {
     /// Returns the named WebSocket subprotocol, if it supports this session type.
     fn over_websocket(&self, name: &str) -> Option<Box<dyn StreamProtocol>> {
         match (name, self) {
-            ("v5.channel.k8s.io" | "v4.channel.k8s.io", Self::Process(purpose, _)) => {
-                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone())))
+            ("v5.channel.k8s.io" | "v4.channel.k8s.io" | "channel.k8s.io", Self::Process(purpose, _)) => {
+                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), name != "channel.k8s.io")))
             }
             ("v4.channel.k8s.io", Self::Ports(ports)) => {
                 Some(Box::new(port_forward::WebSocketPortForward::new(ports)?))

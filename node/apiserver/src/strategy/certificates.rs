@@ -16,6 +16,9 @@ const USAGES: &str = "signing,digital signature,content commitment,key encipherm
     cert sign,crl sign,encipher only,decipher only,any,server auth,client auth,code signing,email protection,s/mime,\
     ipsec end system,ipsec tunnel,ipsec user,timestamping,ocsp signing,microsoft sgc,netscape sgc";
 
+/// The only built-in signer.
+pub(crate) const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
+
 pub(super) struct CertificateSigningRequestStrategy;
 
 impl Strategy for CertificateSigningRequestStrategy {
@@ -53,8 +56,9 @@ impl Strategy for CertificateSigningRequestStrategy {
     }
 
     fn warning(&self, object: &Object) -> Option<String> {
-        let is_builtin = object.text(&["spec", "signerName"])?.starts_with("kubernetes.io/");
-        is_builtin.then(|| "Quorate has no built-in signers, so no certificate is issued for this request".to_owned())
+        let signer = object.text(&["spec", "signerName"])?;
+        (signer.starts_with("kubernetes.io/") && signer != CLIENT_SIGNER)
+            .then(|| format!("no certificate is issued for this request: the only built-in signer is {CLIENT_SIGNER}"))
     }
 
     fn selectable_fields(&self) -> Vec<&str> {

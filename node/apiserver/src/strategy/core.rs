@@ -18,9 +18,8 @@ pub(super) struct NamespaceStrategy;
 
 impl Strategy for NamespaceStrategy {
     fn set_defaults(&self, object: &mut Object) {
-        // This label lets a selector match a namespace by name.
         let name = object.name().to_owned();
-        object.set(&["metadata", "labels", "kubernetes.io/metadata.name"], name);
+        object.set(&["metadata", "labels", quorate_objects::meta::NAMESPACE_NAME_LABEL], name);
     }
 
     fn prepare_for_create(&self, object: &mut Object) {

@@ -15,8 +15,8 @@ use quorate_proto::{
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType,
-    SerialNumber,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKey, PublicKeyData,
+    SanType, SerialNumber,
 };
 use ring::{
     rand::SystemRandom,
@@ -145,11 +145,13 @@ impl ClusterAuthority {
         if !is_user_name(name) {
             return Err(IdentityError::UserName(name.chars().take(64).collect()));
         }
-        let names = vec![uri_name(uri(self.cluster, &Subject::User(name.to_owned())))?];
-        self.issue(request, names, vec![ExtendedKeyUsagePurpose::ClientAuth], USER_LIFETIME, wall, random)
+        let params =
+            params(vec![uri_name(uri(self.cluster, &Subject::User(name.to_owned())))?], wall, USER_LIFETIME, random)?;
+        self.sign_client(&p256_key(request)?, name, params)
     }
 
-    /// Signs a registered user's certificate, like [`Self::issue_user`]. `id` is the credential ID.
+    /// Signs a registered user's certificate, like [`Self::issue_user`], for a key of any algorithm
+    /// that TLS clients use. `id` is the credential ID, and `lifetime` can shorten the validity.
     ///
     /// # Errors
     /// As [`Self::issue_user`].
@@ -157,6 +159,7 @@ impl ClusterAuthority {
         &self,
         request: &[u8],
         (name, id): (&str, &str),
+        lifetime: Option<std::time::Duration>,
         wall: Timestamp,
         random: &dyn Random,
     ) -> Result<Bytes, IdentityError> {
@@ -164,8 +167,10 @@ impl ClusterAuthority {
             return Err(IdentityError::UserName(invalid.chars().take(64).collect()));
         }
         let subject = Subject::Registered { name: name.to_owned(), id: id.to_owned() };
-        let names = vec![uri_name(uri(self.cluster, &subject))?];
-        self.issue(request, names, vec![ExtendedKeyUsagePurpose::ClientAuth], USER_LIFETIME, wall, random)
+        let lifetime =
+            lifetime.and_then(|lifetime| lifetime.try_into().ok()).unwrap_or(USER_LIFETIME).min(USER_LIFETIME);
+        let params = params(vec![uri_name(uri(self.cluster, &subject))?], wall, lifetime, random)?;
+        self.sign_client(&requested_key(request)?, name, params)
     }
 
     /// Generates a key and an HTTPS serving certificate (30 days) for DNS names and IP addresses.
@@ -187,7 +192,7 @@ impl ClusterAuthority {
     }
 
     /// Generates a key and a client certificate (an hour) for connections to aggregated API servers,
-    /// which check its common name. No other certificate of the cluster has one.
+    /// which check its common name. That name must not be a valid user name.
     ///
     /// # Errors
     /// Fails if no key can be generated.
@@ -197,9 +202,8 @@ impl ClusterAuthority {
         wall: Timestamp,
         random: &dyn Random,
     ) -> Result<Credentials, IdentityError> {
-        let (key, mut params) = (PrivateKey::generate()?, params(Vec::new(), wall, FRONT_PROXY_LIFETIME, random)?);
-        params.distinguished_name.push(DnType::CommonName, common_name);
-        let leaf = self.sign(&key.signing_request()?, params, vec![ExtendedKeyUsagePurpose::ClientAuth])?;
+        let (key, params) = (PrivateKey::generate()?, params(Vec::new(), wall, FRONT_PROXY_LIFETIME, random)?);
+        let leaf = self.sign_client(&p256_key(&key.signing_request()?)?, common_name, params)?;
         let not_after = wall.checked_add(FRONT_PROXY_LIFETIME.unsigned_abs()).map_err(|_| IdentityError::Time)?;
         Ok(Credentials { key, leaf, authorities: vec![self.certificate.clone()], not_after })
     }
@@ -222,28 +226,26 @@ impl ClusterAuthority {
         wall: Timestamp,
         random: &dyn Random,
     ) -> Result<Bytes, IdentityError> {
-        self.sign(request, params(names, wall, lifetime, random)?, usages)
+        self.sign(&p256_key(request)?, params(names, wall, lifetime, random)?, usages)
+    }
+
+    /// Signs a client certificate. Nodes ignore its common name, but other programs read it.
+    fn sign_client(&self, key: &PublicKey, name: &str, mut params: CertificateParams) -> Result<Bytes, IdentityError> {
+        params.distinguished_name.push(DnType::CommonName, name);
+        self.sign(key, params, vec![ExtendedKeyUsagePurpose::ClientAuth])
     }
 
     fn sign(
         &self,
-        request: &[u8],
+        public_key: &PublicKey,
         mut params: CertificateParams,
         usages: Vec<ExtendedKeyUsagePurpose>,
     ) -> Result<Bytes, IdentityError> {
-        if request.len() > MAX_REQUEST {
-            return Err(IdentityError::TooLarge { what: "signing request", length: request.len(), limit: MAX_REQUEST });
-        }
-        let public_key =
-            CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request))?.public_key;
-        if public_key.algorithm() != &PKCS_ECDSA_P256_SHA256 {
-            return Err(IdentityError::Algorithm);
-        }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
-        Ok(Bytes::copy_from_slice(params.signed_by(&public_key, &self.issuer()?)?.der()))
+        Ok(Bytes::copy_from_slice(params.signed_by(public_key, &self.issuer()?)?.der()))
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, IdentityError> {
@@ -295,6 +297,20 @@ fn serving_name(name: &str) -> Result<SanType, IdentityError> {
         Ok(_) => dns_name(name.to_owned()),
         Err(_) => Err(IdentityError::ServingName(name.chars().take(253).collect())),
     }
+}
+
+/// Verifies a signing request's own signature, and returns its key.
+fn requested_key(request: &[u8]) -> Result<PublicKey, IdentityError> {
+    if request.len() > MAX_REQUEST {
+        return Err(IdentityError::TooLarge { what: "signing request", length: request.len(), limit: MAX_REQUEST });
+    }
+    Ok(CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request))?.public_key)
+}
+
+fn p256_key(request: &[u8]) -> Result<PublicKey, IdentityError> {
+    Some(requested_key(request)?)
+        .filter(|key| key.algorithm() == &PKCS_ECDSA_P256_SHA256)
+        .ok_or(IdentityError::Algorithm)
 }
 
 fn params(

@@ -207,3 +207,30 @@ fn decodes_custom_resource_schema() {
     let deep = (0..MAX_DEPTH).fold(Vec::new(), |inner, _| long(28, &inner));
     assert_eq!(decode_schema(&deep).unwrap_err().error.because, "the request body nests more than 100 messages");
 }
+
+#[test]
+fn encoded_objects_decode_to_the_same_json() {
+    let metadata = json!({
+        "name": "a", "creationTimestamp": "2027-01-15T08:00:00Z", "labels": {"app": ""},
+        "managedFields": [{"manager": "m", "fieldsV1": {"f:spec": {}}}],
+    });
+    let container = json!({
+        "name": "c", "resources": {"limits": {"cpu": "100m"}},
+        "livenessProbe": {"tcpSocket": {"port": "http"}}, "readinessProbe": {"tcpSocket": {"port": 80}},
+    });
+    let schema = json!({
+        "type": "object", "maximum": 1.5, "additionalProperties": false, "enum": [1, "a"],
+        "properties": {"list": {"items": {"type": "string"}}, "map": {"additionalProperties": {"type": "integer"}}},
+    });
+    let version = json!({"name": "v1", "served": true, "storage": false, "schema": {"openAPIV3Schema": schema}});
+    for (api_version, kind, field, value) in [
+        ("v1", "Pod", "spec", json!({"containers": [container], "priority": -5, "enableServiceLinks": false})),
+        ("v1", "Secret", "data", json!({"password": "aHVudGVyMg=="})),
+        ("coordination.k8s.io/v1", "Lease", "spec", json!({"renewTime": "2027-01-15T08:00:00.000123Z"})),
+        ("authorization.k8s.io/v1", "SubjectAccessReview", "spec", json!({"extra": {"scopes": ["a", "b"]}})),
+        ("apiextensions.k8s.io/v1", "CustomResourceDefinition", "spec", json!({"versions": [version]})),
+    ] {
+        let object = json!({"apiVersion": api_version, "kind": kind, "metadata": metadata, field: value});
+        assert_eq!(decode(response::object(&object).strip_prefix(MAGIC).unwrap()), Ok(object));
+    }
+}

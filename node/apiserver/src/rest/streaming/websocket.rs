@@ -147,6 +147,11 @@ impl WebSocket {
         write(BINARY, parts, to);
     }
 
+    /// Sends a text message, which must be UTF-8.
+    pub(super) fn text(text: &[u8], to: &mut BytesMut) {
+        write(TEXT, &[text], to);
+    }
+
     /// Sends a close frame, at most once.
     pub(super) fn close(&mut self, to: &mut BytesMut) {
         if !mem::replace(&mut self.closed, true) {

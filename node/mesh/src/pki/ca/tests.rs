@@ -98,7 +98,7 @@ fn ca_loads_from_parts_only_with_matching_key() {
 #[test]
 fn registered_user_never_has_the_administrator_form() {
     let (ca, request) = (authority(1), PrivateKey::generate().unwrap().signing_request().unwrap());
-    let issue = |name, id| ca.issue_registered_user(&request, (name, id), wall(), &SeededRandom::new(1));
+    let issue = |name, id| ca.issue_registered_user(&request, (name, id), None, wall(), &SeededRandom::new(1));
     let subject = read_leaf(&issue("ada", "0f").unwrap()).unwrap().subject;
     assert_eq!(subject.to_string(), "registered/ada/0f", "release 0.1 accepts only `node/` and `user/`");
     assert!(issue("../user/ada", "0f").is_err() && issue("ada", "").is_err());

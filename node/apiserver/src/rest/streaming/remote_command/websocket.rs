@@ -9,6 +9,7 @@ use quorate_proto::{
         streaming::{Input, StreamKind},
     },
 };
+use serde_json::Value;
 
 use super::{CONNECTION_ID, InputDecoder, STDIN, encode_output};
 use crate::rest::streaming::{
@@ -25,15 +26,18 @@ pub(crate) struct WebSocketRemoteCommand {
     /// The requested operation, until it is started.
     purpose: Option<StreamKind>,
     decoder: InputDecoder,
+    /// Whether the session ends with a `Status`. Before `v4`, only a failure is reported, as text.
+    sends_status: bool,
     finished: bool,
 }
 
 impl WebSocketRemoteCommand {
-    pub(crate) fn new(purpose: StreamKind) -> Self {
+    pub(crate) fn new(purpose: StreamKind, sends_status: bool) -> Self {
         Self {
             channels: ChannelCodec::default(),
             purpose: Some(purpose),
             decoder: InputDecoder::default(),
+            sends_status,
             finished: false,
         }
     }
@@ -59,7 +63,11 @@ impl StreamProtocol for WebSocketRemoteCommand {
 
     fn encode(&mut self, _: u32, response: Response, to: &mut BytesMut) {
         let (channel, bytes, ends) = encode_output(response);
-        ChannelCodec::send(channel, &bytes, to);
+        if self.sends_status || !ends {
+            ChannelCodec::send(channel, &bytes, to);
+        } else if let Some(failure) = serde_json::from_slice::<Value>(&bytes).unwrap_or_default()["message"].as_str() {
+            ChannelCodec::send(channel, failure.as_bytes(), to);
+        }
         if ends {
             self.channels.close(to);
             self.finished = true;
