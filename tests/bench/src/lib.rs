@@ -1,4 +1,5 @@
 //! Code shared by the benchmarks.
 
+pub mod manifests;
 #[cfg(feature = "daemons")]
 pub mod measure;

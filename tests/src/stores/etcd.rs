@@ -83,6 +83,12 @@ impl EtcdCluster {
         Ok(())
     }
 
+    /// Returns the members' TCP client ports.
+    #[must_use]
+    pub const fn client_ports(&self) -> [u16; 3] {
+        self.clients
+    }
+
     /// Returns the members' TCP peer ports.
     #[must_use]
     pub const fn peers(&self) -> [u16; 3] {

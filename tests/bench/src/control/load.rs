@@ -3,7 +3,10 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quorate_bench::measure::machine;
+use quorate_bench::{
+    manifests::{self, REPLICAS},
+    measure::machine,
+};
 use quorate_proto::kv::txn::{Document, Revision};
 use quorate_tests::{
     error::BoxError,
@@ -11,8 +14,6 @@ use quorate_tests::{
 };
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::manifests::{self, REPLICAS};
 
 /// The ConfigMap that is read and written to measure latency and cost.
 const PROBE: &str = "probe";

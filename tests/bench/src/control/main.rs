@@ -6,7 +6,6 @@
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 mod load;
-mod manifests;
 
 use quorate_bench::measure::machine;
 use quorate_tests::{

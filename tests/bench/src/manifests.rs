@@ -1,10 +1,10 @@
-//! The objects that the control plane benchmark creates.
+//! The objects that the control plane and API benchmarks create.
 
 use quorate_proto::kv::txn::Document;
 use serde_json::{Value, json};
 
 /// Number of replicas of each Deployment.
-pub(crate) const REPLICAS: usize = 10;
+pub const REPLICAS: usize = 10;
 
 fn document(api_version: &str, kind: &str, name: &str, (field, body): (&str, Value)) -> Document {
     let mut object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}});
@@ -24,7 +24,8 @@ fn pod_spec(node_selector: &Value) -> Value {
 }
 
 /// Returns a Deployment whose pods fit on any node, or on none.
-pub(crate) fn deployment(name: &str, fits: bool) -> Document {
+#[must_use]
+pub fn deployment(name: &str, fits: bool) -> Document {
     let labels = json!({"app": name});
     let node_selector = if fits { json!({}) } else { json!({"disk": "none"}) };
     let template = json!({"metadata": {"labels": labels}, "spec": pod_spec(&node_selector)});
@@ -33,11 +34,13 @@ pub(crate) fn deployment(name: &str, fits: bool) -> Document {
 }
 
 /// Returns a pod that fits on any node.
-pub(crate) fn pod(name: &str) -> Document {
+#[must_use]
+pub fn pod(name: &str) -> Document {
     document("v1", "Pod", name, ("spec", pod_spec(&json!({}))))
 }
 
 /// Returns a ConfigMap that no pod uses.
-pub(crate) fn config_map(name: &str, value: usize) -> Document {
+#[must_use]
+pub fn config_map(name: &str, value: usize) -> Document {
     document("v1", "ConfigMap", name, ("data", json!({"value": format!("{value:0256}")})))
 }
