@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long test-vm test-upgrade nextest build-tests sim mutants fuzz chaos bench-store bench-control bench-schedule bench-deploy build package install fmt lint clean help
+.PHONY: demo check test test-long test-vm test-upgrade nextest build-tests sim mutants fuzz chaos conformance bench-api bench-store bench-control bench-schedule bench-deploy build package install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -23,10 +23,10 @@ test: install lint build-tests ## `check`, plus simulations and tests of real pr
 	. tools/env
 	$(NEXTEST) $(ARGS)
 
-test-long: install build-tests ## The slow tests, then mutants, fuzzing, chaos and the VM test; needs root
+test-long: install build-tests ## The slow tests, then mutants, fuzzing, chaos, conformance and the VM test; needs root
 	@. tools/env
 	$(NEXTEST) --profile long
-	$(MAKE) --no-print-directory mutants fuzz chaos test-vm
+	$(MAKE) --no-print-directory mutants fuzz chaos conformance test-vm
 
 test-vm: ## Install the x86-64 .deb, or DEB=path, in a Debian VM and reboot it; needs root
 	@deb="$(DEB)"
@@ -70,6 +70,12 @@ chaos: install ## Inject faults into real processes for MINUTES=5, chosen by SEE
 	@tools/install chaos
 	$(if $(ETCD),tools/install etcd)
 	tools/chaos --minutes $(MINUTES) --seed $(SEED) $(if $(ONLY),--only $(ONLY)) $(if $(ETCD),--etcd)
+
+conformance: install ## Run the Kubernetes conformance suite on three hosts, or the tests that match FOCUS=regex; needs root
+	@tools/conformance/test "$${FOCUS:-}"
+
+bench-api: install ## Benchmark the API against kube-apiserver: 10 minutes
+	@tools/bench-api
 
 bench-store: install ## Benchmark the store against etcd: 45 minutes, or a few with QUICK=1
 	@tools/install etcd
