@@ -193,6 +193,7 @@ impl Node {
             Arc::clone(&deps.clock),
             Arc::clone(&deps.random),
             ApiSettings {
+                build_id: crate::version::version().split_once('+').map_or("", |(_, build_id)| build_id),
                 cluster: settings.cluster_id,
                 service_range: (settings.service_range.network(), settings.service_range.prefix_len()),
             },

@@ -32,11 +32,18 @@ impl DeviceAllocations {
         self.by_container.get(&(uid.to_owned(), container.to_owned())).cloned().unwrap_or_default()
     }
 
-    /// Returns a waiting message if the container has fewer devices than it requests.
-    pub(crate) fn shortage_message(&self, uid: &str, container: &core::Container) -> Option<String> {
+    /// Returns a waiting message if the container has fewer devices than it requests. Resources for
+    /// which `is_only_counted` holds need no device.
+    pub(crate) fn shortage_message(
+        &self,
+        uid: &str,
+        container: &core::Container,
+        is_only_counted: impl Fn(&str) -> bool,
+    ) -> Option<String> {
         let allocated = self.allocated_to(uid, &container.name);
         let has = |wanted: &str| allocated.iter().filter(|device| kind(device) == wanted).count();
-        let (kind, count) = requested_devices(container).find(|(kind, count)| has(kind) < *count)?;
+        let (kind, count) =
+            requested_devices(container).find(|(kind, count)| has(kind) < *count && !is_only_counted(kind))?;
         let why = match self.capacity.get(kind) {
             None => "this node has none".to_owned(),
             Some(total) if *total < count => format!("this node has {total}"),
@@ -187,7 +194,7 @@ mod tests {
         let pods = ["one", "two"].map(|name| bound(name, json!({"containers": [container("a", 2)]})));
         let waits = |total: usize| {
             let allocated = allocate(&gpus(total), &DeviceAllocations::default(), pods.iter(), &[]);
-            allocated.shortage_message("uid-two", &pods[1].spec.containers[0])
+            allocated.shortage_message("uid-two", &pods[1].spec.containers[0], |_| false)
         };
         assert_eq!(waits(0).unwrap(), format!("waiting for 2 of {GPU}: this node has none"));
         assert_eq!(waits(1).unwrap(), format!("waiting for 2 of {GPU}: this node has 1"));
@@ -209,7 +216,9 @@ mod tests {
         let pod = bound("p", json!({"containers": [{"name": "a", "resources": {"limits": limits}}]}));
         let mut devices = vec!["a.b/c=x".to_owned(), format!("{GPU}=0")];
         let allocated = allocate(&devices, &DeviceAllocations::default(), [&pod].into_iter(), &[]);
-        let lacks = |allocated: &DeviceAllocations| allocated.shortage_message("uid-p", &pod.spec.containers[0]);
+        let lacks =
+            |allocated: &DeviceAllocations| allocated.shortage_message("uid-p", &pod.spec.containers[0], |_| false);
+        assert_eq!(DeviceAllocations::default().shortage_message("uid-p", &pod.spec.containers[0], |_| true), None);
         let waits = Some("waiting for 2 of a.b/c: this node has 1".to_owned());
         assert_eq!((devices_of(&allocated, "p", "a"), lacks(&allocated)), (vec![format!("{GPU}=0")], waits));
         devices.insert(1, "a.b/c=y".to_owned());

@@ -220,6 +220,11 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
     }
     let start = start_time(bound, before).map_or_else(|| rfc3339(wall), str::to_owned);
     status.insert("startTime".to_owned(), json!(start));
+    // A pod that an earlier release started keeps its status, so that an upgrade writes nothing.
+    let is_tracked = bound.status.get("startTime").is_none() || bound.status.get("observedGeneration").is_some();
+    if let Some(generation) = bound.pod.metadata.generation.filter(|_| is_tracked) {
+        status.insert("observedGeneration".to_owned(), json!(generation));
+    }
     status.insert("qosClass".to_owned(), json!(QosClass::from_pod_spec(&bound.spec).name()));
     if !init.is_empty() {
         status.insert("initContainerStatuses".to_owned(), Value::Array(init));
@@ -263,10 +268,17 @@ fn state(inputs: StatusInputs<'_>, current: Option<&Container>, waiting: Option<
     }
     let fallback = Waiting::new(WaitingReason::ContainerCreating, "");
     let waiting = waiting.unwrap_or(&fallback);
+    let reason = match &waiting.reason {
+        // As in the kubelet, all containers of a pod with init containers have this reason.
+        WaitingReason::ContainerCreating if inputs.bound.spec.init_containers.iter().flatten().next().is_some() => {
+            &WaitingReason::PodInitializing
+        }
+        reason => reason,
+    };
     if waiting.message.is_empty() {
-        json!({"waiting": {"reason": waiting.reason.as_str()}})
+        json!({"waiting": {"reason": reason.as_str()}})
     } else {
-        json!({"waiting": {"reason": waiting.reason.as_str(), "message": waiting.status_message()}})
+        json!({"waiting": {"reason": reason.as_str(), "message": waiting.status_message()}})
     }
 }
 

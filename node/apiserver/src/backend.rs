@@ -305,11 +305,13 @@ impl From<WriteResult> for Response {
     }
 }
 
-/// Cluster-wide settings that are fixed at bootstrap.
+/// Settings that are fixed while the node runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiSettings {
     /// The cluster ID, which is part of every node's `spec.providerID`.
     pub cluster: ClusterId,
     /// The service address range, as network address and prefix length (8 to 30).
     pub service_range: (Ipv4Addr, u8),
+    /// The binary's build ID, which `/version` reports in place of a commit.
+    pub build_id: &'static str,
 }

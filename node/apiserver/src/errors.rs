@@ -50,6 +50,7 @@ pub(crate) enum CauseReason {
     FieldValueTooMany,
     FieldManagerConflict,
     NamespaceTerminating,
+    DisruptionBudget,
 }
 
 /// Kubernetes' error type and phrase for each start of a [`FieldError`] sentence. Clients match on

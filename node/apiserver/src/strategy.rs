@@ -247,7 +247,7 @@ impl dyn Strategy + '_ {
 }
 
 #[cfg(test)]
-mod validation_tests;
+pub(crate) mod validation_tests;
 
 #[cfg(test)]
 mod tests {

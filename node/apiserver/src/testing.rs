@@ -57,7 +57,7 @@ use crate::{
 pub(crate) const CLUSTER: ClusterId = ClusterId(7);
 
 pub(crate) fn settings() -> ApiSettings {
-    ApiSettings { cluster: CLUSTER, service_range: (Ipv4Addr::new(10, 213, 0, 0), 16) }
+    ApiSettings { cluster: CLUSTER, service_range: (Ipv4Addr::new(10, 213, 0, 0), 16), build_id: "" }
 }
 
 /// 2027-01-15T08:00:00Z.

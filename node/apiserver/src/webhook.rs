@@ -54,8 +54,9 @@ pub(crate) enum WebhookError {
     Request(#[from] hyper::http::Error),
     #[error(transparent)]
     Egress(#[from] EgressError),
-    #[error("it did not respond within {} s", .0.as_secs())]
-    Timeout(Duration),
+    /// Clients match on the text before the time, which is that of Kubernetes.
+    #[error("Post \"{url}\": context deadline exceeded: it did not respond within {} s", timeout.as_secs())]
+    Timeout { url: String, timeout: Duration },
     #[error("it responded with status {status}: {body}")]
     Status { status: StatusCode, body: String },
     #[error("its response exceeds the limit of {MAX_RESPONSE} bytes (8 MiB)")]
@@ -74,7 +75,8 @@ impl ClientConfig {
         timeout: Duration,
     ) -> Result<Value, WebhookError> {
         let (destination, path) = self.resolve(snapshot)?;
-        let request = Request::post(format!("{path}?timeout={}s", timeout.as_secs()))
+        let path = format!("{path}?timeout={}s", timeout.as_secs());
+        let request = Request::post(&path)
             .header(HOST, destination.authority())
             .header(CONTENT_TYPE, JSON)
             .header(ACCEPT, JSON)
@@ -94,7 +96,9 @@ impl ClientConfig {
             }
             Ok(serde_json::from_slice(&body)?)
         };
-        tokio::time::timeout(timeout, Box::pin(exchange)).await.map_err(|_| WebhookError::Timeout(timeout))?
+        let timed_out =
+            |_| WebhookError::Timeout { url: format!("https://{}{path}", destination.authority()), timeout };
+        tokio::time::timeout(timeout, Box::pin(exchange)).await.map_err(timed_out)?
     }
 
     /// Validates the configuration, which is the field at `path`.

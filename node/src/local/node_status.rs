@@ -75,10 +75,11 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
             "pods": MAX_PODS.to_string(),
         });
         // The node reports its complete set of devices, so remove previously reported resources
-        // that it no longer has.
+        // that it no longer has, except those that users have added.
         let reported =
             [node.as_node().status().allocatable(), node.as_node().status().capacity()].into_iter().flatten();
         let reported = reported.map(|(resource, _)| resource).filter(|resource| resource.contains('/'));
+        let reported = reported.filter(|resource| !node.as_node().has_extended_resource(resource));
         for kind in reported.chain(info.devices.iter().map(|device| kind_of_device(device))) {
             let count = info.devices.iter().filter(|device| kind_of_device(device) == kind).count();
             resources[kind] = if count > 0 { count.to_string().into() } else { Value::Null };
@@ -239,6 +240,16 @@ mod tests {
         node.merge(&json!({ "status": patch(&node, &own, at(0)).unwrap() }));
         let condition = node.condition("Ready").unwrap();
         assert_eq!((&condition["reason"], &condition["status"]), (&json!("NodeShutdown"), &json!("False")));
+    }
+
+    #[test]
+    fn extended_resource_of_a_user_is_kept() {
+        let (info, mut node) = (info(), node());
+        node.set(&["metadata", "annotations", quorate_objects::accessors::EXTENDED_RESOURCES], "example.com/dongle");
+        node.set(&["status", "capacity", "example.com/dongle"], "4");
+        let own = LocalStatus { hostname: "box", info: Some(&info), ..LocalStatus::default() };
+        node.merge(&json!({ "status": patch(&node, &own, at(0)).unwrap() }));
+        assert_eq!(node.text(&["status", "capacity", "example.com/dongle"]), Some("4"));
     }
 
     #[test]

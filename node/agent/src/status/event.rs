@@ -57,7 +57,8 @@ impl Event {
             "type": if self.warning { "Warning" } else { "Normal" },
             "reason": self.reason,
             "message": self.message,
-            "source": {"component": "quorate-agent", "host": node},
+            // Tools select the events of nodes by this source.
+            "source": {"component": "kubelet", "host": node},
             "reportingComponent": "quorate-agent",
             "reportingInstance": node,
         });

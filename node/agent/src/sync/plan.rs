@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::{accessors::ContainerStatus, k8s::api::core::v1 as core, snapshot::Snapshot};
+use quorate_objects::{accessors::ContainerStatus, k8s::api::core::v1 as core, kinds::NODES, snapshot::Snapshot};
 use quorate_proto::clock::{Instant, rfc3339};
 use serde_json::Value;
 
@@ -563,7 +563,11 @@ fn plan_start(
     if let Some(error) = remembered.and_then(|memory| memory.start_error.as_ref()) {
         plan.waiting.insert(name.clone(), error.clone());
     }
-    if let Some(why) = context.devices.shortage_message(&bound.reference.uid, container) {
+    let is_only_counted = |resource: &str| {
+        let node = context.snapshot.find(&NODES, None, &context.config.node);
+        node.is_some_and(|node| node.object.as_node().has_extended_resource(resource))
+    };
+    if let Some(why) = context.devices.shortage_message(&bound.reference.uid, container, is_only_counted) {
         plan.waiting.insert(name.clone(), Waiting::new(WaitingReason::ContainerCreating, why));
         return false;
     }

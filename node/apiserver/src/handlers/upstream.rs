@@ -36,6 +36,10 @@ impl Api {
         Some(Txn::new().update(api.key.clone(), api.modified, changed.to_document()))
     }
 
+    pub(crate) fn build_id(&self) -> &'static str {
+        self.shared.settings.build_id
+    }
+
     pub(crate) async fn snapshot(&self, read: ReadConsistency) -> Result<Arc<Snapshot>, ApiError> {
         self.shared.objects.snapshot(read).await
     }

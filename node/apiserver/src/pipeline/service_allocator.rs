@@ -54,6 +54,9 @@ pub(crate) fn preserve_allocations(kind: &Kind, stored: &Object, next: &mut Obje
             }
         }
     }
+    if !had_address && service_type(next) != "ExternalName" {
+        next.unset(&["spec", "externalName"]);
+    }
     let changed = |field| next.at(&["spec", field]) != stored.at(&["spec", field]);
     if changed("clusterIP") && !changed("clusterIPs") {
         next.unset(&["spec", "clusterIPs"]); // Derived from `clusterIP`.

@@ -3,7 +3,13 @@
 //! A write to the subresource changes only `status` and, for a built-in kind, labels and
 //! annotations. A write to the object itself cannot change `status`.
 
-use quorate_objects::{kinds::Kind, object::Object, patch::without_nulls, schema};
+use quorate_objects::{
+    accessors::EXTENDED_RESOURCES,
+    kinds::{DEPLOYMENTS, Kind, NODES},
+    object::Object,
+    patch::without_nulls,
+    schema,
+};
 use quorate_proto::error::Reason;
 use serde_json::Value;
 
@@ -30,7 +36,12 @@ pub(super) fn is_writable(kind: &Kind, context: &RequestContext<'_>) -> bool {
 
 /// Returns the metadata fields that a write to the subresource can change.
 fn writable_metadata(kind: &Kind) -> &'static [&'static str] {
-    if kind.is_builtin() { &["annotations", "labels", "managedFields"] } else { &["managedFields"] }
+    match kind.is_builtin() {
+        // Kubernetes makes this exception.
+        true if kind == &DEPLOYMENTS => &["annotations", "managedFields"],
+        true => &["annotations", "labels", "managedFields"],
+        false => &["managedFields"],
+    }
 }
 
 /// Resets the parts of `next` that the request cannot change, and checks a written `status`.
@@ -57,6 +68,9 @@ pub(super) fn restrict_update(
         _ => copy_field(&sent, next, &[STATUS]),
     }
     writable_metadata(kind).iter().for_each(|field| copy_field(&sent, next, &["metadata", field]));
+    if kind == &NODES {
+        record_extended_resources(stored, next);
+    }
     // Controllers and agents read the status, so its types must be right.
     let known = schema::check_status(kind, stored);
     let added = schema::check_status(kind, next).into_iter().filter(|error| !known.contains(error));
@@ -64,6 +78,19 @@ pub(super) fn restrict_update(
         .map(|error| FieldError { field: Some(error.path.to_string()), text: error.message, hint: error.hint })
         .collect();
     if problems.is_empty() { Ok(()) } else { Err(subject.invalid(&problems)) }
+}
+
+/// Records the extended resources that a user has added to a node's capacity, and makes them allocatable.
+fn record_extended_resources(stored: &Object, next: &mut Object) {
+    let is_added = |name: &str| name.contains('/') && stored.at(&[STATUS, "capacity", name]).is_none();
+    let mut resources = next.at(&[STATUS, "capacity"]).and_then(Value::as_object).cloned().unwrap_or_default();
+    resources.retain(|name, _| is_added(name) || stored.as_node().has_extended_resource(name));
+    let annotation = ["metadata", "annotations", EXTENDED_RESOURCES];
+    match resources.keys().map(String::as_str).collect::<Vec<_>>().join(",") {
+        names if names.is_empty() => next.unset(&annotation),
+        names => next.set(&annotation, names),
+    }
+    resources.into_iter().for_each(|(name, amount)| next.set(&[STATUS, "allocatable", &name], amount));
 }
 
 /// Removes from an applied manifest the fields that the request cannot change, so that its manager

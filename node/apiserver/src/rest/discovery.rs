@@ -67,11 +67,13 @@ impl RestHandler {
 }
 
 /// Serves a discovery document in the format that the client accepts.
-pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry) -> Reply {
-    offload_if(!matches!(page, NonResourcePath::Health | NonResourcePath::Version), || render(page, accept, resources))
+pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry, build_id: &str) -> Reply {
+    offload_if(!matches!(page, NonResourcePath::Health | NonResourcePath::Version), || {
+        render(page, accept, resources, build_id)
+    })
 }
 
-fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry) -> Reply {
+fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry, build_id: &str) -> Reply {
     let registry = resources.kinds();
     let aggregated_format = match page {
         NonResourcePath::Core | NonResourcePath::Groups => accept.split(',').find_map(aggregated),
@@ -96,7 +98,7 @@ fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry)
         NonResourcePath::OpenApiV3Group(version) => {
             return response::buffered(StatusCode::OK, JSON, openapi::v3_document(version, resources));
         }
-        NonResourcePath::Version => version(),
+        NonResourcePath::Version => version(build_id),
         NonResourcePath::Core => {
             let anywhere = json!([{"clientCIDR": "0.0.0.0/0", "serverAddress": ""}]);
             json!({"kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": anywhere})
@@ -141,11 +143,11 @@ pub(crate) fn path(GroupVersion { group, version }: GroupVersion<'_>) -> String 
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-fn version() -> Value {
+fn version(build_id: &str) -> Value {
     let platform = format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" });
     json!({
         "major": "1", "minor": MINOR, "gitVersion": format!("v1.{MINOR}.0+quorate.{}", env!("CARGO_PKG_VERSION")),
-        "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z", "goVersion": "",
+        "gitCommit": build_id, "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z", "goVersion": "",
         "compiler": "rustc", "platform": platform,
     })
 }
@@ -308,7 +310,7 @@ mod tests {
 
     /// Returns a discovery document and its content type.
     fn read(requested: NonResourcePath<'_>, accept: &str) -> (Value, String) {
-        let reply = page(requested, accept, ResourceRegistry::builtin());
+        let reply = page(requested, accept, ResourceRegistry::builtin(), "");
         let content_type = reply.headers()[CONTENT_TYPE].to_str().unwrap().to_owned();
         let text = reply.into_body().collect().now_or_never().unwrap().unwrap().to_bytes();
         (serde_json::from_slice(&text).unwrap_or_default(), content_type)

@@ -66,6 +66,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between retries.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// Time after which a followed log counts as open, even if it has no output.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The metadata fields that are retained when listing many objects.
 const IDENTITY_FIELDS: [&str; 4] = ["labels", "name", "namespace", "uid"];
 
@@ -157,7 +160,7 @@ impl RestHandler {
                     // Aggregated discovery would need their resources, so clients get the older format.
                     return Ok(response::json(StatusCode::OK, &discovery::group_list(registry.kinds(), delegated)));
                 }
-                return Ok(discovery::page(page, header(ACCEPT), &registry));
+                return Ok(discovery::page(page, header(ACCEPT), &registry, self.backend.api().build_id()));
             }
             Some(Route::Readiness) => return Ok(self.readiness().await),
             Some(Route::Metrics(target)) if method == Method::GET => {
@@ -166,6 +169,10 @@ impl RestHandler {
                     .map_err(|failure| failure.with_object(&target.kind, target.name.as_deref().unwrap_or_default()));
             }
             Some(Route::Review(review_kind)) if method == Method::POST => {
+                if header(ACCEPT).split(',').all(|range| negotiation::parameter(range, "as").is_some()) {
+                    let because = "a review has neither metadata nor a table";
+                    return Err(HttpError::new(HttpErrorKind::NotAcceptable, because, "accept `application/json`"));
+                }
                 return self.review(review_kind, &limits::read_body(body).await?).await;
             }
             Some(Route::Review(_)) => {
@@ -273,8 +280,7 @@ impl RestHandler {
                 Ok(response::streamed(JSON, lines.take_until(self.stream_deadline(watch.timeout_seconds))))
             }
             GetRequest::Log(log) => {
-                let (first, rest) = self.call(&log.request).await?;
-                let bytes = stream::iter([first]).chain(rest).filter_map(|response| {
+                let bytes = self.call_for_log(log.request).await?.filter_map(|response| {
                     future::ready(match response {
                         Response::Data(bytes) => Some(Ok(bytes)),
                         Response::Error(error) => Some(Err(io::Error::other(error.to_string()))),
@@ -353,6 +359,23 @@ impl RestHandler {
                 return Err(error.into());
             }
         }
+    }
+
+    /// Like [`Self::call`], but waits only for [`FOLLOW_TIMEOUT`] if the log is followed. A container
+    /// may never write, and clients block until they have the status code.
+    async fn call_for_log(&self, request: Request) -> Result<RemainingResponses, HttpError> {
+        let follows = matches!(&request, Request::Logs(logs) | Request::LogsSince { logs, .. } if logs.follow);
+        let handler = self.clone();
+        let mut responses = Box::pin(async move {
+            handler.call(&request).await.map(|(first, rest)| stream::iter([first]).chain(rest).boxed())
+        });
+        if !follows {
+            return responses.await;
+        }
+        tokio::time::timeout(FOLLOW_TIMEOUT, &mut responses).await.unwrap_or_else(|_| {
+            let failed = |failure: HttpError| stream::iter([Response::Error(failure.error)]).boxed();
+            Ok(stream::once(responses).flat_map(move |result| result.unwrap_or_else(failed)).boxed())
+        })
     }
 
     /// Executes a write, retrying while there is no leader.

@@ -181,7 +181,7 @@ where
             // Drop the write timeout: a user who pages through a command's output may read nothing
             // for a long time. Little data is buffered meanwhile.
             Session::Pod(mut protocol, pods) => {
-                pump(connection.into_inner(), early, &mut *protocol, *pods, shutdown).await
+                pump(connection.into_inner(), early, &mut *protocol, *pods, shutdown).await;
             }
             Session::Response(reply) => {
                 if let Err(error) = response_relay::relay(connection, early, *reply).await {

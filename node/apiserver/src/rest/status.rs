@@ -114,6 +114,18 @@ impl HttpError {
         }
     }
 
+    /// Marks the refusal of an eviction with the cause that clients match on.
+    pub(crate) fn with_budget_cause(mut self) -> Self {
+        if self.error.reason == Reason::TooManyRequests {
+            self.causes.push(Cause {
+                reason: CauseReason::DisruptionBudget,
+                field: None,
+                message: self.error.because.clone(),
+            });
+        }
+        self
+    }
+
     /// Returns the HTTP status code and the Kubernetes reason.
     pub(crate) const fn code(&self) -> (StatusCode, &'static str) {
         match self.error_kind {

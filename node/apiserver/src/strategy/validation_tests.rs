@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::testing::{TestCluster, job, pod, service};
 
-fn manifest(kind: &str, mut fields: Value) -> Value {
+pub(crate) fn manifest(kind: &str, mut fields: Value) -> Value {
     let kind = Kind::from_name(kind).unwrap();
     (fields["apiVersion"], fields["kind"]) = (kind.api_version().into(), kind.kind.clone().into());
     fields["metadata"] = json!({"name": "x"});
@@ -14,7 +14,7 @@ fn manifest(kind: &str, mut fields: Value) -> Value {
 }
 
 /// Returns valid manifests, each with the pointer to a field and an invalid value for it.
-fn cases() -> Vec<(Value, &'static str, Value)> {
+pub(crate) fn cases() -> Vec<(Value, &'static str, Value)> {
     let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
     let volume = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteMany"], "nfs": {"server": "nas", "path": "/x"}});

@@ -184,6 +184,7 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
             volume.projected.is_some(),
             volume.empty_dir.is_some(),
             volume.host_path.is_some(),
+            volume.csi.is_some(),
             volume.persistent_volume_claim.is_some(),
         ];
         if sources.iter().filter(|given| **given).count() > 1 {

@@ -12,7 +12,10 @@ use quorate_proto::kv::txn::Txn;
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{edit::delete, pod::delete_pod},
+    object::{
+        edit::{Condition, delete, set_condition, update},
+        pod::delete_pod,
+    },
     state::ClusterState,
 };
 
@@ -47,8 +50,24 @@ pub(crate) fn reconcile(
     } else if left.is_empty() {
         decision.propose(delete(Txn::new(), namespace, context.wall));
     } else {
-        decision.explain(&namespace.key, format!("waiting for {} to be deleted", left.join(", ")));
+        let reason = format!("waiting for {} to be deleted", left.join(", "));
+        if decision.operations.is_empty() {
+            decision.propose_each(report_remaining(namespace, &reason, context));
+        }
+        decision.explain(&namespace.key, reason);
     }
+}
+
+/// Sets the conditions of a namespace whose remaining contents are all terminating.
+fn report_remaining(namespace: &Stored, message: &str, context: &ReconcileContext<'_>) -> Option<Txn> {
+    let mut reported = namespace.object.clone();
+    for condition in [
+        Condition { kind: "NamespaceDeletionContentFailure", status: "False", reason: "ContentDeleted", message: "" },
+        Condition { kind: "NamespaceContentRemaining", status: "True", reason: "SomeResourcesRemain", message },
+    ] {
+        set_condition(&mut reported, condition, context.wall);
+    }
+    (reported != namespace.object).then(|| update(Txn::new(), namespace, &reported))
 }
 
 #[cfg(test)]

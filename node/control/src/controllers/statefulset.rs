@@ -13,18 +13,27 @@
 //! transaction per set, which compares the set, so two decisions on the same snapshot take one
 //! step.
 
+use std::time::Duration;
+
 use quorate_objects::{
+    accessors::HOST_PORT_CONFLICT,
     kinds::{CONTROLLERREVISIONS, PODS},
     object::Object,
     persistent_volume::MAX_CLAIMS,
     snapshot::Stored,
 };
-use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
+use quorate_proto::{
+    clock::Timestamp,
+    kv::txn::{MAX_OPERATIONS, Txn},
+};
 
 use self::{ordinal::Ordinal, spec::Spec};
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{edit::update_as_lock, event},
+    object::{
+        edit::{time, update_as_lock},
+        event,
+    },
     state::ClusterState,
     workload::{
         adoption::{Adopter, selector},
@@ -48,6 +57,9 @@ const MAX_PODS_PER_STEP: usize = 25;
 /// Operation count above which no further pod is created. The remainder is reserved for one pod
 /// with its claims and the update of the set.
 const OPERATION_LIMIT: usize = MAX_OPERATIONS - 2 * (MAX_CLAIMS + 2);
+
+/// Minimum lifetime of a pod that its node rejects, so that the set does not recreate it in a tight loop.
+const REJECTION_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Reconciles a StatefulSet: creates and deletes pods, and updates its status.
 pub(crate) fn reconcile(
@@ -156,7 +168,10 @@ impl SetReconciler<'_> {
                     let revision = if reached { &revisions.latest } else { revisions.get_or_latest(current) };
                     // Admitted claims are created even if their pod is rejected.
                     let created = claims::create_missing(self, ordinal, txn, budget).and_then(|()| {
-                        budget.create_pod(txn, new_pod::build(&set.object, spec, revision, ordinal, context))
+                        budget.create_pod(
+                            txn,
+                            new_pod::build(&set.object, spec, revision, ordinal, state.objects, context),
+                        )
                     });
                     if let Err(reason) = created {
                         // With other writes, the transaction may only have been full. The next
@@ -170,7 +185,10 @@ impl SetReconciler<'_> {
                     acted += 1;
                 }
                 Some(pod) if pod.object.as_pod().is_finished() && !pod.object.is_terminating() => {
-                    acted += usize::from(ordinals[index].delete(txn, budget, context));
+                    match rejection_backoff(&pod.object, context.wall) {
+                        Some(wait) => decision.wake_at(context.now + wait),
+                        None => acted += usize::from(ordinals[index].delete(txn, budget, context)),
+                    }
                 }
                 Some(_) => {}
             }
@@ -191,6 +209,13 @@ impl SetReconciler<'_> {
             }
         }
     }
+}
+
+/// Returns the time until a pod that failed for a host port conflict may be replaced.
+fn rejection_backoff(pod: &Object, wall: Timestamp) -> Option<Duration> {
+    let created = time(pod, &["metadata", "creationTimestamp"]);
+    let created = created.filter(|_| pod.as_pod().status().reason() == Some(HOST_PORT_CONFLICT))?;
+    REJECTION_BACKOFF.checked_sub(wall.duration_since(created).try_into().ok()?).filter(|wait| !wait.is_zero())
 }
 
 #[cfg(test)]

@@ -7,6 +7,10 @@ use serde_json::Value;
 use super::{Condition, Items, field::Field};
 use crate::object::Object;
 
+/// The annotation that lists the extended resources that users have added to a node's capacity,
+/// separated by commas. The node removes all others that are not its devices.
+pub const EXTENDED_RESOURCES: &str = "quorate.dev/extended-resources";
+
 /// A view of an [`Object`] as a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Node<'a>(&'a Object);
@@ -30,6 +34,12 @@ impl<'a> Node<'a> {
     #[must_use]
     pub fn status(self) -> NodeStatus<'a> {
         Field::read(self.0.at(&["status"]))
+    }
+
+    /// Returns whether a resource is one of the node's [`EXTENDED_RESOURCES`], which are only counted.
+    #[must_use]
+    pub fn has_extended_resource(self, resource: &str) -> bool {
+        self.0.annotation(EXTENDED_RESOURCES).is_some_and(|listed| listed.split(',').any(|name| name == resource))
     }
 
     /// Returns whether the `Ready` condition is `True`, from the object's field cache.

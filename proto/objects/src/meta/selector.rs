@@ -341,6 +341,8 @@ fn field_value(object: &Object, field: &str) -> String {
     let (path, missing) = match field {
         // Kubernetes' selector name differs from the field name.
         "status.successful" => ("status.succeeded", "0"),
+        "source" if object.text(&["source", "component"]).is_none_or(str::is_empty) => ("reportingComponent", ""),
+        "source" => ("source.component", ""),
         "status.replicas" => (field, "0"),
         "spec.hostNetwork" | "spec.unschedulable" => (field, "false"),
         _ => (field, ""),

@@ -142,6 +142,13 @@ impl Docker {
         let id = self.create_or_replace(&name("POD", &sandbox.pod, sandbox.attempt), body).await?;
         let started = async {
             self.run_container(&id).await?;
+            // Without aliases, a pod in the host network has a copy of the node's file.
+            if !(sandbox.host_network && sandbox.hosts.is_empty())
+                && let Err(error) = self.reformat_hosts_file(&id).await
+            {
+                // The engine's file has the same entries, so the pod can run with it.
+                tracing::debug!(%error, "failed to reformat a pod's hosts file");
+            }
             match network {
                 SandboxNetwork::Own(_) => self.wait_until_ready(&id).await,
                 SandboxNetwork::Host | SandboxNetwork::Engine(_) => Ok(()),
@@ -153,6 +160,15 @@ impl Docker {
             self.remove_container(&id).await?;
         }
         started
+    }
+
+    async fn reformat_hosts_file(&self, id: &str) -> Result<(), RuntimeError> {
+        let file = self.inspect(id).await?.hosts_path.unwrap_or_default();
+        let failed = |error: io::Error| RuntimeError::Host {
+            what: "failed to write the file".to_owned(),
+            because: error.to_string(),
+        };
+        blocking(move || etc_hosts::reformat(Path::new(&file)).map_err(failed)).await
     }
 
     /// Sets the sandbox image on a create request. Uses the image ID, because the engine reads a

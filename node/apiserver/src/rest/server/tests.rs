@@ -1,4 +1,5 @@
 mod differential;
+mod lifecycle;
 mod transport;
 mod writes;
 

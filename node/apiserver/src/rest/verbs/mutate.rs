@@ -232,7 +232,9 @@ impl RestHandler {
                 let eviction = parse_body(body)?;
                 let (options, dry_run) =
                     delete_options::parse(kind, eviction.get("deleteOptions").unwrap_or(&Value::Null), query)?;
-                self.submit(target, WriteOperation::Evict(target.reference(), options), query, dry_run).await?;
+                self.submit(target, WriteOperation::Evict(target.reference(), options), query, dry_run)
+                    .await
+                    .map_err(HttpError::with_budget_cause)?;
                 let details = json!({"name": target.name, "kind": kind.plural});
                 Ok(response::json(StatusCode::CREATED, &delete_options::success(&details)))
             }

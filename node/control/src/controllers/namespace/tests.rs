@@ -23,6 +23,7 @@ fn services_and_config_outlive_the_last_pod() {
         (vec!["web n2 Terminating".to_owned()], "waiting for 1 pod to be deleted")
     );
     assert!(others.iter().all(|key| cluster.objects.get(key).is_some()));
+    assert!(cluster.get(&shop).object.is_true("NamespaceContentRemaining"));
 
     cluster.partitioned.clear();
     cluster.run();

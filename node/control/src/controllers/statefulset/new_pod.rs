@@ -4,7 +4,10 @@
 //! termination could not be confirmed, so no replacement could start. Evicting it would only force
 //! a restart when the node returns.
 
-use quorate_objects::{accessors::Volume, k8s::api::core::v1::Taint, object::Object, workload::rollout};
+use quorate_objects::{
+    accessors::Volume, k8s::api::core::v1::Taint, object::Object, pod::host_port::host_ports, snapshot::Snapshot,
+    workload::rollout,
+};
 use serde_json::json;
 
 use super::{claims, ordinal::Ordinal, spec::Spec};
@@ -26,6 +29,7 @@ pub(super) fn build(
     spec: &Spec,
     revision: &Object,
     ordinal: &Ordinal<'_>,
+    objects: &Snapshot,
     context: &ReconcileContext<'_>,
 ) -> Option<Object> {
     let mut pod = pod_template::named_pod(set, rollout::template(revision), &ordinal.name, context)?;
@@ -49,7 +53,23 @@ pub(super) fn build(
         pod.set(&["spec", "volumes"], volumes);
     }
     tolerate_node_failure(&mut pod);
+    // As in Kubernetes, a pod fails if the node that its template names has no free port for it.
+    let node = rollout::template(revision).pointer("/spec/nodeName").and_then(|node| node.as_str());
+    if let Some(node) = node.filter(|node| has_port_conflict(&pod, node, objects)) {
+        pod.set(&["spec", "nodeName"], node);
+    }
     Some(pod)
+}
+
+/// Returns whether a host port of `pod` is in use on a node. Claims need the scheduler, so a pod
+/// with one waits for the port instead.
+fn has_port_conflict(pod: &Object, node: &str, objects: &Snapshot) -> bool {
+    let ports = host_ports(pod);
+    let is_taken =
+        |other: &Object| host_ports(other).iter().any(|used| ports.iter().any(|port| port.conflicts_with(used)));
+    !ports.is_empty()
+        && pod.as_pod().claims().next().is_none()
+        && objects.pods_on_node(node).any(|other| other.object.as_pod().is_active() && is_taken(&other.object))
 }
 
 /// Adds unlimited tolerations for node failure, unless the pod has its own.

@@ -345,3 +345,24 @@ fn repeated_decision_creates_pods_once() {
     assert_eq!((cluster.execute(&ours), cluster.execute(&theirs)), (0, theirs.operations.len()));
     assert_eq!(pod_lines(&cluster).len(), 3);
 }
+
+#[test]
+fn pod_rejected_for_its_host_port_is_recreated_after_a_backoff() {
+    let (mut cluster, ports) = (cluster(), json!([{"containerPort": 80, "hostPort": 80}]));
+    let (mut holder, mut web) = (pod("holder"), set(1, &json!({"volumeClaimTemplates": []})));
+    for spec in [&mut holder["spec"], &mut web["spec"]["template"]["spec"]] {
+        (spec["nodeName"], spec["containers"][0]["ports"]) = ("n1".into(), ports.clone());
+    }
+    cluster.apply(holder);
+    cluster.apply(web);
+    cluster.settle();
+    let key = PODS.key(Some("default"), "web-0").unwrap();
+    let first = cluster.get(&key).object.clone();
+    assert_eq!(first.as_pod().node_name(), Some("n1"));
+    cluster.patch(&key, &json!({"status": {"phase": "Failed", "reason": HOST_PORT_CONFLICT}}));
+    cluster.settle();
+    assert!(!cluster.get(&key).object.is_terminating());
+    cluster.advance(REJECTION_BACKOFF.as_secs());
+    cluster.run();
+    assert_ne!(cluster.get(&key).object.uid(), first.uid());
+}

@@ -1,11 +1,11 @@
-//! Parsing of the node's hosts(5) file.
+//! The hosts(5) files of the node and of pods.
 //!
-//! A pod in the host network gets these entries in addition to its `hostAliases`.
+//! A pod in the host network gets the node's entries in addition to its `hostAliases`.
 //!
 //! Invariant: entries that the engine would reject are dropped, so that a stray line cannot prevent
 //! a pod from starting.
 
-use std::net::IpAddr;
+use std::{fs, io, net::IpAddr, path::Path};
 
 /// Path of the node's hosts file.
 pub(crate) const FILE: &str = "/etc/hosts";
@@ -21,6 +21,22 @@ pub(crate) fn entries(node: &str) -> impl Iterator<Item = (String, String)> {
     })
 }
 
+/// Rewrites the file that the engine generated for a pod in the kubelet's format. The file is
+/// changed in place, because containers mount it.
+pub(crate) fn reformat(file: &Path) -> io::Result<()> {
+    fs::write(file, kubelet_format(&fs::read_to_string(file)?))
+}
+
+fn kubelet_format(generated: &str) -> String {
+    let entries: Vec<_> = entries(generated).collect();
+    // The engine writes each name of an alias on its own line.
+    let lines = entries.chunk_by(|(_, one), (_, other)| one == other).map(|group| {
+        let names: Vec<_> = group.iter().flat_map(|(names, _)| names.split(' ')).collect();
+        format!("{}\t{}\n", group[0].1, names.join("\t"))
+    });
+    ["# Kubernetes-managed hosts file.\n".to_owned()].into_iter().chain(lines).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -31,5 +47,11 @@ mod tests {
                     fe80::1%lo odd\n192.0.2.7\n192.0.2.8 a:b\n";
         let expected = [("n1.example.com n1", "127.0.1.1"), ("ip6-localhost", "::1")];
         assert_eq!(entries(node).collect::<Vec<_>>(), expected.map(|(names, at)| (names.to_owned(), at.to_owned())));
+    }
+
+    #[test]
+    fn pod_file_has_the_kubelets_header_and_tabs() {
+        let expected = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n192.0.2.9\tdb\tcache\n";
+        assert_eq!(kubelet_format("127.0.0.1\tlocalhost\n192.0.2.9\tdb\n192.0.2.9\tcache"), expected);
     }
 }

@@ -7,6 +7,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::TokioExecutor;
 
 use super::*;
+use crate::rest::protobuf;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/shop/configmaps";
 const MERGE: [(&str, &str); 1] = [("content-type", "application/merge-patch+json")];
@@ -91,4 +92,53 @@ async fn node_without_quorum_is_live_but_not_ready() {
     let code = async |node: &Arc<FakeBackend>, path: &str| send(node, "GET", path, &[], &Value::Null).await.0;
     assert_eq!((code(&node, "/livez").await, code(&node, "/readyz").await), (200, 500));
     assert_eq!(code(&FakeBackend::real(), "/readyz").await, 200);
+}
+
+#[tokio::test]
+async fn protobuf_is_sent_only_if_json_is_not_accepted() {
+    let node = FakeBackend::real();
+    create(&node, "c", "x").await;
+    let get = async |path: &str, accept: &str| exchange(&node, "GET", path, &[("accept", accept)], String::new()).await;
+    let (object, only) = (format!("{CONFIG_MAPS}/c"), protobuf::MEDIA_TYPE);
+    assert_eq!(get(&object, &format!("{only}, */*")).await.0.headers[header::CONTENT_TYPE], "application/json");
+    for (path, field, expected) in
+        [(object, "/data/a", json!("x")), (format!("{CONFIG_MAPS}/gone"), "/code", json!(404))]
+    {
+        let (head, body) = get(&path, only).await;
+        assert_eq!(head.headers[header::CONTENT_TYPE], only);
+        assert_eq!(protobuf::decode(&body[protobuf::MAGIC.len()..]).unwrap().pointer(field), Some(&expected));
+    }
+    assert!(get(CONFIG_MAPS, only).await.1.starts_with(b"k8s\0\n\x13\n\x02v1\x12\rConfigMapList"));
+    assert_eq!(get(CONFIG_MAPS, &format!("{only};as=Table;g=meta.k8s.io;v=v1")).await.0.status, 406);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_responses_cause_429_until_their_connection_is_closed() {
+    let node = FakeBackend::real();
+    create(&node, "large", &"x".repeat(1_000_000)).await;
+    let (connection, _shutdown) = connect(&node);
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(connection)).await.unwrap();
+    let connection = TaskTracker::new().spawn(connection);
+    let (path, mut unread) = (format!("{CONFIG_MAPS}/large"), Vec::new());
+    while unread.last().is_none_or(|response: &hyper::Response<Incoming>| response.status() == 200) {
+        assert!(unread.len() < 100, "the unread responses exceed the budget");
+        let request = HttpRequest::get(format!("https://quorate{path}")).body(Full::<Bytes>::default()).unwrap();
+        unread.push(sender.send_request(request).await.unwrap());
+    }
+    let (code, _, status) = send(&node, "GET", &path, &[], &Value::Null).await;
+    assert_eq!((code, &status["reason"]), (429, &json!("TooManyRequests")));
+    assert_eq!(send(&node, "GET", "/api/v1/namespaces/shop", &[], &Value::Null).await.0, 200, "a small read");
+    let _closed = connection.await.unwrap();
+    tokio::task::yield_now().await;
+    assert_eq!(send(&node, "GET", &path, &[], &Value::Null).await.0, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn followed_log_without_output_has_a_status_code() {
+    let (connection, _shutdown) = connect(&FakeBackend::new(|_, _| stream::pending().boxed()));
+    let (mut sender, connection) = client::handshake(TokioIo::new(connection)).await.unwrap();
+    TaskTracker::new().spawn(connection);
+    let request = HttpRequest::get("/api/v1/namespaces/shop/pods/web/log?follow=true").body(Full::<Bytes>::default());
+    let response = tokio::time::timeout(Duration::from_secs(60), sender.send_request(request.unwrap())).await;
+    assert_eq!(response.unwrap().unwrap().status(), 200);
 }
