@@ -470,7 +470,7 @@ async fn docker_pod_has_its_own_network() {
         "busybox ip -4 address show eth0 | busybox grep -o 'inet [^/]*'; \
          busybox ping -c 1 -W 9 {other} > /dev/null && echo reaches the other; \
          busybox ping -c 1 -W 9 127.0.0.1 > /dev/null && echo reaches itself; \
-         busybox grep -vE 'localhost|ip6-' /etc/hosts | busybox tr '\t' ' '; \
+         busybox grep -vE '^#|localhost|ip6-' /etc/hosts | busybox tr '\t' ' '; \
          busybox grep -E '^(nameserver|search)' /etc/resolv.conf; \
          cd /proc/sys; busybox cat net/ipv4/tcp_syncookies kernel/shm_rmid_forced net/ipv4/ip_unprivileged_port_start; \
          busybox grep -E 'CapPrm|CapBnd|NoNewPrivs' /proc/1/status | busybox tr '\t' ' '"

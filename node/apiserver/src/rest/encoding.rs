@@ -15,7 +15,7 @@ use http_body_util::BodyExt as _;
 use hyper::{
     HeaderMap, Uri,
     body::Body as _,
-    header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY},
+    header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, VARY},
 };
 
 use crate::rest::{
@@ -51,7 +51,8 @@ impl ResponseEncoding {
             return reply;
         }
         let (mut head, body) = reply.into_parts();
-        let mut indenter = self.pretty.then(Indenter::default);
+        let is_json = head.headers.get(CONTENT_TYPE).is_some_and(|content_type| content_type == JSON);
+        let mut indenter = (self.pretty && is_json).then(Indenter::default);
         let mut chunks = body
             .into_data_stream()
             .map_ok(move |chunk| match &mut indenter {

@@ -93,7 +93,7 @@ impl Drop for AddressReservation<'_> {
 impl Docker {
     /// Starts a sandbox. When this returns, the pod's containers may join it.
     pub(super) async fn launch_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
-        let mut sandbox = sandbox.clone();
+        let mut sandbox = SandboxSpec { hosts: etc_hosts::join_names(&sandbox.hosts), ..sandbox.clone() };
         if let Some(dns) = sandbox.dns.as_mut().filter(|dns| dns.inherit_from_node) {
             resolv_conf::merge_node_config(dns, &read_node_file(resolv_conf::FILE).await?, sandbox.host_network);
         }

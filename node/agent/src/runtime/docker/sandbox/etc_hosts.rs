@@ -21,6 +21,14 @@ pub(crate) fn entries(node: &str) -> impl Iterator<Item = (String, String)> {
     })
 }
 
+/// Joins consecutive names of one address, so that each of a pod's aliases is one line.
+pub(crate) fn join_names(hosts: &[(String, String)]) -> Vec<(String, String)> {
+    let join = |group: &[(String, String)]| {
+        (group.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" "), group[0].1.clone())
+    };
+    hosts.chunk_by(|(_, one), (_, other)| one == other).map(join).collect()
+}
+
 /// Rewrites the file that the engine generated for a pod in the kubelet's format. The file is
 /// changed in place, because containers mount it.
 pub(crate) fn reformat(file: &Path) -> io::Result<()> {
@@ -28,12 +36,7 @@ pub(crate) fn reformat(file: &Path) -> io::Result<()> {
 }
 
 fn kubelet_format(generated: &str) -> String {
-    let entries: Vec<_> = entries(generated).collect();
-    // The engine writes each name of an alias on its own line.
-    let lines = entries.chunk_by(|(_, one), (_, other)| one == other).map(|group| {
-        let names: Vec<_> = group.iter().flat_map(|(names, _)| names.split(' ')).collect();
-        format!("{}\t{}\n", group[0].1, names.join("\t"))
-    });
+    let lines = entries(generated).map(|(names, address)| format!("{address}\t{}\n", names.replace(' ', "\t")));
     ["# Kubernetes-managed hosts file.\n".to_owned()].into_iter().chain(lines).collect()
 }
 
@@ -52,6 +55,8 @@ mod tests {
     #[test]
     fn pod_file_has_the_kubelets_header_and_tabs() {
         let expected = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n192.0.2.9\tdb\tcache\n";
-        assert_eq!(kubelet_format("127.0.0.1\tlocalhost\n192.0.2.9\tdb\n192.0.2.9\tcache"), expected);
+        assert_eq!(kubelet_format("127.0.0.1\tlocalhost\n192.0.2.9\tdb cache"), expected);
+        let aliases = ["db", "cache"].map(|name| (name.to_owned(), "192.0.2.9".to_owned()));
+        assert_eq!(join_names(&aliases), [("db cache".to_owned(), "192.0.2.9".to_owned())]);
     }
 }
