@@ -1,5 +1,5 @@
-//! Cluster DNS server: serves cluster names from memory and forwards other queries to the host's
-//! upstream servers.
+//! Cluster DNS server: serves cluster names from memory and forwards other queries to the servers
+//! of a stub domain or the host's upstream servers.
 //!
 //! Zone construction and query resolution are pure functions ([`zone`], [`answer`]). [`Responder`]
 //! holds the current zone and handles one message from any transport: UDP, TCP, or a DNS over QUIC
@@ -15,7 +15,9 @@ pub mod zone;
 
 mod error;
 mod forward;
+mod hosts;
 mod message;
+mod overrides;
 mod responder;
 pub mod server;
 mod shuffle;

@@ -9,7 +9,10 @@ use bytes::Bytes;
 use hickory_proto::{
     ProtoError,
     op::{Edns, Header, Message, MessageType, Metadata, OpCode, ResponseCode},
-    rr::Record,
+    rr::{
+        Record,
+        rdata::opt::{EdnsCode, EdnsOption},
+    },
     serialize::binary::{BinDecodable as _, BinDecoder, BinEncoder},
 };
 use hickory_server::{
@@ -28,6 +31,10 @@ pub(crate) const MAX_UDP_PAYLOAD: u16 = 1232;
 const MIN_UDP_PAYLOAD: u16 = 512;
 /// Maximum number of additional records in a query: EDNS, a cookie, a signature.
 const MAX_ADDITIONAL: u16 = 4;
+/// Block size in bytes to which responses over QUIC are padded (RFC 8467 §4.1).
+const PADDING_BLOCK: usize = 468;
+/// Size in bytes of the code and length of an EDNS option.
+const OPTION_HEADER: usize = 4;
 
 /// The transport on which a query arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,7 +141,7 @@ impl<'a> Response<'a> {
             Transport::Tcp | Transport::Quic => u16::MAX,
         };
         let mut response = Self { queries: &request.queries, metadata, edns, sections, max_size };
-        if let Err(error) = response.fit() {
+        if let Err(error) = response.fit().and_then(|()| response.pad(transport)) {
             let name = request.queries.queries().first().map(|query| query.name().to_string());
             tracing::warn!(name, %error, "failed to encode DNS response");
             response.metadata.response_code = ResponseCode::ServFail;
@@ -161,6 +168,20 @@ impl<'a> Response<'a> {
         encoder.set_max_size(self.max_size);
         let info = self.message().destructive_emit(&mut encoder)?;
         Ok((info, bytes))
+    }
+
+    /// Pads a response over QUIC, so that its length does not reveal the name (RFC 9250 §5.4).
+    /// Padding is an EDNS option, so a client that does not use EDNS gets none.
+    fn pad(&mut self, transport: Transport) -> Result<(), ProtoError> {
+        if transport != Transport::Quic {
+            return Ok(());
+        }
+        let length = self.emit()?.1.len() + OPTION_HEADER;
+        let padded = length.next_multiple_of(PADDING_BLOCK).min(self.max_size.into());
+        if let (Some(edns), Some(padding)) = (&mut self.edns, padded.checked_sub(length)) {
+            edns.options_mut().insert(EdnsOption::Unknown(EdnsCode::Padding.into(), vec![0; padding]));
+        }
+        Ok(())
     }
 
     /// Drops records until the response fits. hickory truncates from the end, which would lose the

@@ -9,19 +9,25 @@ use std::{
     sync::Arc,
 };
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use hickory_net::xfer::Protocol;
-use hickory_proto::op::{Query, ResponseCode};
+use hickory_proto::{
+    op::{Query, ResponseCode},
+    rr::{Name, RecordType},
+};
 use hickory_server::server::Request;
 use ipnet::Ipv4Net;
+use quorate_objects::network_settings::{NetworkSettings, parse_hosts_file};
 use quorate_proto::random::Random;
 
 use crate::{
     answer::{self, Resolution, ResponseSections},
     config::{Config, Limits, Settings},
     forward::Forwarder,
+    hosts::HostTable,
     message::{self, DnssecFlags, HeaderCheck, Response, Transport},
+    overrides::Overrides,
     shuffle::ShuffleRng,
     zone::Zone,
 };
@@ -40,6 +46,8 @@ struct Inner {
     clients: Vec<Ipv4Net>,
     zone: ArcSwapOption<Zone>,
     upstream: ArcSwapOption<Forwarder>,
+    overrides: ArcSwap<Overrides>,
+    hosts_file: ArcSwap<HostTable>,
     limits: Limits,
     shuffle: ShuffleRng,
     listening: Vec<SocketAddr>,
@@ -54,6 +62,8 @@ impl Responder {
                 clients: config.clients,
                 zone: ArcSwapOption::empty(),
                 upstream: ArcSwapOption::empty(),
+                overrides: ArcSwap::default(),
+                hosts_file: ArcSwap::default(),
                 limits: config.limits,
                 shuffle: ShuffleRng::new(random.number()),
                 listening,
@@ -70,10 +80,33 @@ impl Responder {
 
     /// Replaces the upstream servers and clears the cache. This server's own addresses are ignored.
     pub fn set_upstreams(&self, resolvers: &[SocketAddr]) {
-        let Inner { settings, upstream, limits, listening, .. } = &*self.inner;
+        self.inner.upstream.store(self.new_forwarder(resolvers));
+    }
+
+    /// Applies the static hosts, the stub domains and the clients of DNS over QUIC. A stub domain
+    /// keeps its cache unless its name servers change.
+    pub fn configure(&self, settings: &NetworkSettings) {
+        let current = self.inner.overrides.load();
+        if current.settings != *settings {
+            self.inner.overrides.store(Arc::new(current.updated(settings, |servers| self.new_forwarder(servers))));
+        }
+    }
+
+    /// Replaces the entries from the node's hosts(5) file. Loopback entries are omitted, because in
+    /// a pod they would refer to the pod itself.
+    pub fn set_hosts_file(&self, contents: &str) {
+        let entries = parse_hosts_file(contents);
+        let reachable = entries.iter().filter(|(_, address)| !address.to_canonical().is_loopback());
+        let table = HostTable::new(reachable.map(|(name, address)| (name.as_str(), *address)));
+        self.inner.hosts_file.store(Arc::new(table));
+    }
+
+    /// Creates a forwarder for the `resolvers` other than this server.
+    fn new_forwarder(&self, resolvers: &[SocketAddr]) -> Option<Arc<Forwarder>> {
+        let Inner { settings, limits, listening, .. } = &*self.inner;
         let is_local = |at: &SocketAddr| at.ip() == IpAddr::V4(settings.server) || listening.contains(at);
         let others: Vec<SocketAddr> = resolvers.iter().copied().filter(|at| !is_local(at)).collect();
-        upstream.store(Forwarder::new(&others, *limits).map(Arc::new));
+        Forwarder::new(&others, *limits).map(Arc::new)
     }
 
     /// Returns the current zone, or `None` before the first one is published.
@@ -107,37 +140,72 @@ impl Responder {
     pub(crate) async fn respond<'a>(&self, request: &'a Request, transport: Transport) -> Response<'a> {
         let response = match request.request_info() {
             Ok(_) if request.version() > 0 => ResponseSections::empty(ResponseCode::BADVERS),
+            Ok(info) if !self.is_allowed(info.src.ip(), transport) => ResponseSections::empty(ResponseCode::Refused),
             Ok(info) => self.resolve(info.query.original(), DnssecFlags::from_request(request), info.src.ip()).await,
             Err(_) => ResponseSections::empty(ResponseCode::FormErr),
         };
-        Response::new(request, response, self.inner.upstream.load().is_some(), transport)
+        let Inner { upstream, overrides, .. } = &*self.inner;
+        let recursion = upstream.load().is_some() || !overrides.load().settings.dns_stub_domains.is_empty();
+        Response::new(request, response, recursion, transport)
     }
 
     /// Resolves a query from the zone, or by forwarding it upstream.
     async fn resolve(&self, question: &Query, flags: DnssecFlags, source: IpAddr) -> ResponseSections {
-        if !self.is_allowed_client(source) {
-            return ResponseSections::empty(ResponseCode::Refused);
-        }
-        let Inner { settings, zone, upstream, shuffle, .. } = &*self.inner;
+        let Inner { settings, zone, shuffle, .. } = &*self.inner;
         let resolution = answer::resolve_query(settings, zone.load().as_deref(), question, || shuffle.next_u64());
-        let upstream = upstream.load_full();
-        match (resolution, upstream.as_deref()) {
-            (Resolution::Complete(response), _) | (Resolution::Alias(response, _), None) => response,
-            (Resolution::External, Some(upstream)) => {
-                upstream.forward(&question.name, question.query_type, flags, source).await
+        match resolution {
+            Resolution::Complete(response) => response,
+            Resolution::External => {
+                let response = self.resolve_external(&question.name, question.query_type, flags, source).await;
+                // Without upstream servers, refuse external names instead of claiming that they do
+                // not exist.
+                response.unwrap_or_else(|| ResponseSections::empty(ResponseCode::Refused))
             }
-            // Without upstream servers, refuse external names instead of claiming that they do not
-            // exist.
-            (Resolution::External, None) => ResponseSections::empty(ResponseCode::Refused),
-            (Resolution::Alias(mut ours, target), Some(upstream)) => {
-                let theirs = upstream.forward(&target, question.query_type, flags, source).await;
-                ours.code = theirs.code;
-                ours.answers.extend(theirs.answers);
-                ours.authorities = theirs.authorities;
-                ours.additionals = theirs.additionals;
+            Resolution::Alias(mut ours, target) => {
+                if let Some(theirs) = self.resolve_external(&target, question.query_type, flags, source).await {
+                    ours.code = theirs.code;
+                    ours.answers.extend(theirs.answers);
+                    ours.authorities = theirs.authorities;
+                    ours.additionals = theirs.additionals;
+                }
                 ours
             }
         }
+    }
+
+    /// Resolves a name outside the cluster's zones from the first source that has it: static hosts,
+    /// node names, the hosts file, a stub domain, the upstream servers. Returns `None` if there is no
+    /// server to forward to.
+    async fn resolve_external(
+        &self,
+        name: &Name,
+        kind: RecordType,
+        flags: DnssecFlags,
+        source: IpAddr,
+    ) -> Option<ResponseSections> {
+        let Inner { zone, upstream, overrides, hosts_file, .. } = &*self.inner;
+        let overrides = overrides.load_full();
+        let local = overrides
+            .hosts
+            .resolve(name, kind)
+            .or_else(|| zone.load().as_ref()?.nodes.resolve(name, kind))
+            .or_else(|| hosts_file.load().resolve(name, kind));
+        if local.is_some() {
+            return local;
+        }
+        let forwarder =
+            overrides.stub_domain(name).map_or_else(|| upstream.load_full(), |stub| stub.forwarder.clone())?;
+        Some(forwarder.forward(name, kind, flags, source).await)
+    }
+
+    /// Applies the configured client list to DNS over QUIC, and the default rule otherwise.
+    fn is_allowed(&self, source: IpAddr, transport: Transport) -> bool {
+        if transport == Transport::Quic
+            && let Some(clients) = &self.inner.overrides.load().settings.dns_over_quic_clients
+        {
+            return clients.iter().any(|network| network.contains(&source.to_canonical()));
+        }
+        self.is_allowed_client(source)
     }
 
     /// Allows private, CGNAT, link-local, loopback and configured networks. An open resolver could

@@ -42,6 +42,8 @@ use crate::{
 
 /// Size of the kernel receive buffer, which queues queries while the server is busy.
 const RECEIVE_BUFFER: usize = 4 << 20;
+/// Number of times that a listen address with port 0 is bound again after a port conflict.
+const BIND_RETRIES: usize = 16;
 
 /// The UDP and TCP sockets of one listen address.
 struct Sockets {
@@ -61,7 +63,8 @@ pub fn start(
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) -> Result<Responder, BindError> {
-    let sockets: Vec<Sockets> = config.listen.iter().copied().map(bind).collect::<Result<_, _>>()?;
+    let sockets: Vec<Sockets> =
+        config.listen.iter().copied().map(|address| bind(address, bind_tcp)).collect::<Result<_, _>>()?;
     let limits = config.limits;
     let responder = Responder::new(config, sockets.iter().map(|socket| socket.address).collect(), random);
     for Sockets { address, udp, tcp } in sockets {
@@ -74,13 +77,22 @@ pub fn start(
     Ok(responder)
 }
 
-fn bind(address: SocketAddr) -> Result<Sockets, BindError> {
-    let failed = |transport| move |source| BindError { address, transport, source };
-    let udp = bind_udp(address).map_err(failed("UDP"))?;
-    // If the port was 0, the kernel has chosen one, and TCP must use the same.
-    let address = udp.local_addr().map_err(failed("UDP"))?;
-    let tcp = bind_tcp(address).map_err(failed("TCP"))?;
-    Ok(Sockets { address, udp, tcp })
+/// Binds UDP and TCP to the same port. For port 0, the kernel chooses a port that is free for UDP,
+/// and another one is tried if it is in use for TCP.
+fn bind(
+    requested: SocketAddr,
+    mut bind_tcp: impl FnMut(SocketAddr) -> io::Result<TcpListener>,
+) -> Result<Sockets, BindError> {
+    let failed = |address, transport| move |source| BindError { address, transport, source };
+    let mut retries = if requested.port() == 0 { BIND_RETRIES } else { 0 };
+    loop {
+        let udp = bind_udp(requested).map_err(failed(requested, "UDP"))?;
+        let address = udp.local_addr().map_err(failed(requested, "UDP"))?;
+        match bind_tcp(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && retries > 0 => retries -= 1,
+            tcp => return Ok(Sockets { address, udp, tcp: tcp.map_err(failed(address, "TCP"))? }),
+        }
+    }
 }
 
 fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
@@ -147,4 +159,23 @@ impl RequestHandler for Handler {
 /// Returns the `ResponseInfo` that hickory requires when no response was sent.
 fn unsent(metadata: Metadata) -> ResponseInfo {
     Header { metadata, counts: HeaderCounts::default() }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn tcp_port_conflict_is_retried_a_limited_number_of_times() {
+        let bind_after = |conflicts: usize| {
+            let mut attempts = 0;
+            bind(([127, 0, 0, 1], 0).into(), |address| {
+                attempts += 1;
+                if attempts > conflicts { bind_tcp(address) } else { Err(io::ErrorKind::AddrInUse.into()) }
+            })
+        };
+        let Sockets { udp, tcp, .. } = bind_after(3).unwrap();
+        assert_eq!(udp.local_addr().unwrap(), tcp.local_addr().unwrap());
+        assert_eq!(bind_after(usize::MAX).err().unwrap().transport, "TCP");
+    }
 }

@@ -1,5 +1,5 @@
 //! DNS records for services, pods and nodes: the Kubernetes DNS specification 1.1.0, plus
-//! `<node>.node`.
+//! `<node>.node`, bare node names, and SRV records for the bare name of a headless Service.
 //!
 //! Invariant: a zone is immutable and is replaced atomically. It contains all ancestors of each
 //! name, so an empty non-terminal never gets NXDOMAIN (RFC 8020).
@@ -12,7 +12,7 @@ use hickory_proto::rr::{
 };
 use quorate_objects::endpoints::{Endpoint, Protocol, ServiceAddress, ServiceEndpoints};
 
-use crate::config::Settings;
+use crate::{config::Settings, hosts::HostTable};
 
 /// TTL of service records, in seconds.
 pub const SERVICE_TTL: u32 = 30;
@@ -41,6 +41,8 @@ pub struct Zone {
     settings: Arc<Settings>,
     serial: u32,
     names: HashMap<LowerName, Vec<DnsRecord>>,
+    /// The nodes by their bare names, which are outside the cluster domain.
+    pub(crate) nodes: HostTable,
 }
 
 /// One resource record, stored under its owner name.
@@ -61,7 +63,8 @@ impl Zone {
     /// come from a newer version.
     #[must_use]
     pub fn build(settings: &Arc<Settings>, sources: &Sources<'_>, revision: u64) -> Self {
-        let mut zone = Self { settings: Arc::clone(settings), serial: revision as u32, names: HashMap::new() };
+        let nodes = HostTable::new(sources.nodes.iter().map(|(name, address)| (name.as_str(), (*address).into())));
+        let mut zone = Self { settings: Arc::clone(settings), serial: revision as u32, names: HashMap::new(), nodes };
         let server = RData::A(settings.server.into());
         zone.add(zone.name_server(), server, SERVICE_TTL, false);
         // The conversion fails only for a text of more than 255 bytes.
@@ -129,6 +132,12 @@ impl Zone {
                     let target = RData::SRV(SRV::new(0, 100, port.port, own.clone()));
                     self.add(port_name(&own, port.name.as_deref(), port.protocol), target, SERVICE_TTL, false);
                 }
+                // A StatefulSet's pods have names even if its Service is not headless.
+                for pod in service.pods.iter().filter(|pod| pod.ready || service.publish_not_ready) {
+                    if let Some(hostname) = &pod.hostname {
+                        self.add(subdomain(&own, hostname), RData::A(pod.address.into()), POD_TTL, false);
+                    }
+                }
             }
             ServiceAddress::Headless => self.add_headless(service, &own),
             ServiceAddress::Name(target) => {
@@ -157,6 +166,10 @@ impl Zone {
             let address = RData::A(endpoint.address.into());
             self.add(Some(own.clone()), address.clone(), POD_TTL, is_local);
             self.add(Some(pod.clone()), address, POD_TTL, is_local);
+            // Peer discovery needs only the targets, so a Service without ports lists them with port 0.
+            if service.ports.is_empty() {
+                self.add(Some(own.clone()), RData::SRV(SRV::new(0, 100, 0, pod.clone())), POD_TTL, is_local);
+            }
             self.add(reverse(endpoint.address), RData::PTR(PTR(pod)), POD_TTL, false);
         }
         for port in &service.ports {
@@ -164,6 +177,7 @@ impl Zone {
                 let Some(pod) = pod_name(own, &target.endpoint) else { continue };
                 let is_local = target.endpoint.node == self.settings.node;
                 let data = RData::SRV(SRV::new(0, 100, target.port, pod));
+                self.add(Some(own.clone()), data.clone(), POD_TTL, is_local);
                 self.add(port_name(own, port.name.as_deref(), port.protocol), data, POD_TTL, is_local);
             }
         }

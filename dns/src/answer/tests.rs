@@ -3,7 +3,7 @@ use std::{net::Ipv4Addr, sync::Arc};
 use hickory_proto::rr::RecordType::{self, A, AAAA, ANY, AXFR, CNAME, NS, PTR, SOA, SRV, TXT};
 use ipnet::Ipv4Net;
 use quorate_objects::endpoints::{
-    Endpoint, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress, ServiceEndpoints,
+    Endpoint, LoadBalancer, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress, ServiceEndpoints,
 };
 
 use super::*;
@@ -23,6 +23,7 @@ pub(crate) fn pod(node: &str, address: [u8; 4], ready: bool, hostname: Option<&s
         node: node.into(),
         ready,
         terminating: false,
+        serving: ready,
         hostname,
     }
 }
@@ -42,6 +43,7 @@ pub(crate) fn service(name: &str, address: ServiceAddress, pods: &[Endpoint]) ->
         name: name.into(),
         address,
         external_ips: Vec::new(),
+        load_balancer: LoadBalancer::default(),
         ports: vec![
             port(Some("http"), Protocol::Tcp, 80, 8080),
             port(Some("dns"), Protocol::Udp, 53, 5353),
@@ -186,6 +188,31 @@ fn serves_all_records_of_the_kubernetes_dns_spec() {
     cluster.local. NS: NoError ns.dns.cluster.local.(30) + 10.213.0.10(30)
     cluster.local. A: NoError / cluster.local. SOA
     ");
+}
+
+#[test]
+fn bare_headless_name_has_srv_records() {
+    let pods = [pod("n2", [10, 214, 2, 8], true, Some("db-0")), pod("n2", [10, 214, 2, 9], false, Some("db-1"))];
+    let mut services = ["db", "portless"].map(|name| service(name, ServiceAddress::Headless, &pods));
+    services[0].ports.truncate(1);
+    services[1].ports.clear();
+    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    for (name, port) in [("db.shop.svc.cluster.local.", 8080), ("portless.shop.svc.cluster.local.", 0)] {
+        let expected = format!("{name} SRV: NoError 0 100 {port} db-0.{name}(5) + 10.214.2.8(5)\n");
+        assert_eq!(table(&zone, &[(name, SRV)]), expected);
+    }
+}
+
+#[test]
+fn ready_stateful_pod_has_a_name_behind_a_cluster_ip() {
+    let pods = [pod("n2", [10, 214, 2, 8], true, Some("db-0")), pod("n2", [10, 214, 2, 9], false, Some("db-1"))];
+    let services = [service("db", ServiceAddress::Cluster([10, 213, 0, 20].into()), &pods)];
+    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    let queries = [("db.shop.svc.", A), ("db-0.db.shop.svc.", A), ("db-1.db.shop.svc.cluster.local.", A)];
+    let expected = "db.shop.svc. A: NoError 10.213.0.20(30)\n\
+                    db-0.db.shop.svc. A: NoError 10.214.2.8(5)\n\
+                    db-1.db.shop.svc.cluster.local. A: NXDomain / cluster.local. SOA\n";
+    assert_eq!(table(&zone, &queries), expected);
 }
 
 #[test]

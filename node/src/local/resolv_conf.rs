@@ -1,13 +1,13 @@
-//! Tracks the host's upstream DNS servers in `resolv.conf`, which also serve the pods' external
-//! queries.
+//! Tracks the host's upstream DNS servers in `resolv.conf` and its entries in `hosts`, which also
+//! serve the pods' external queries.
 //!
-//! The network manager writes the file when the network comes up and whenever it changes. Without
-//! polling, a daemon that started earlier would have no upstream servers, and one that moved would
-//! query the old ones forever.
+//! The network manager writes `resolv.conf` when the network comes up and whenever it changes.
+//! Without polling, a daemon that started earlier would have no upstream servers, and one that moved
+//! would query the old ones forever.
 //!
-//! Invariant: if the file lists no servers, the previous ones stay in use.
+//! Invariant: if `resolv.conf` lists no servers, the previous ones stay in use.
 
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::{io, net::SocketAddr, path::Path, time::Duration};
 
 use quorate_dns::Responder;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +17,7 @@ use crate::{peer::local_addresses, task::Periodic};
 /// Path of resolv.conf(5).
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// Interval between reads of the file.
+/// Interval between reads of the files.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the nameservers that the file currently lists.
@@ -26,11 +26,28 @@ pub(crate) fn read_nameservers(file: &Path) -> Vec<SocketAddr> {
     local_addresses::resolvers(&std::fs::read_to_string(file).unwrap_or_default())
 }
 
-/// Polls `file` and updates the DNS forwarder when the nameservers differ from `current`. Runs
-/// until `shutdown` is cancelled.
+/// Passes the hosts file to the DNS server if its contents differ from `current`. The previous
+/// entries stay in use if the file exists but cannot be read.
+fn sync_hosts(file: &Path, current: &mut Vec<u8>, names: &Responder) {
+    let contents = match std::fs::read(file) {
+        Ok(contents) => contents,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return tracing::debug!(file = %file.display(), %error, "failed to read the hosts file"),
+    };
+    if contents != *current {
+        names.set_hosts_file(&String::from_utf8_lossy(&contents));
+        *current = contents;
+    }
+}
+
+/// Polls `file` and updates the DNS forwarder when the nameservers differ from `current`. Also
+/// polls `hosts` in the same directory. Runs until `shutdown` is cancelled.
 pub(crate) async fn run(file: &Path, mut current: Vec<SocketAddr>, names: Responder, shutdown: CancellationToken) {
+    let (hosts_file, mut hosts) = (file.with_file_name("hosts"), Vec::new());
+    sync_hosts(&hosts_file, &mut hosts, &names);
     let mut passes = Periodic::delayed(POLL_INTERVAL, &shutdown);
     while passes.next_pass().await {
+        sync_hosts(&hosts_file, &mut hosts, &names);
         let now = read_nameservers(file);
         if now.is_empty() || now == current {
             continue;
@@ -59,8 +76,15 @@ mod tests {
         response[3] & 0x80 != 0
     }
 
+    /// Returns whether the name `nas` resolves to 10.0.0.5.
+    async fn resolves_nas(names: &Responder) -> bool {
+        let query = [&[0_u8, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 3][..], b"nas\0", &[0, 1, 0, 1]].concat();
+        let response = names.handle_message(&query, Transport::Tcp, ([127, 0, 0, 1], 9).into()).await.unwrap();
+        response.ends_with(&[10, 0, 0, 5])
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn forwarding_starts_once_nameservers_appear() {
+    async fn responder_follows_resolv_conf_and_hosts() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("resolv.conf");
         let range = |text: &str| text.parse().unwrap();
@@ -80,6 +104,11 @@ mod tests {
         let minute = Duration::from_secs(60);
         tokio::time::sleep(minute).await;
         assert!(!forwards(&names).await);
+        assert!(!resolves_nas(&names).await);
+
+        fs::write(directory.path().join("hosts"), b"# not UTF-8: \xff\n10.0.0.5 nas\n").unwrap();
+        tokio::time::sleep(minute).await;
+        assert!(resolves_nas(&names).await);
 
         fs::write(&file, "nameserver 192.168.1.1\n").unwrap();
         tokio::time::sleep(minute).await;

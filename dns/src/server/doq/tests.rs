@@ -1,4 +1,4 @@
-use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::op::{Edns, Message, ResponseCode};
 use tokio::io::{DuplexStream, duplex, split};
 
 use super::*;
@@ -39,6 +39,22 @@ async fn query_gets_one_response_and_fin() {
     let response = Message::from_vec(&bytes[2..]).unwrap();
     assert_eq!((response.metadata.id, response.metadata.response_code), (0, ResponseCode::NoError));
     assert_eq!(response.answers.len(), 1);
+}
+
+#[tokio::test]
+async fn responses_with_edns_are_padded_only_over_quic() {
+    let (responder, _guard) = start_with_zone(&[]);
+    let source = "10.214.1.5:4000".parse().unwrap();
+    for name in ["web.shop.svc.cluster.local.", "many.shop.svc.cluster.local.", "missing.cluster.local."] {
+        let mut query = build_query(name);
+        query.set_edns(Edns::new());
+        let query = query.to_vec().unwrap();
+        let plain = responder.handle_message(&query, Transport::Tcp, source).await.unwrap();
+        let padded = responder.handle_message(&query, Transport::Quic, source).await.unwrap();
+        assert_eq!(padded.len(), (plain.len() + 4).next_multiple_of(468), "{name}");
+        let [plain, padded] = [plain, padded].map(|bytes| Message::from_vec(&bytes).unwrap());
+        assert_eq!(padded.answers.len(), plain.answers.len());
+    }
 }
 
 #[tokio::test]
