@@ -13,7 +13,7 @@ use quorate_objects::{
 };
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
-use super::{node, pod, service, workload};
+use super::{network_policy, node, pod, service, workload};
 use crate::{
     commands::events,
     output::{escape_control_chars, object_name},
@@ -27,6 +27,10 @@ const MAX_WARNINGS: usize = 2;
 pub(super) struct ExplainContext {
     pub(super) objects: Snapshot,
     pub(super) now: Timestamp,
+    /// The pod that `--from` names.
+    pub(super) client: Option<Object>,
+    /// The cause of a failure to list NetworkPolicies.
+    pub(super) policy_error: Option<String>,
 }
 
 /// The output text, in which each cause is indented below its effect.
@@ -42,7 +46,7 @@ impl Explanation {
 
 impl ExplainContext {
     pub(super) fn new(now: Timestamp) -> Self {
-        Self { objects: Snapshot::default(), now }
+        Self { objects: Snapshot::default(), now, client: None, policy_error: None }
     }
 
     /// Adds an object. One without a valid store key comes from a newer version and is skipped,
@@ -63,6 +67,10 @@ impl ExplainContext {
             Some(kind) if kind == &NODES => node::explain(self, object, 0, &mut explanation),
             Some(kind) if kind == &SERVICES => service::explain(self, object, &mut explanation),
             _ => workload::explain(self, object, 0, &mut explanation),
+        }
+        match (&self.client, &self.policy_error) {
+            (Some(_), Some(cause)) => explanation.line(1, &format!("failed to list NetworkPolicies: {cause}")),
+            (client, _) => network_policy::explain(&self.objects, object, client.as_ref(), &mut explanation),
         }
         explanation.0
     }

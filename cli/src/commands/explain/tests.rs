@@ -5,13 +5,17 @@ use serde_json::{Value, json};
 
 use super::context::ExplainContext;
 
-fn explain_object(about: &Value, others: &[Value]) -> String {
+fn context_with(about: &Value, others: &[Value]) -> ExplainContext {
     let mut context = ExplainContext::new("2027-01-01T12:00:00Z".parse().unwrap());
     for value in others.iter().chain([about]) {
         let object = Object::from_value(value.clone()).unwrap();
         context.add(Kind::from_type_meta(object.api_version(), object.kind()).unwrap(), &object);
     }
-    context.explain(&Object::from_value(about.clone()).unwrap())
+    context
+}
+
+fn explain_object(about: &Value, others: &[Value]) -> String {
+    context_with(about, others).explain(&Object::from_value(about.clone()).unwrap())
 }
 
 fn owned(mut object: Value, kind: &str, owner: &str) -> Value {
@@ -225,4 +229,84 @@ fn node_shows_why_it_is_unschedulable() {
     away["spec"] = json!({"unschedulable": true, "taints": [
         {"key": "disk", "value": "slow", "effect": "NoSchedule"}, {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute"}]});
     insta::assert_snapshot!(explain_object(&away, &[]));
+}
+
+fn policy(name: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": name, "namespace": "default"}, "spec": spec})
+}
+
+/// Returns a policy that lets the pod `client` connect to port 8080 of the pods with `labels`.
+fn allow_http(labels: &Value) -> Value {
+    let rule = json!({"from": [{"podSelector": {"matchLabels": {"app": "client"}}}], "ports": [{"port": 8080}]});
+    policy("http", &json!({"podSelector": {"matchLabels": labels}, "policyTypes": ["Ingress"], "ingress": [rule]}))
+}
+
+fn client() -> Value {
+    let mut client = pod("client", Some("n1"), &json!({"phase": "Running", "podIP": "10.214.1.9"}));
+    client["metadata"]["labels"]["app"] = json!("client");
+    client
+}
+
+/// Returns the lines that `--from` adds.
+fn explain_connection(about: &Value, client: &Value, others: &[Value]) -> Vec<String> {
+    let mut context = context_with(about, &[others, std::slice::from_ref(client)].concat());
+    context.client = Some(Object::from_value(client.clone()).unwrap());
+    let explanation = context.explain(&Object::from_value(about.clone()).unwrap());
+    explanation.lines().filter_map(|line| line.strip_prefix("  from pod default/client")).map(str::to_owned).collect()
+}
+
+#[test]
+fn service_connection_is_checked_on_each_target_port() {
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "default"},
+        "spec": {"clusterIP": "10.213.0.9", "selector": {"app": "web"},
+            "ports": [{"name": "http", "port": 80, "targetPort": 8080}, {"name": "metrics", "port": 90}]}});
+    let mut canary = pod("web-2", Some("n1"), &ready());
+    canary["metadata"]["labels"]["track"] = json!("canary");
+    canary["status"]["podIP"] = json!("10.214.1.6");
+    let others = [pod("web-1", Some("n1"), &ready()), canary, allow_http(&json!({"track": "canary"}))];
+    let expected = [
+        " to port 80/TCP: allowed",
+        " to port 90/TCP: allowed for 1 of 2 pods",
+        " to port 90/TCP: blocked on ingress by NetworkPolicy default/http for 1 of 2 pods",
+    ];
+    assert_eq!(explain_connection(&service, &client(), &others), expected);
+}
+
+#[test]
+fn pod_connection_is_checked_on_declared_or_policy_ports() {
+    let mut web = pod("web", Some("n1"), &ready());
+    let http = [allow_http(&json!({"app": "web"}))];
+    let deny = ["a", "b"].map(|name| policy(name, &json!({"podSelector": {}, "policyTypes": ["Egress"]})));
+    assert_eq!(explain_connection(&web, &client(), &[]), [" to any port: allowed"]);
+    assert_eq!(explain_connection(&web, &client(), &http), [" to port 8080/TCP: allowed"]);
+    let blocked = " to any port: blocked on egress by NetworkPolicies default/a, default/b";
+    assert_eq!(explain_connection(&web, &client(), &deny), [blocked]);
+
+    web["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "protocol": "UDP"}]);
+    let blocked = " to port 8080/UDP: blocked on ingress by NetworkPolicy default/http";
+    assert_eq!(explain_connection(&web, &client(), &http), [blocked]);
+    let mut on_host = client();
+    on_host["spec"]["hostNetwork"] = json!(true);
+    assert_eq!(explain_connection(&web, &on_host, &http), [" to port 8080/UDP: allowed"]);
+    assert_eq!(explain_connection(&web, &pod("client", None, &json!({})), &http), [": it has no address"]);
+}
+
+#[test]
+fn isolated_pod_names_its_policies_in_one_line() {
+    let others = [node("n1", "True", ""), allow_http(&json!({"app": "web"}))];
+    let expected = "pod/web is running on n1 and is ready\n  \
+        isolated on ingress by NetworkPolicy default/http; see: quorate explain why pod/web --from POD\n";
+    assert_eq!(explain_object(&pod("web", Some("n1"), &ready()), &others), expected);
+}
+
+#[test]
+fn policy_list_failure_is_reported_only_with_a_client() {
+    let web = pod("web", Some("n1"), &ready());
+    let mut context = context_with(&web, &[node("n1", "True", "")]);
+    context.policy_error = Some("unknown kind".into());
+    let web = Object::from_value(web).unwrap();
+    assert_eq!(context.explain(&web).lines().count(), 1);
+    context.client = Some(Object::from_value(client()).unwrap());
+    assert!(context.explain(&web).ends_with("ready\n  failed to list NetworkPolicies: unknown kind\n"));
 }

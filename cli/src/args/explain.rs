@@ -1,0 +1,56 @@
+//! Arguments of `quorate explain`.
+
+use clap::{Args, Subcommand};
+
+#[derive(Debug, Args)]
+#[command(subcommand_negates_reqs = true)]
+pub(crate) struct Explain {
+    #[command(subcommand)]
+    pub(crate) story: Option<ExplainCommand>,
+    /// Kind or field to document: pods; deploy.spec.strategy
+    #[arg(value_name = "FIELD", required = true)]
+    pub(crate) field: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ExplainCommand {
+    /// Explain why an object is waiting, restarting or unreachable, down to the root cause
+    Why {
+        /// Object to diagnose: pod web-1; deploy/web; svc/web; node/n1
+        #[arg(required = true, value_name = "WHAT")]
+        what: Vec<String>,
+        /// Check whether NetworkPolicies allow this pod to connect to the Service or pod
+        #[arg(long, value_name = "[NAMESPACE/]POD", value_parser = client_pod)]
+        from: Option<ClientPod>,
+    },
+}
+
+/// The pod that opens a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ClientPod {
+    /// `None` selects the effective namespace.
+    pub(crate) namespace: Option<String>,
+    pub(crate) name: String,
+}
+
+fn client_pod(text: &str) -> Result<ClientPod, String> {
+    let (namespace, name) = text.split_once('/').map_or((None, text), |(namespace, name)| (Some(namespace), name));
+    if namespace == Some("") || name.is_empty() || name.contains('/') {
+        return Err(format!("invalid pod `{text}`: expected POD or NAMESPACE/POD"));
+    }
+    Ok(ClientPod { namespace: namespace.map(str::to_owned), name: name.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_pod_has_an_optional_namespace() {
+        assert_eq!(client_pod("web"), Ok(ClientPod { namespace: None, name: "web".into() }));
+        assert_eq!(client_pod("shop/web"), Ok(ClientPod { namespace: Some("shop".into()), name: "web".into() }));
+        for invalid in ["", "/web", "shop/", "shop/pod/web"] {
+            assert!(client_pod(invalid).is_err(), "{invalid}");
+        }
+    }
+}
