@@ -6,16 +6,52 @@ use std::{env, fs, path::Path, sync::LazyLock};
 
 use libfuzzer_sys::fuzz_target;
 use quorate_apiserver::fuzz as api;
-use quorate_objects::fuzz as readers;
+use quorate_objects::{
+    fuzz as readers, ingress,
+    network_settings::{NetworkSettings, parse_hosts_file},
+    object::Object,
+};
 use quorate_raft::testing::fuzz::{TARGETS, Target};
+use serde_json::{Map, json};
 
 /// The targets for the files that users write.
-static READER_TARGETS: [Target; 4] = [
+static READER_TARGETS: [Target; 5] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "cel", run: api::run_expression, seeds: api::expression_seeds },
     Target { name: "schemas", run: api::check_schema, seeds: api::schema_seeds },
+    Target { name: "network", run: parse_network_settings, seeds: network_seeds },
 ];
+
+/// Parses `KEY=VALUE` entries, separated by `;`, as network settings and as Ingress annotations. Also
+/// parses the whole input as a hosts file.
+fn parse_network_settings(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let entries = text.split(';').filter_map(|entry| entry.split_once('='));
+    let entries: Map<_, _> = entries.map(|(key, value)| (key.to_owned(), value.into())).collect();
+    let metadata = json!({"name": "fuzz", "namespace": "default", "annotations": entries});
+    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": entries});
+    let object = Object::from_value(object).expect("the object must be well formed");
+    let (settings, _) = NetworkSettings::parse(&object);
+    assert!(settings.address_pool.iter().all(|range| !range.is_empty()), "{settings:?}");
+    for (name, _) in settings.dns_hosts.iter().chain(&parse_hosts_file(&text)) {
+        assert!(name.len() <= 253 && name.split('.').all(|label| (1..=63).contains(&label.len())), "{name}");
+    }
+    if let Err((key, _)) = ingress::Options::parse(&object) {
+        assert!(entries.contains_key(&key), "the error must name an annotation, not {key}");
+    }
+}
+
+fn network_seeds() -> Vec<Vec<u8>> {
+    let settings = "address-pool=10.0.0.5, 10.0.0.7-10.0.0.9 10.0.2.0/24;cluster-address=10.0.0.4;\
+        dns-hosts=10.0.0.5 nas nas.example.\nfd00::5 nas # IPv6;dns-stub-domains=corp.example 10.0.0.53;\
+        dns-over-quic-clients=10.0.0.0/8;ingress-http-port=8080;acme-directory=https://ca.example";
+    let annotations = "proxy-body-size=8m proxy-read-timeout=60s ssl-redirect=false backend-protocol=GRPC \
+        auth-type=basic auth-secret=default/users allowlist-source-range=10.0.0.0/8,fd00::1 rewrite-target=/$1";
+    let annotations = annotations.split(' ').map(|entry| format!(";nginx.ingress.kubernetes.io/{entry}"));
+    let annotations = "quorate.dev/tls=acme".to_owned() + &annotations.collect::<String>();
+    vec![settings.into(), annotations.into(), "127.0.0.1 localhost\n10.0.0.5\tnas # storage\n".into()]
+}
 
 static SELECTED_TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = env::var("TARGET").unwrap_or_default();
