@@ -1,0 +1,78 @@
+//! The certificates that Ingresses request with the annotation `quorate.dev/tls`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::BASE64;
+use quorate_objects::{
+    ingress::{Issuer, Options, builtin_ingresses, tls_entries},
+    kinds::INGRESSES,
+    object::Object,
+    snapshot::Snapshot,
+};
+use quorate_proto::kv::key::Key;
+
+use crate::hosts::HostOwners;
+
+/// A requested certificate. Ingresses that name the same Secret share one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateRequest {
+    /// The namespace of the Secret.
+    pub namespace: String,
+    /// The name of the Secret.
+    pub secret: String,
+    /// The hosts to certify.
+    pub hosts: BTreeSet<String>,
+    /// The keys of the requesting Ingresses.
+    pub ingresses: Vec<Key>,
+}
+
+/// Returns the certificates that are requested from `issuer`. Also returns the Ingresses that
+/// cannot have all of theirs, each with the reason.
+#[must_use]
+pub fn requests(snapshot: &Snapshot, issuer: Issuer) -> (Vec<CertificateRequest>, BTreeMap<Key, String>) {
+    let ingresses = builtin_ingresses(snapshot);
+    let owners = HostOwners::new(&ingresses);
+    let (mut by_secret, mut refused) = (BTreeMap::new(), BTreeMap::new());
+    for ingress in ingresses {
+        let Some(wanted) = Options::parse(ingress).ok().and_then(|options| options.issuer) else { continue };
+        let (Some(namespace), Ok(key)) = (ingress.namespace(), INGRESSES.key(ingress.namespace(), ingress.name()))
+        else {
+            continue;
+        };
+        let mut refuse = |subject: &str, reason: &str| {
+            if wanted == issuer {
+                refused.insert(key.clone(), format!("cannot issue a certificate for {subject}: {reason}"));
+            }
+        };
+        for entry in tls_entries(ingress, Some(wanted)) {
+            let Some(secret) = entry.secret else { continue };
+            let (first, request) = by_secret.entry((namespace, secret.clone())).or_insert_with(|| {
+                let namespace = namespace.to_owned();
+                (wanted, CertificateRequest { namespace, secret, hosts: BTreeSet::new(), ingresses: Vec::new() })
+            });
+            request.ingresses.push(key.clone());
+            if entry.hosts.is_empty() {
+                refuse("this Ingress", "it names no host; set `host` in its rules");
+            }
+            for host in entry.hosts {
+                if *first != wanted {
+                    refuse(&host, "an older Ingress uses the Secret with another issuer; choose another `secretName`");
+                } else if !owners.may_certify(ingress, &host) {
+                    refuse(&host, "an older Ingress in another namespace uses the host; choose another host");
+                } else if wanted == Issuer::Acme && host.starts_with('*') {
+                    refuse(&host, "HTTP-01 cannot validate a wildcard; list the hosts, or supply a Secret");
+                } else {
+                    request.hosts.insert(host);
+                }
+            }
+        }
+    }
+    let requests = by_secret.into_values().filter(|(first, request)| *first == issuer && !request.hosts.is_empty());
+    (requests.map(|(_, request)| request).collect(), refused)
+}
+
+/// Returns the decoded value of a key of a Secret.
+#[must_use]
+pub fn secret_value(secret: &Object, key: &str) -> Option<Vec<u8>> {
+    BASE64.decode(secret.text(&["data", key])?.as_bytes()).ok()
+}

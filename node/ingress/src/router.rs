@@ -1,0 +1,120 @@
+//! Incremental updates of the routing table, of its endpoints and of the ports to listen on.
+//!
+//! A pod change updates only the endpoints. The table is rebuilt only if an object that it was
+//! built from has changed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
+
+use quorate_objects::{
+    endpoints::{
+        Endpoints, PodPort, Protocol, ServiceAddress, ServiceEndpoints, host_ports, load_balancer_port_owners,
+    },
+    ingress::is_builtin,
+    kinds::INGRESSES,
+    network_settings::NetworkSettings,
+    snapshot::{DependencyTracker, Snapshot},
+};
+
+use crate::{
+    table::{BackendKey, Table},
+    tls::Tls,
+    upstream::Address,
+};
+
+/// A port to listen on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Port {
+    pub number: u16,
+    pub is_tls: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    Table,
+    Ports,
+}
+
+type Services<'a> = BTreeMap<(&'a str, &'a str), &'a ServiceEndpoints>;
+
+/// The state that is derived from the latest snapshot.
+#[derive(Default)]
+pub(crate) struct Router {
+    pub table: Arc<Table>,
+    pub ports: BTreeSet<Port>,
+    tracker: DependencyTracker<Task>,
+    is_initialized: bool,
+    endpoints: Endpoints,
+    services: Arc<[ServiceEndpoints]>,
+}
+
+impl Router {
+    /// Updates to a newer snapshot.
+    pub(crate) fn update(&mut self, snapshot: &Snapshot, node: &str, tls: &dyn Tls) {
+        let mut outdated = self.tracker.advance(snapshot, |_| {});
+        if !mem::replace(&mut self.is_initialized, true) {
+            outdated.extend([Task::Table, Task::Ports]);
+        }
+        if outdated.contains(&Task::Ports) {
+            self.ports = self.tracker.run(&Task::Ports, |snapshot| ports(snapshot, node));
+        }
+        let is_rebuilt = outdated.contains(&Task::Table);
+        if is_rebuilt {
+            let table = self.tracker.run(&Task::Table, |snapshot| Table::build(snapshot, &self.table, tls));
+            for (ingress, because) in table.problems.difference(&self.table.problems) {
+                tracing::warn!(ingress, because, "an Ingress cannot be served as specified");
+            }
+            self.table = Arc::new(table);
+        }
+        if self.table.backends.is_empty() {
+            (self.endpoints, self.services) = Default::default();
+            return;
+        }
+        let previous = mem::replace(&mut self.services, self.endpoints.apply_changes(snapshot));
+        if is_rebuilt || !Arc::ptr_eq(&previous, &self.services) {
+            let services = self.services.iter().map(|service| ((&*service.namespace, &*service.name), service));
+            let services = services.collect();
+            for (key, backend) in &self.table.backends {
+                backend.set_addresses(addresses(key, &services).unwrap_or_default());
+            }
+        }
+    }
+}
+
+/// Returns the configured ports that no `LoadBalancer` Service or `hostPort` claims on this node.
+fn ports(snapshot: &Snapshot, node: &str) -> BTreeSet<Port> {
+    if !snapshot.list(&INGRESSES).any(|ingress| is_builtin(&ingress.object, snapshot)) {
+        return BTreeSet::new();
+    }
+    let mut claimed: BTreeSet<_> = load_balancer_port_owners(snapshot).into_keys().collect();
+    claimed.extend(host_ports(snapshot, node).iter().map(|port| (port.protocol, port.port)));
+    let settings = NetworkSettings::read(snapshot);
+    let ports = [(settings.ingress_http_port, false), (settings.ingress_https_port, true)].into_iter();
+    let free = ports.filter(|(number, _)| !claimed.contains(&(Protocol::Tcp, *number)));
+    free.map(|(number, is_tls)| Port { number, is_tls }).collect()
+}
+
+/// Returns the ready endpoints of a backend, or else the terminating ones that still serve.
+fn addresses(key: &BackendKey, services: &Services<'_>) -> Option<Vec<Address>> {
+    let mut service = *services.get(&(&*key.namespace, &*key.service))?;
+    // The host's resolver does not know cluster names, so an alias of a Service is resolved here.
+    if let ServiceAddress::Name(name) = &service.address
+        && let [name, namespace, "svc", ..] = name.split('.').collect::<Vec<_>>()[..]
+        && let Some(aliased) = services.get(&(namespace, name))
+    {
+        service = aliased;
+    }
+    let mut ports = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+    let port = ports.find(|port| key.port_number.map_or(port.name == key.port_name, |number| port.port == number));
+    if let ServiceAddress::Name(name) = &service.address {
+        let number = key.port_number.or(port.map(|port| port.port))?;
+        return Some(vec![Address::External(name.trim_end_matches('.').to_owned(), number)]);
+    }
+    let endpoints = &port?.endpoints;
+    let has_ready = endpoints.iter().any(|pod| pod.endpoint.ready);
+    let is_used = |pod: &&PodPort| if has_ready { pod.endpoint.ready } else { pod.endpoint.serving };
+    Some(endpoints.iter().filter(is_used).map(|pod| Address::Pod((pod.endpoint.address, pod.port).into())).collect())
+}

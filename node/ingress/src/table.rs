@@ -1,0 +1,262 @@
+//! The routing table, which is derived from the Ingresses and their Secrets without I/O.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    ptr,
+    sync::Arc,
+};
+
+use quorate_objects::{
+    ingress::{BackendProtocol, Issuer, Options, builtin_ingresses, tls_entries},
+    kinds::SECRETS,
+    network_settings::{self, NetworkSettings},
+    object::Object,
+    snapshot::Snapshot,
+};
+use quorate_proto::kv::{key::Key, txn::Revision};
+use serde_json::Value;
+
+use crate::{
+    acme,
+    basic_auth::Users,
+    certificates::secret_value,
+    hosts::{HostOwners, wildcard},
+    path,
+    route::{Matcher, Policy, Route},
+    tls::{Certificate, Tls},
+    upstream::Backend,
+};
+
+const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
+
+/// The port of a Service that a backend refers to, and its protocol.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BackendKey {
+    pub namespace: String,
+    pub service: String,
+    pub port_number: Option<u16>,
+    pub port_name: Option<String>,
+    tls: bool,
+    http2: bool,
+}
+
+/// The routes and the certificate of a host or a wildcard.
+#[derive(Default)]
+struct Site {
+    /// Ordered by precedence, and then oldest Ingress first.
+    routes: Vec<Route>,
+    certificate: Option<Certificate>,
+    has_tls: bool,
+    uses_acme: bool,
+}
+
+/// A path that backends may interpret as belonging to another route.
+pub(crate) struct AmbiguousPath;
+
+/// The routes and certificates of all hosts.
+#[derive(Default)]
+pub(crate) struct Table {
+    /// The empty host has the rules without a host.
+    sites: BTreeMap<String, Site>,
+    thumbprint: Option<String>,
+    /// The parsed Secrets, which the next table reuses.
+    certificates: BTreeMap<(Key, Revision), Certificate>,
+    pub backends: BTreeMap<BackendKey, Arc<Backend>>,
+    pub settings: NetworkSettings,
+    /// The invalid parts of the Ingresses, each with the Ingress's name.
+    pub problems: BTreeSet<(String, String)>,
+}
+
+impl Table {
+    /// Builds a table. It shares unchanged backends and certificates with the `previous` one.
+    pub(crate) fn build(snapshot: &Snapshot, previous: &Self, tls: &dyn Tls) -> Self {
+        let account = snapshot.find(&SECRETS, Some(network_settings::NAMESPACE), acme::ACCOUNT_SECRET);
+        let thumbprint = account.and_then(|account| secret_value(&account.object, acme::THUMBPRINT));
+        let thumbprint = thumbprint.and_then(|thumbprint| String::from_utf8(thumbprint).ok());
+        let table = Self { thumbprint, settings: NetworkSettings::read(snapshot), ..Self::default() };
+        let ingresses = builtin_ingresses(snapshot);
+        let mut builder = Builder { table, snapshot, previous, tls, owners: HostOwners::new(&ingresses) };
+        for ingress in ingresses {
+            let options = Options::parse(ingress);
+            builder.add_certificates(ingress, options.as_ref().ok().and_then(|options| options.issuer));
+            let options = options.map_err(|(key, error)| format!("its annotation {key} {error}"));
+            let policy = options.and_then(|options| builder.policy(ingress, options));
+            let policy = policy.map_err(|error| builder.report(ingress, error)).ok();
+            builder.add_routes(ingress, policy.as_ref());
+        }
+        builder.finish()
+    }
+
+    /// Returns the route of a normalized path.
+    pub(crate) fn route(&self, host: &str, path: &str) -> Result<Option<&Route>, AmbiguousPath> {
+        let routes = || self.sites_of(host).chain(self.sites.get("")).flat_map(|site| &site.routes);
+        let find = |path: &str| routes().find(|route| route.matcher.matches(path));
+        let (route, lenient) = (find(path), path::lenient(path).ok_or(AmbiguousPath)?);
+        let is_ambiguous = lenient != path && find(&lenient).map(ptr::from_ref) != route.map(ptr::from_ref);
+        if is_ambiguous && routes().any(Route::is_restricted) { Err(AmbiguousPath) } else { Ok(route) }
+    }
+
+    /// Returns the certificate for a server name.
+    pub(crate) fn certificate(&self, host: &str) -> Option<Certificate> {
+        self.sites_of(host).next()?.certificate.clone()
+    }
+
+    /// Returns whether a TLS entry covers a host.
+    pub(crate) fn has_tls(&self, host: &str) -> bool {
+        self.sites_of(host).next().is_some_and(|site| site.has_tls)
+    }
+
+    /// Returns the response to an HTTP-01 challenge, if the request is one.
+    pub(crate) fn challenge_response(&self, host: &str, path: &str) -> Option<String> {
+        let token = path.strip_prefix(CHALLENGE_PREFIX).filter(|token| !token.is_empty())?;
+        let is_base64url = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        let thumbprint = self.thumbprint.as_ref()?;
+        (is_base64url && self.sites.get(host)?.uses_acme).then(|| format!("{token}.{thumbprint}"))
+    }
+
+    /// Returns the site of a host, and then that of its wildcard.
+    fn sites_of<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Site> {
+        let covering = std::iter::once(host).filter_map(|host| self.sites.get(&wildcard(host)?));
+        self.sites.get(host).into_iter().chain(covering)
+    }
+}
+
+struct Builder<'a> {
+    table: Table,
+    snapshot: &'a Snapshot,
+    previous: &'a Table,
+    tls: &'a dyn Tls,
+    owners: HostOwners<'a>,
+}
+
+impl Builder<'_> {
+    fn report(&mut self, ingress: &Object, problem: impl Display) {
+        self.table.problems.insert((qualified_name(ingress), problem.to_string()));
+    }
+
+    fn site(&mut self, host: &str) -> &mut Site {
+        self.table.sites.entry(host.to_owned()).or_default()
+    }
+
+    fn policy(&self, ingress: &Object, options: Options) -> Result<Arc<Policy>, String> {
+        let users = options.basic_auth.as_ref().map(|auth| {
+            let secret = self.snapshot.find(&SECRETS, ingress.namespace(), &auth.secret);
+            Users::parse(auth, secret.map(|secret| &secret.object)).map_err(|error| error.to_string())
+        });
+        Ok(Arc::new(Policy { users: users.transpose()?, options }))
+    }
+
+    fn add_routes(&mut self, ingress: &Object, policy: Option<&Arc<Policy>>) {
+        let name: Arc<str> = qualified_name(ingress).into();
+        let mut hosts = BTreeSet::from([""]);
+        for rule in ingress.items(&["spec", "rules"]) {
+            let host = rule["host"].as_str().unwrap_or_default();
+            hosts.insert(host);
+            for entry in rule["http"]["paths"].as_array().into_iter().flatten() {
+                let [path, path_type] = ["path", "pathType"].map(|field| entry[field].as_str().unwrap_or_default());
+                let parsed = policy.and_then(|policy| {
+                    let invalid = |error| format!("its path `{path}` is not a supported regular expression: {error}");
+                    let matcher = Matcher::new(path, path_type, &policy.options);
+                    let matcher = matcher.map_err(|error| self.report(ingress, invalid(error))).ok()?;
+                    Some((matcher, self.target(ingress, &entry["backend"], policy)))
+                });
+                let (matcher, target) = parsed.unwrap_or_else(|| (Matcher::literal_start(path), None));
+                let length = path.trim_end_matches('/').len();
+                self.site(host).routes.push(Route { ingress: Arc::clone(&name), matcher, length, target });
+            }
+        }
+        let Some(backend) = ingress.at(&["spec", "defaultBackend"]).filter(|backend| backend.is_object()) else {
+            return;
+        };
+        let target = policy.and_then(|policy| self.target(ingress, backend, policy));
+        for host in hosts {
+            let (ingress, target) = (Arc::clone(&name), target.clone());
+            self.site(host).routes.push(Route { ingress, matcher: Matcher::Default, length: 0, target });
+        }
+    }
+
+    fn target(
+        &mut self,
+        ingress: &Object,
+        backend: &Value,
+        policy: &Arc<Policy>,
+    ) -> Option<(Arc<Policy>, Arc<Backend>)> {
+        let Some(service) = backend["service"]["name"].as_str() else {
+            self.report(ingress, "it has a `resource` backend, which is not supported; use a Service");
+            return None;
+        };
+        let (port, protocol) = (&backend["service"]["port"], policy.options.backend_protocol);
+        let BackendProtocol { tls, http2 } = protocol;
+        let key = BackendKey {
+            namespace: ingress.namespace()?.to_owned(),
+            service: service.to_owned(),
+            port_number: port["number"].as_u64().and_then(|number| number.try_into().ok()).filter(|port| *port > 0),
+            port_name: port["name"].as_str().filter(|name| !name.is_empty()).map(str::to_owned),
+            tls,
+            http2,
+        };
+        let backend = self.table.backends.entry(key).or_insert_with_key(|key| {
+            self.previous.backends.get(key).cloned().unwrap_or_else(|| Arc::new(Backend::new(protocol)))
+        });
+        Some((Arc::clone(policy), Arc::clone(backend)))
+    }
+
+    fn add_certificates(&mut self, ingress: &Object, issuer: Option<Issuer>) {
+        for entry in tls_entries(ingress, issuer) {
+            let certificate = entry.secret.and_then(|name| self.certificate(ingress, &name, issuer.is_some()));
+            for host in entry.hosts {
+                if !self.owners.owns(ingress, &host) {
+                    self.report(
+                        ingress,
+                        format!("its TLS entry for {host} is ignored: another namespace owns the host"),
+                    );
+                    continue;
+                }
+                let site = self.site(&host);
+                site.has_tls = true;
+                site.uses_acme |= issuer == Some(Issuer::Acme);
+                site.certificate = site.certificate.take().or_else(|| certificate.clone());
+            }
+        }
+    }
+
+    fn certificate(&mut self, ingress: &Object, name: &str, is_automatic: bool) -> Option<Certificate> {
+        let Some(secret) = self.snapshot.find(&SECRETS, ingress.namespace(), name) else {
+            if !is_automatic {
+                self.report(ingress, format!("its TLS Secret {name} does not exist"));
+            }
+            return None;
+        };
+        let version = (secret.key.clone(), secret.modified);
+        let cached = self.table.certificates.get(&version).or_else(|| self.previous.certificates.get(&version));
+        let loaded = cached.cloned().map(Ok).unwrap_or_else(|| {
+            let [chain, key] = ["tls.crt", "tls.key"].map(|key| secret_value(&secret.object, key).unwrap_or_default());
+            self.tls.load(&chain, &key)
+        });
+        let loaded = loaded.map_err(|error| self.report(ingress, format!("its TLS Secret {name} is invalid: {error}")));
+        loaded.ok().inspect(|certificate| _ = self.table.certificates.insert(version, Arc::clone(certificate)))
+    }
+
+    /// Orders the routes, and lets hosts without a certificate inherit that of their wildcard.
+    fn finish(mut self) -> Table {
+        let sites = &mut self.table.sites;
+        let inherited = |host: &String| {
+            let outer = sites.get(&wildcard(host).filter(|outer| self.owners.may_cover(outer, host))?)?;
+            Some((outer.has_tls, outer.certificate.clone()))
+        };
+        let inherited: Vec<_> = sites.keys().map(inherited).collect();
+        for (site, inherited) in sites.values_mut().zip(inherited) {
+            let (has_tls, certificate) = inherited.unwrap_or_default();
+            site.has_tls |= has_tls;
+            site.certificate = site.certificate.take().or(certificate);
+            site.routes.sort_by_key(|route| Reverse(route.precedence()));
+        }
+        self.table
+    }
+}
+
+fn qualified_name(ingress: &Object) -> String {
+    format!("{}/{}", ingress.namespace().unwrap_or_default(), ingress.name())
+}

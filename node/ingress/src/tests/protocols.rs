@@ -1,0 +1,156 @@
+//! Tests of forwarding, upgrades, retries and limits.
+
+use std::collections::BTreeSet;
+
+use super::*;
+
+fn serve_all(fixture: &mut Fixture, annotations: &[(&str, &str)]) {
+    fixture.put(ingress("web", annotations, &[["", "Prefix", "/", "a"]]));
+}
+
+async fn read_head(stream: &mut TcpStream) -> String {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(timeout(DEADLINE, stream.read_u8()).await.unwrap().unwrap().into());
+    }
+    head
+}
+
+#[tokio::test]
+async fn forwarding_headers_replace_those_of_the_client() {
+    let mut fixture = Fixture::start().await;
+    fixture.add_backend("a").await;
+    serve_all(&mut fixture, &[]);
+    let sent = "X-Forwarded-For: client\r\nX_Real_IP: client\r\nForwarded: for=client\r\nX-Hop: client\r\n\
+        Connection: x-hop, x-forwarded-proto\r\nCookie: a=1\r\nCookie: b=2\r\n";
+    let response = fixture.get_with("shop.test", "/", sent).await;
+    assert!(!response.contains("client"), "{response}");
+    for expected in [
+        r#""x-forwarded-for": "127.0.0.1""#,
+        r#""x-forwarded-proto": "http""#,
+        r#""host": "shop.test""#,
+        r#""cookie": "a=1; b=2""#,
+    ] {
+        assert!(response.contains(expected), "{expected} in {response}");
+    }
+}
+
+#[tokio::test]
+async fn backend_connections_are_balanced_and_reused() {
+    let mut fixture = Fixture::start().await;
+    fixture.add_backend("a").await;
+    fixture.add_backend("a").await;
+    serve_all(&mut fixture, &[]);
+    let mut peers = BTreeSet::new();
+    for _ in 0..10 {
+        peers.insert(header(&fixture.get_with("shop.test", "/", "").await, "x-peer").unwrap().to_owned());
+    }
+    assert_eq!(peers.len(), 2);
+}
+
+#[tokio::test]
+async fn refused_connect_is_retried_on_another_endpoint() {
+    let mut fixture = Fixture::start().await;
+    // A bound socket that does not listen refuses connections, and keeps its port reserved.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    fixture.add_endpoint("a", closed.local_addr().unwrap().port());
+    fixture.add_backend("a").await;
+    serve_all(&mut fixture, &[]);
+    for _ in 0..4 {
+        let response = fixture.send("POST / HTTP/1.0\r\nContent-Length: 5\r\n\r\norder").await;
+        assert!(response.contains("b\"order\""), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn only_idempotent_requests_are_sent_twice() {
+    let (mut fixture, (listener, address)) = (Fixture::start().await, listen().await);
+    fixture.add_endpoint("a", address.port());
+    serve_all(&mut fixture, &[]);
+    // The backend closes every other connection without a response.
+    fixture.tasks.spawn(async move {
+        for responds in [false, true].into_iter().cycle() {
+            let mut stream = listener.accept().await.unwrap().0;
+            read_head(&mut stream).await;
+            if responds {
+                stream.write_all(b"HTTP/1.0 204 No Content\r\n\r\n").await.unwrap();
+            }
+        }
+    });
+    assert_eq!(status(&fixture.send("GET / HTTP/1.0\r\n\r\n").await), "204");
+    assert_eq!(status(&fixture.send("POST / HTTP/1.0\r\n\r\n").await), "502");
+}
+
+#[tokio::test]
+async fn websocket_is_tunnelled_in_both_directions() {
+    let (mut fixture, (listener, address)) = (Fixture::start().await, listen().await);
+    fixture.add_endpoint("a", address.port());
+    serve_all(&mut fixture, &[]);
+    let (mut client, upgrade) = (fixture.connect().await, "Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n");
+    client.write_all(format!("GET /chat HTTP/1.1\r\nHost: shop.test\r\n{upgrade}").as_bytes()).await.unwrap();
+    let mut backend = timeout(DEADLINE, listener.accept()).await.unwrap().unwrap().0;
+    assert_eq!(header(&read_head(&mut backend).await, "upgrade"), Some("websocket"));
+    backend.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}hello").as_bytes()).await.unwrap();
+    assert_eq!(status(&read_head(&mut client).await), "101");
+    client.write_all(b"goodbye").await.unwrap();
+    client.shutdown().await.unwrap();
+    assert_eq!(read_to_close(&mut backend).await, "goodbye");
+    drop(backend);
+    assert_eq!(read_to_close(&mut client).await, "hello");
+}
+
+#[tokio::test]
+async fn grpc_keeps_its_authority_and_trailers() {
+    let mut fixture = Fixture::start().await;
+    fixture.add_backend("a").await;
+    serve_all(&mut fixture, &[("backend-protocol", "GRPC")]);
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(fixture.connect().await));
+    let (mut sender, connection) = handshake.await.unwrap();
+    fixture.tasks.spawn(connection);
+    let request = Request::post("http://shop.test/shop.Cart/Add").header("te", "trailers");
+    let response = sender.send_request(request.body(Full::<Bytes>::from("item")).unwrap()).await.unwrap();
+    assert_eq!(response.headers()["x-served"], "a http://shop.test/shop.Cart/Add");
+    let body = response.into_body().collect().await.unwrap();
+    assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+    let echoed = String::from_utf8(body.to_bytes().into()).unwrap();
+    assert!(echoed.contains(r#""te": "trailers""#) && echoed.ends_with("b\"item\""), "{echoed}");
+}
+
+#[tokio::test]
+async fn oversized_bodies_and_headers_are_rejected() {
+    let mut fixture = Fixture::start().await;
+    fixture.add_backend("a").await;
+    serve_all(&mut fixture, &[("proxy-body-size", "4")]);
+    for (rest, expected) in [
+        ("Content-Length: 4\r\n\r\n1234", "200"),
+        ("Content-Length: 5\r\n\r\n12345", "413"),
+        ("Transfer-Encoding: chunked\r\n\r\n4\r\n1234\r\n0\r\n\r\n", "200"),
+        ("Transfer-Encoding: chunked\r\n\r\n5\r\n12345\r\n0\r\n\r\n", "413"),
+        (&format!("X-Large: {}", "x".repeat(66 << 10)), "431"),
+    ] {
+        let response = fixture.send(&format!("POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n{rest}")).await;
+        assert_eq!(status(&response), expected, "{rest:.40}");
+    }
+}
+
+#[tokio::test]
+async fn slow_clients_and_silent_backends_time_out() {
+    let (mut fixture, (_silent, address)) =
+        (Fixture::with_limits(64, Duration::from_millis(200)).await, listen().await);
+    fixture.add_endpoint("a", address.port());
+    serve_all(&mut fixture, &[("proxy-read-timeout", "1")]);
+    for incomplete in ["", "GET / HTTP/1.1\r\nHost"] {
+        assert_eq!(fixture.send(incomplete).await, "");
+    }
+    assert_eq!(fixture.get("shop.test", "/").await, "504", "a request in progress is not idle");
+}
+
+#[tokio::test]
+async fn one_client_gets_half_of_the_connections() {
+    let fixture = Fixture::with_limits(4, DEADLINE * 2).await;
+    let (mut first, _second) = (fixture.connect().await, fixture.connect().await);
+    assert_eq!(read_to_close(&mut fixture.connect().await).await, "");
+    first.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+    assert_eq!(status(&read_to_close(&mut first).await), "404");
+}
