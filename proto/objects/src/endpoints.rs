@@ -4,6 +4,7 @@
 //! Invariant: a pod is an endpoint if the Service selects it, it is bound to a node and it has an
 //! IP. `ready` determines whether it receives traffic, and a terminating pod is never ready.
 
+mod load_balancer;
 mod slices;
 
 use std::{
@@ -19,13 +20,19 @@ use k8s_openapi::{
 use quorate_proto::kv::key::Key;
 use serde_json::Value;
 
-pub use self::slices::{SERVICE_NAME, slices_of};
+pub use self::{
+    load_balancer::{
+        FloatingAddressError, LoadBalancer, floating_addresses, is_builtin_load_balancer,
+        is_excluded_from_load_balancers, load_balancer_port_owners, load_balancer_ports,
+    },
+    slices::{SERVICE_NAME, slices_of},
+};
 use crate::{
     accessors::{Container, ContainerPort},
     kinds::{PODS, SERVICES},
     meta::selector::Selector,
     object::Object,
-    snapshot::{DependencyTracker, Difference, Flag, Snapshot, Stored},
+    snapshot::{DependencyTracker, Difference, Snapshot, Stored},
 };
 
 /// A Service and its endpoints.
@@ -37,8 +44,10 @@ pub struct ServiceEndpoints {
     pub name: String,
     /// The Service's address.
     pub address: ServiceAddress,
-    /// The `externalIPs`. A node that has one of them serves the Service's ports on it.
+    /// The `externalIPs`, on which every node serves the Service's ports.
     pub external_ips: Vec<Ipv4Addr>,
+    /// The settings of a `LoadBalancer` Service.
+    pub load_balancer: LoadBalancer,
     /// The Service's ports, each with its endpoints.
     pub ports: Vec<PortEndpoints>,
     /// All selected pods, regardless of ports. A headless Service resolves to these.
@@ -58,8 +67,26 @@ pub struct Routing {
     pub internal_local: bool,
     /// Connections to a node IP use only that node's endpoints (`externalTrafficPolicy: Local`).
     pub external_local: bool,
-    /// A client's connections go to the same pod (`sessionAffinity: ClientIP`).
-    pub client_ip_affinity: bool,
+    /// The idle time, in seconds, for which a client's connections keep going to the same pod
+    /// (`sessionAffinity: ClientIP`).
+    pub affinity_seconds: Option<u32>,
+    /// The endpoints to prefer (`trafficDistribution`).
+    pub preference: Preference,
+}
+
+/// The default timeout of session affinity in seconds, as in Kubernetes.
+pub const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
+
+/// A Service's `trafficDistribution`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Preference {
+    /// Connections spread evenly over all endpoints.
+    #[default]
+    None,
+    /// Endpoints in the client's zone are used if there are any.
+    SameZone,
+    /// Endpoints on the client's node are used if there are any, and then those in its zone.
+    SameNode,
 }
 
 /// The address of a Service.
@@ -122,8 +149,11 @@ pub struct Endpoint {
     pub node: String,
     /// Whether the pod receives new connections.
     pub ready: bool,
-    /// Whether the pod is terminating. It receives no new connections, and existing ones may drain.
+    /// Whether the pod is terminating. Its connections may drain.
     pub terminating: bool,
+    /// Whether the pod passes its readiness checks, even if it is terminating. A terminating pod
+    /// that serves receives new connections only while no other pod is ready.
+    pub serving: bool,
     /// The pod's `spec.hostname`, if its `spec.subdomain` is this service.
     pub hostname: Option<String>,
 }
@@ -179,34 +209,6 @@ pub fn has_node_ports(service: &Object) -> bool {
         Some("LoadBalancer") => service.at(&["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false)),
         _ => false,
     }
-}
-
-/// Returns the ports that a `LoadBalancer` Service claims on every node. As in k3s, these are its
-/// service ports.
-#[must_use]
-pub fn load_balancer_ports(service: &Object) -> Vec<(Protocol, u16)> {
-    let balanced = service.text(&["spec", "type"]) == Some("LoadBalancer");
-    let ports = service.items(&["spec", "ports"]).iter().filter(|_| balanced);
-    let numbered = ports.filter_map(|port| {
-        let number = u16::try_from(port["port"].as_u64()?).ok()?;
-        Some((protocol(port["protocol"].as_str())?, number))
-    });
-    numbered.collect()
-}
-
-/// Maps each claimed load balancer port to its Service. The oldest Service wins a conflict.
-#[must_use]
-pub fn load_balancer_port_owners(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16), &Stored> {
-    let mut owners: BTreeMap<(Protocol, u16), &Stored> = BTreeMap::new();
-    for service in snapshot.flagged(Flag::LoadBalancer) {
-        for port in load_balancer_ports(&service.object) {
-            let owner = owners.entry(port).or_insert(service);
-            if service.created < owner.created {
-                *owner = service;
-            }
-        }
-    }
-    owners
 }
 
 /// The endpoints of all Services, updated incrementally from successive snapshots.
@@ -277,6 +279,7 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     if selector.is_empty() {
         slices::add_endpoints(&mut found, &stored.object, snapshot);
     }
+    found.load_balancer = LoadBalancer::of(stored, snapshot);
     if !load_balancer_ports(&stored.object).is_empty() {
         let owners = load_balancer_port_owners(snapshot);
         for port in &mut found.ports {
@@ -298,7 +301,15 @@ fn service_endpoints(namespace: &str, service: &Service, pods: &[&Stored]) -> Se
     let routing = Routing {
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
-        client_ip_affinity: spec.session_affinity.as_deref() == Some("ClientIP"),
+        affinity_seconds: (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
+            let seconds = spec.session_affinity_config.and_then(|config| config.client_ip?.timeout_seconds);
+            seconds.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS).max(1)
+        }),
+        preference: match spec.traffic_distribution.as_deref() {
+            Some("PreferClose" | "PreferSameZone") => Preference::SameZone,
+            Some("PreferSameNode") => Preference::SameNode,
+            _ => Preference::None,
+        },
     };
     let selected: Vec<(&Object, Endpoint)> =
         pods.iter().filter_map(|pod| Some((&pod.object, endpoint(&name, &pod.object)?))).collect();
@@ -308,6 +319,7 @@ fn service_endpoints(namespace: &str, service: &Service, pods: &[&Stored]) -> Se
         name,
         address,
         external_ips: spec.external_ips.iter().flatten().filter_map(|text| text.parse().ok()).collect(),
+        load_balancer: LoadBalancer::default(),
         ports,
         pods: selected.into_iter().map(|(_, endpoint)| endpoint).collect(),
         publish_not_ready: spec.publish_not_ready_addresses.unwrap_or_default(),
@@ -328,6 +340,7 @@ fn endpoint(service: &str, pod: &Object) -> Option<Endpoint> {
         node: pod.as_pod().node_name()?.to_owned(),
         ready: pod.as_pod().is_ready() && !terminating,
         terminating,
+        serving: pod.as_pod().is_ready(),
         hostname: hostname.map(str::to_owned),
     })
 }
@@ -375,7 +388,7 @@ pub fn named_port(pod: &Object, name: &str) -> Option<u16> {
 }
 
 /// Iterates over the ports of a pod's containers and sidecars (restartable init containers).
-fn pod_ports(pod: &Object) -> impl Iterator<Item = ContainerPort<'_>> {
+pub(crate) fn pod_ports(pod: &Object) -> impl Iterator<Item = ContainerPort<'_>> {
     let spec = pod.as_pod().spec();
     let sidecars = spec.init_containers().filter(|init| init.restart_policy().is_some());
     spec.containers().chain(sidecars).flat_map(Container::ports)

@@ -10,9 +10,12 @@ pub mod env_file;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod identity;
+pub mod ingress;
 pub mod kinds;
 pub mod manifest;
 pub mod meta;
+pub mod network_policy;
+pub mod network_settings;
 pub mod object;
 pub mod patch;
 pub mod persistent_volume;

@@ -56,6 +56,7 @@ fn parse(entry: &Value, snapshot: &Snapshot) -> Option<Endpoint> {
         node: node.map(Object::name).unwrap_or_default().to_owned(),
         ready: entry["conditions"]["ready"] != false && !terminating,
         terminating,
+        serving: entry["conditions"]["serving"].as_bool().unwrap_or(entry["conditions"]["ready"] != false),
         hostname: entry["hostname"].as_str().map(str::to_owned),
     })
 }

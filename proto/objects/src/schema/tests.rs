@@ -262,10 +262,6 @@ fn unsupported_field_is_rejected_with_reason() {
     let service =
         |spec| object(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec}));
     assert_eq!(
-        errors(&service(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"]}))),
-        ["`spec.loadBalancerSourceRanges` is not supported: connections are not filtered by source address"]
-    );
-    assert_eq!(
         errors(&service(json!({"ipFamilies": ["IPv4", "IPv6"]}))),
         ["`spec.ipFamilies: IPv6` is not supported: service addresses are IPv4 only"]
     );
@@ -288,17 +284,15 @@ fn unsupported_feature_suggests_alternative() {
 
 #[test]
 fn ignored_field_produces_warning() {
-    let service = |port: u16| {
-        let metadata = json!({"name": "web"});
-        object(
-            json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"healthCheckNodePort": port}}),
-        )
+    let service = |protocol: &str| {
+        let spec = json!({"ports": [{"port": 80, "appProtocol": protocol}]});
+        object(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec}))
     };
-    assert_eq!(warnings(&service(0)), [""; 0]);
+    assert_eq!(warnings(&service("")), [""; 0]);
     assert_eq!(
-        warnings(&service(30000)),
-        ["`spec.healthCheckNodePort: 30000` is stored but not honoured: nodes do not serve a health check port that \
-         reports local endpoints"]
+        warnings(&service("http")),
+        ["`spec.ports[0].appProtocol` is stored but not honoured: connections are forwarded unchanged, regardless \
+         of the application protocol"]
     );
 }
 

@@ -1,0 +1,330 @@
+//! NetworkPolicy evaluation: resolves selectors and named ports to addresses and port numbers.
+//!
+//! The result drives the nftables rules of each node, the checks of the userspace relay, and
+//! `quorate explain why`. Cluster DNS is not a pod, but policies select it as they select CoreDNS:
+//! by the label `k8s-app: kube-dns` in the namespace `kube-system`.
+//!
+//! Invariant: a rule that cannot be interpreted allows nothing.
+
+use std::{collections::BTreeMap, net::Ipv4Addr, ops::RangeInclusive, sync::Arc};
+
+use ipnet::Ipv4Net;
+use serde_json::{Value, json};
+
+use crate::{
+    endpoints::pod_ports,
+    kinds::{NAMESPACES, NETWORKPOLICIES, PODS},
+    meta::{NAMESPACE_NAME_LABEL, selector::Selector},
+    object::Object,
+    snapshot::Snapshot,
+};
+
+const DNS_NAMESPACE: &str = "kube-system";
+
+/// The direction of a connection, as seen from the pod that a policy selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    /// Connections to the pod.
+    Ingress,
+    /// Connections from the pod.
+    Egress,
+}
+
+impl Direction {
+    /// Returns the entry of `policyTypes`, the field of the rules, and the field of a rule's peers.
+    const fn names(self) -> [&'static str; 3] {
+        match self {
+            Self::Ingress => ["Ingress", "ingress", "from"],
+            Self::Egress => ["Egress", "egress", "to"],
+        }
+    }
+}
+
+/// A transport protocol that policies can name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Transport {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+    /// SCTP.
+    Sctp,
+}
+
+impl Transport {
+    /// Parses a `protocol` field, which defaults to TCP.
+    #[must_use]
+    pub fn parse(name: Option<&str>) -> Option<Self> {
+        match name {
+            None | Some("TCP") => Some(Self::Tcp),
+            Some("UDP") => Some(Self::Udp),
+            Some("SCTP") => Some(Self::Sctp),
+            Some(_) => None,
+        }
+    }
+}
+
+/// The addresses at the other end of the connections that a rule allows.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Peers {
+    /// Identifies the rule across changes of its addresses.
+    pub id: String,
+    /// Sorted ranges that neither overlap nor touch.
+    pub ranges: Vec<RangeInclusive<Ipv4Addr>>,
+}
+
+impl Peers {
+    fn new(id: String, mut ranges: Vec<RangeInclusive<Ipv4Addr>>) -> Arc<Self> {
+        ranges.sort_by_key(|range| *range.start());
+        ranges.dedup_by(|next, kept| {
+            let touches = next.start().to_bits() <= kept.end().to_bits().saturating_add(1);
+            if touches {
+                *kept = *kept.start()..=*kept.end().max(next.end());
+            }
+            touches
+        });
+        Arc::new(Self { id, ranges })
+    }
+
+    fn contains(&self, address: Ipv4Addr) -> bool {
+        let index = self.ranges.partition_point(|range| *range.end() < address);
+        self.ranges.get(index).is_some_and(|range| range.contains(&address))
+    }
+}
+
+/// Allows connections with some peers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rule {
+    /// The peers.
+    pub peers: Arc<Peers>,
+    /// The destination ports. `None` allows every port and protocol.
+    pub ports: Option<(Transport, RangeInclusive<u16>)>,
+}
+
+/// The restrictions on one direction of a pod's connections.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Isolation {
+    /// The policies that select the pod, as `namespace/name`.
+    pub policies: Vec<String>,
+    /// The rules of those policies. A connection that matches none is blocked.
+    pub rules: Vec<Rule>,
+}
+
+/// The first packet of a connection, after any Service address has been translated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Connection {
+    /// The client.
+    pub source: Ipv4Addr,
+    /// The server.
+    pub destination: Ipv4Addr,
+    /// The protocol.
+    pub transport: Transport,
+    /// The server's port.
+    pub port: u16,
+}
+
+/// The restrictions on a set of pods, by pod address. A pod without an entry is not isolated.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PolicyTable(pub BTreeMap<(Ipv4Addr, Direction), Isolation>);
+
+impl PolicyTable {
+    /// Evaluates the policies that select `pods`. `dns` is the address of cluster DNS.
+    #[must_use]
+    pub fn build<'a>(snapshot: &Snapshot, pods: impl IntoIterator<Item = &'a Object>, dns: Ipv4Addr) -> Self {
+        let mut resolver = Resolver { snapshot, dns: dns_pod(dns), peers: BTreeMap::new(), named: BTreeMap::new() };
+        let mut table = BTreeMap::<_, Isolation>::new();
+        for pod in pods {
+            let Some(address) = pod_address(pod) else { continue };
+            for policy in selecting_policies(snapshot, pod) {
+                for direction in [Direction::Ingress, Direction::Egress] {
+                    let [policy_type, field, _] = direction.names();
+                    if !policy.items(&["spec", "policyTypes"]).iter().any(|listed| listed == policy_type) {
+                        continue;
+                    }
+                    let name = format!("{}/{}", policy.namespace().unwrap_or_default(), policy.name());
+                    let isolation = table.entry((address, direction)).or_default();
+                    for (index, rule) in policy.items(&["spec", field]).iter().enumerate() {
+                        isolation.rules.extend(resolver.rules(
+                            &format!("{name}/{field}/{index}"),
+                            rule,
+                            direction,
+                            pod,
+                        ));
+                    }
+                    isolation.policies.push(name);
+                }
+            }
+        }
+        Self(table)
+    }
+
+    /// Returns the restrictions that block a connection, or `None` if the table allows it. A pod can
+    /// always connect to itself.
+    #[must_use]
+    pub fn blocker(&self, connection: Connection) -> Option<(Direction, &Isolation)> {
+        let Connection { source, destination, transport, port } = connection;
+        let ends = [(Direction::Egress, source, destination), (Direction::Ingress, destination, source)];
+        ends.into_iter().filter(|_| source != destination).find_map(|(direction, pod, peer)| {
+            let isolation = self.0.get(&(pod, direction))?;
+            let allows = |rule: &Rule| {
+                rule.peers.contains(peer)
+                    && rule.ports.as_ref().is_none_or(|(allowed, ports)| *allowed == transport && ports.contains(&port))
+            };
+            (!isolation.rules.iter().any(allows)).then_some((direction, isolation))
+        })
+    }
+}
+
+/// Returns the policies that select a pod. Policies do not apply to pods in the host network.
+pub fn selecting_policies<'a>(snapshot: &'a Snapshot, pod: &'a Object) -> impl Iterator<Item = &'a Object> {
+    let policies = snapshot.list_in(&NETWORKPOLICIES, pod.namespace().unwrap_or_default()).map(|stored| &stored.object);
+    policies.filter(|policy| {
+        let selector = Selector::from_value(policy.at(&["spec", "podSelector"]).unwrap_or(&Value::Null));
+        // An invalid selector isolates the pod.
+        !pod.as_pod().spec().host_network() && selector.ok().is_none_or(|selector| selector.selects(pod))
+    })
+}
+
+/// Returns the address of a pod that is in the pod network and has not finished.
+fn pod_address(pod: &Object) -> Option<Ipv4Addr> {
+    let pod = pod.as_pod();
+    pod.ip().filter(|_| !pod.is_finished() && !pod.spec().host_network())
+}
+
+/// Returns the pod that stands for cluster DNS.
+fn dns_pod(address: Ipv4Addr) -> Option<Object> {
+    let port = |name, protocol| json!({"name": name, "protocol": protocol, "containerPort": 53});
+    let pod = json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": "kube-dns", "namespace": DNS_NAMESPACE, "labels": {"k8s-app": "kube-dns"}},
+        "spec": {"containers": [{"name": "dns", "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]}]},
+        "status": {"podIP": address},
+    });
+    Object::from_value(pod).ok()
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn port_number(number: Option<u64>) -> Option<u16> {
+    u16::try_from(number?).ok()
+}
+
+fn named_port(pod: &Object, name: &str, transport: Transport) -> Option<u16> {
+    let mut ports = pod_ports(pod).filter(|port| Transport::parse(port.protocol()) == Some(transport));
+    port_number(ports.find(|port| port.name() == Some(name))?.container_port())
+}
+
+/// Returns the addresses of an `ipBlock`. An IPv6 block has none.
+fn block_ranges(block: &Value) -> Vec<RangeInclusive<Ipv4Addr>> {
+    let bounds = |cidr: &Value| {
+        let network: Ipv4Net = cidr.as_str()?.parse().ok()?;
+        Some((network.network().to_bits(), network.broadcast().to_bits()))
+    };
+    let excepted: Option<Vec<_>> = items(&block["except"]).iter().map(bounds).collect();
+    let (Some(whole), Some(excepted)) = (bounds(&block["cidr"]), excepted) else { return Vec::new() };
+    let remaining = excepted.into_iter().fold(vec![whole], |ranges, (from, to)| {
+        let split = |(first, last): (u32, u32)| {
+            [
+                from.checked_sub(1).map(|end| (first, last.min(end))),
+                to.checked_add(1).map(|start| (first.max(start), last)),
+            ]
+        };
+        ranges.into_iter().flat_map(split).flatten().filter(|(first, last)| first <= last).collect()
+    });
+    remaining.into_iter().map(|(first, last)| Ipv4Addr::from_bits(first)..=Ipv4Addr::from_bits(last)).collect()
+}
+
+/// Resolves each policy rule once, however many pods the policy selects.
+struct Resolver<'a> {
+    snapshot: &'a Snapshot,
+    dns: Option<Object>,
+    peers: BTreeMap<String, Arc<Peers>>,
+    /// The egress rules for named ports.
+    named: BTreeMap<String, Vec<Rule>>,
+}
+
+impl Resolver<'_> {
+    /// Resolves a rule of a policy that selects `pod`.
+    fn rules(&mut self, id: &str, rule: &Value, direction: Direction, pod: &Object) -> Vec<Rule> {
+        let [_, _, peers_field] = direction.names();
+        let peers = self.peers(id, items(&rule[peers_field]), pod.namespace().unwrap_or_default());
+        if items(&rule["ports"]).is_empty() {
+            return vec![Rule { peers, ports: None }];
+        }
+        let mut rules = Vec::new();
+        for entry in items(&rule["ports"]) {
+            let Some(transport) = Transport::parse(entry["protocol"].as_str()) else { continue };
+            let ports = match (&entry["port"], direction) {
+                (Value::Null, _) => Some(0..=u16::MAX),
+                (Value::String(name), Direction::Ingress) => named_port(pod, name, transport).map(|port| port..=port),
+                (Value::String(name), Direction::Egress) => {
+                    rules.extend(self.named_egress_rules(&peers, name, transport));
+                    None
+                }
+                (first, _) => port_number(first.as_u64())
+                    .map(|first| first..=port_number(entry["endPort"].as_u64()).unwrap_or(first).max(first)),
+            };
+            rules.extend(ports.map(|ports| Rule { peers: Arc::clone(&peers), ports: Some((transport, ports)) }));
+        }
+        rules
+    }
+
+    fn peers(&mut self, id: &str, peers: &[Value], namespace: &str) -> Arc<Peers> {
+        if let Some(known) = self.peers.get(id) {
+            return Arc::clone(known);
+        }
+        let ranges = match peers {
+            [] => vec![Ipv4Addr::UNSPECIFIED..=Ipv4Addr::BROADCAST],
+            peers => peers.iter().filter_map(|peer| self.peer_ranges(peer, namespace)).flatten().collect(),
+        };
+        Arc::clone(self.peers.entry(id.to_owned()).or_insert(Peers::new(id.to_owned(), ranges)))
+    }
+
+    fn peer_ranges(&self, peer: &Value, own_namespace: &str) -> Option<Vec<RangeInclusive<Ipv4Addr>>> {
+        if !peer["ipBlock"].is_null() {
+            return Some(block_ranges(&peer["ipBlock"]));
+        }
+        let namespaces = match &peer["namespaceSelector"] {
+            Value::Null => vec![own_namespace],
+            selector => {
+                let selector = Selector::from_value(selector).ok()?;
+                let all = self.snapshot.list(&NAMESPACES).map(|stored| &stored.object);
+                // Namespaces from early releases lack the name label.
+                let matches = |namespace: &&Object| {
+                    selector.matches(|key| {
+                        if key == NAMESPACE_NAME_LABEL { Some(namespace.name()) } else { namespace.label(key) }
+                    })
+                };
+                all.filter(matches).map(Object::name).collect()
+            }
+        };
+        let selector = Selector::from_value(&peer["podSelector"]).ok()?;
+        let dns = self.dns.iter().filter(|dns| namespaces.contains(&DNS_NAMESPACE) && selector.selects(dns));
+        let pods = namespaces.iter().flat_map(|namespace| self.snapshot.select(&PODS, namespace, &selector));
+        let addresses = pods.map(|stored| &stored.object).chain(dns).filter_map(pod_address);
+        Some(addresses.map(|address| address..=address).collect())
+    }
+
+    /// Groups the pods among `peers` by the number that a port name has in each.
+    fn named_egress_rules(&mut self, peers: &Peers, name: &str, transport: Transport) -> Vec<Rule> {
+        let id = format!("{}/{name}/{transport:?}", peers.id);
+        let resolve = || {
+            let mut by_port = BTreeMap::<u16, Vec<_>>::new();
+            for pod in self.snapshot.list(&PODS).map(|stored| &stored.object).chain(&self.dns) {
+                if let Some(address) = pod_address(pod).filter(|address| peers.contains(*address))
+                    && let Some(port) = named_port(pod, name, transport)
+                {
+                    by_port.entry(port).or_default().push(address..=address);
+                }
+            }
+            let rule = |(port, ranges)| Rule {
+                peers: Peers::new(format!("{id}/{port}"), ranges),
+                ports: Some((transport, port..=port)),
+            };
+            by_port.into_iter().map(rule).collect()
+        };
+        self.named.entry(id.clone()).or_insert_with(resolve).clone()
+    }
+}

@@ -1,0 +1,273 @@
+//! Cluster-wide network settings, which users keep in the ConfigMap `kube-system/quorate-network`.
+//!
+//! The API server rejects a ConfigMap with an invalid entry. If one is stored regardless, as by an
+//! older node, that entry keeps its default.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    ops::RangeInclusive,
+};
+
+use ipnet::{IpNet, Ipv4Net};
+use thiserror::Error;
+
+use crate::{kinds::CONFIGMAPS, object::Object, snapshot::Snapshot};
+
+/// The namespace of the ConfigMap.
+pub const NAMESPACE: &str = "kube-system";
+/// The name of the ConfigMap.
+pub const NAME: &str = "quorate-network";
+
+/// Let's Encrypt's production directory.
+const DEFAULT_ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+const KEYS: &str = "address-pool, cluster-address, dns-hosts, dns-stub-domains, dns-over-quic-clients, \
+    ingress-http-port, ingress-https-port, ingress-access-log, acme-directory, acme-email, acme-ca";
+
+/// Maximum length of a value that an error message repeats, in characters.
+const MAX_QUOTED: usize = 64;
+
+/// The parsed settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetworkSettings {
+    /// The floating addresses for `LoadBalancer` Services.
+    pub address_pool: Vec<RangeInclusive<Ipv4Addr>>,
+    /// A floating address for the API and the Ingress controller.
+    pub cluster_address: Option<Ipv4Addr>,
+    /// Static DNS names, each with an address.
+    pub dns_hosts: Vec<(String, IpAddr)>,
+    /// Domains that are resolved by their own name servers.
+    pub dns_stub_domains: Vec<(String, Vec<SocketAddr>)>,
+    /// The clients that may use DNS over QUIC. `None` allows private addresses.
+    pub dns_over_quic_clients: Option<Vec<IpNet>>,
+    /// The Ingress controller's port for HTTP.
+    pub ingress_http_port: u16,
+    /// The Ingress controller's port for HTTPS.
+    pub ingress_https_port: u16,
+    /// Whether the Ingress controller logs every request.
+    pub ingress_access_log: bool,
+    /// The URL of the ACME server's directory.
+    pub acme_directory: String,
+    /// The contact address of the ACME account.
+    pub acme_email: Option<String>,
+    /// The certificates, in PEM, that vouch for the ACME server. Empty for the host's trusted roots.
+    pub acme_ca: String,
+}
+
+/// An invalid entry of the ConfigMap.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum SettingError {
+    /// The key is not a setting.
+    #[error("is not a network setting; the settings are {KEYS}")]
+    UnknownKey,
+    /// The value, or a part of it, has the wrong form.
+    #[error("must be {expected}, not `{found}`")]
+    Invalid {
+        /// A description of the right form.
+        expected: &'static str,
+        /// The start of the wrong text.
+        found: String,
+    },
+}
+
+impl Default for NetworkSettings {
+    fn default() -> Self {
+        Self {
+            address_pool: Vec::new(),
+            cluster_address: None,
+            dns_hosts: Vec::new(),
+            dns_stub_domains: Vec::new(),
+            dns_over_quic_clients: None,
+            ingress_http_port: 80,
+            ingress_https_port: 443,
+            ingress_access_log: false,
+            acme_directory: DEFAULT_ACME_DIRECTORY.to_owned(),
+            acme_email: None,
+            acme_ca: String::new(),
+        }
+    }
+}
+
+impl NetworkSettings {
+    /// Reads the cluster's settings.
+    #[must_use]
+    pub fn read(snapshot: &Snapshot) -> Self {
+        let stored = snapshot.find(&CONFIGMAPS, Some(NAMESPACE), NAME);
+        stored.map(|stored| Self::parse(&stored.object).0).unwrap_or_default()
+    }
+
+    /// Parses a ConfigMap. Also returns the keys of the invalid entries, each with its error.
+    #[must_use]
+    pub fn parse(config_map: &Object) -> (Self, Vec<(&str, SettingError)>) {
+        let mut settings = Self::default();
+        let entries = config_map.strings(&["data"]).into_iter();
+        let errors = entries.filter_map(|(key, value)| Some((key, settings.set(key, value).err()?))).collect();
+        (settings, errors)
+    }
+
+    fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
+        let value = value.trim_start_matches('\u{feff}').trim();
+        let optional = Some(value).filter(|value| !value.is_empty());
+        match key {
+            "address-pool" => self.address_pool = words(value).map(address_range).collect::<Result<_, _>>()?,
+            "cluster-address" => self.cluster_address = optional.map(floating_address).transpose()?,
+            "dns-hosts" => self.dns_hosts = lines(value).map(hosts_line).collect::<Result<Vec<_>, _>>()?.concat(),
+            "dns-stub-domains" => self.dns_stub_domains = lines(value).map(stub_domain).collect::<Result<_, _>>()?,
+            "dns-over-quic-clients" if value == "none" => self.dns_over_quic_clients = Some(Vec::new()),
+            "dns-over-quic-clients" => {
+                self.dns_over_quic_clients = optional.map(|value| words(value).map(network).collect()).transpose()?;
+            }
+            "ingress-http-port" => self.ingress_http_port = port(value)?,
+            "ingress-https-port" => self.ingress_https_port = port(value)?,
+            "ingress-access-log" => {
+                self.ingress_access_log = value.parse().map_err(|_| invalid("`true` or `false`", value))?;
+            }
+            "acme-directory" if value.starts_with("https://") => value.clone_into(&mut self.acme_directory),
+            "acme-directory" => return Err(invalid("a URL that starts with `https://`", value)),
+            "acme-email" => self.acme_email = optional.map(str::to_owned),
+            "acme-ca" => value.clone_into(&mut self.acme_ca),
+            _ => return Err(SettingError::UnknownKey),
+        }
+        Ok(())
+    }
+}
+
+/// Parses a CIDR, or an address as the network that contains only it.
+///
+/// # Errors
+/// Fails for any other text.
+pub fn network(text: &str) -> Result<IpNet, SettingError> {
+    let parsed = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    parsed.map_err(|_| invalid("an address or a CIDR such as `192.168.1.0/24`", text))
+}
+
+pub(crate) fn invalid(expected: &'static str, found: &str) -> SettingError {
+    SettingError::Invalid { expected, found: found.chars().take(MAX_QUOTED).collect() }
+}
+
+/// Returns the lines that are not empty, without their `#` comments.
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter_map(|line| line.split('#').next()).map(str::trim).filter(|line| !line.is_empty())
+}
+
+/// Splits a list at commas and whitespace.
+pub(crate) fn words(text: &str) -> impl Iterator<Item = &str> {
+    lines(text).flat_map(str::split_whitespace).flat_map(|word| word.split(',')).filter(|word| !word.is_empty())
+}
+
+fn port(text: &str) -> Result<u16, SettingError> {
+    text.parse().ok().filter(|port| *port > 0).ok_or_else(|| invalid("a port from 1 to 65535", text))
+}
+
+fn is_routable(address: Ipv4Addr) -> bool {
+    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address.is_broadcast())
+}
+
+fn floating_address(text: &str) -> Result<Ipv4Addr, SettingError> {
+    text.parse().ok().filter(|address| is_routable(*address)).ok_or_else(|| invalid("a routable IPv4 address", text))
+}
+
+fn address_range(text: &str) -> Result<RangeInclusive<Ipv4Addr>, SettingError> {
+    let bounds = match text.parse::<Ipv4Net>() {
+        // Only a range of 256 or more addresses is likely to contain the LAN's broadcast address.
+        Ok(range) if range.prefix_len() <= 24 => range.hosts().next().zip(range.hosts().next_back()),
+        Ok(range) => Some((range.network(), range.broadcast())),
+        Err(_) => {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            first.parse().ok().zip(last.parse().ok())
+        }
+    };
+    let bounds = bounds.filter(|(first, last)| first <= last && is_routable(*first) && is_routable(*last));
+    let expected = "a list of IPv4 addresses, CIDRs and ranges such as `192.168.1.200-192.168.1.220`";
+    bounds.map(|(first, last)| first..=last).ok_or_else(|| invalid(expected, text))
+}
+
+fn domain(text: &str) -> Result<String, SettingError> {
+    let name = text.trim_end_matches('.').to_ascii_lowercase();
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    let is_valid = name.len() <= 253 && name.split('.').all(is_label);
+    if is_valid { Ok(name) } else { Err(invalid("a DNS name of at most 253 characters", text)) }
+}
+
+/// Parses the valid lines of a hosts(5) file into names and addresses.
+#[must_use]
+pub fn parse_hosts_file(text: &str) -> Vec<(String, IpAddr)> {
+    lines(text.trim_start_matches('\u{feff}')).filter_map(|line| hosts_line(line).ok()).flatten().collect()
+}
+
+fn hosts_line(line: &str) -> Result<Vec<(String, IpAddr)>, SettingError> {
+    let parts = line.split_once(char::is_whitespace).and_then(|(address, names)| Some((address.parse().ok()?, names)));
+    let (address, names) = parts.ok_or_else(|| invalid("lines of an address and names, as in /etc/hosts", line))?;
+    words(names).map(|name| Ok((domain(name)?, address))).collect()
+}
+
+fn stub_domain(line: &str) -> Result<(String, Vec<SocketAddr>), SettingError> {
+    let wrong = || invalid("lines of a domain and its name servers, such as `corp.example 10.0.0.53`", line);
+    let (name, servers) = line.split_once(char::is_whitespace).ok_or_else(wrong)?;
+    let server = |text: &str| text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53)));
+    Ok((domain(name)?, words(servers).map(server).collect::<Result<_, _>>().map_err(|_| wrong())?))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+    use serde_json::json;
+
+    use super::*;
+
+    fn parse(key: &str, value: &str) -> Result<NetworkSettings, SettingError> {
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": {key: value}});
+        let object = Object::from_value(object).unwrap();
+        let (settings, mut errors) = NetworkSettings::parse(&object);
+        errors.pop().map_or(Ok(settings), |(_, error)| Err(error))
+    }
+
+    #[test]
+    fn pool_accepts_addresses_ranges_and_cidrs() {
+        let text = "\u{feff}10.0.0.5, 10.0.0.7-10.0.0.9 # rack 1\r\n10.0.1.0/30\t10.0.2.0/24\r\n";
+        let pool: Vec<_> =
+            parse("address-pool", text).unwrap().address_pool.iter().map(|at| format!("{at:?}")).collect();
+        assert_eq!(
+            pool,
+            ["10.0.0.5..=10.0.0.5", "10.0.0.7..=10.0.0.9", "10.0.1.0..=10.0.1.3", "10.0.2.1..=10.0.2.254"]
+        );
+    }
+
+    #[test]
+    fn dns_entries_are_normalized() {
+        let hosts = parse("dns-hosts", "10.0.0.5\tNAS nas.corp.example.\r\n").unwrap().dns_hosts;
+        assert_eq!(hosts, ["nas", "nas.corp.example"].map(|name| (name.to_owned(), IpAddr::from([10, 0, 0, 5]))));
+        let stubs = parse("dns-stub-domains", "corp.example 10.0.0.53 10.0.0.54:5353").unwrap().dns_stub_domains;
+        assert_eq!(format!("{stubs:?}"), r#"[("corp.example", [10.0.0.53:53, 10.0.0.54:5353])]"#);
+    }
+
+    #[test]
+    fn invalid_entries_are_reported() {
+        for (key, value) in [
+            ("address-pool", "10.0.0.9-10.0.0.7"),
+            ("address-pool", "127.0.0.1"),
+            ("cluster-address", "example.com"),
+            ("dns-hosts", "nas 10.0.0.5"),
+            ("dns-stub-domains", "corp.example"),
+            ("ingress-http-port", "0"),
+            ("acme-directory", "http://ca.example"),
+        ] {
+            assert!(parse(key, value).unwrap_err().to_string().ends_with(&format!("not `{value}`")), "{key}");
+        }
+        assert_eq!(parse("adress-pool", ""), Err(SettingError::UnknownKey));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn line_endings_do_not_change_a_setting(key in 0..10_usize, value in "[0-9a-c./, #\n-]{0,30}") {
+            let key = KEYS.split(", ").nth(key).unwrap();
+            prop_assume!(key != "acme-email");
+            prop_assert_eq!(parse(key, &value).ok(), parse(key, &value.replace('\n', "\r\n")).ok());
+        }
+    }
+}
