@@ -338,6 +338,8 @@ fn plan_create(
     txn = custom_resources::admit_create(kind, &subject, snapshot, txn)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;
     admission::check_single_default_class(kind, &subject, &object, snapshot)?;
+    admission::networking::set_default_class(kind, &mut object, snapshot);
+    admission::networking::check(kind, &subject, &object, snapshot)?;
     let problems = strategy.create_errors(&object, kinds);
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));

@@ -191,6 +191,14 @@ pub trait Strategy: Send + Sync {
         schema::has_status(kind)
     }
 
+    /// Returns the metadata fields that a write to the `status` subresource can change.
+    fn status_metadata(&self, kind: &Kind) -> &'static [&'static str] {
+        if kind.is_builtin() { &["annotations", "labels", "managedFields"] } else { &["managedFields"] }
+    }
+
+    /// Adjusts a write to the `status` subresource.
+    fn prepare_for_status_update(&self, _stored: &Object, _next: &mut Object) {}
+
     /// Returns whether objects have a `metadata.generation` even without a `spec`. Config maps and
     /// secrets do, so that a change can be detected without retaining their contents.
     fn always_has_generation(&self) -> bool {

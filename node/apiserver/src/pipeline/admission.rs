@@ -7,6 +7,7 @@
 //! Invariant: a create compares the revision of its namespace, so nothing is created in a namespace
 //! that was deleted concurrently.
 
+pub(crate) mod networking;
 pub(crate) mod node_capacity;
 
 use quorate_objects::{
@@ -14,9 +15,8 @@ use quorate_objects::{
         Admission, AdmissionError,
         pod_security::{self, ENFORCE},
     },
-    endpoints::{load_balancer_port_owners, load_balancer_ports},
     identity,
-    kinds::{Kind, NAMESPACES, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, RELEASE_0_1_KINDS},
+    kinds::{INGRESSES, Kind, NAMESPACES, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, RELEASE_0_1_KINDS},
     object::Object,
     persistent_volume,
     pod::priority,
@@ -112,23 +112,15 @@ pub(crate) fn warnings(
         let pods = snapshot.list_in(&PODS, after.name()).map(|stored| &stored.object);
         return before.map_or_else(Vec::new, |before| pod_security::existing_pod_warnings(before, after, pods));
     }
+    if kind == &INGRESSES {
+        return networking::ingress_warnings(after, snapshot);
+    }
     if before.is_some_and(|before| before.at(&["spec"]) == after.at(&["spec"])) {
         return Vec::new();
     }
     let namespace = after.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
     let insecure = namespace.and_then(|namespace| pod_security::warning(&namespace.object, after));
-    insecure.into_iter().chain(strategy.warning(after)).chain(port_conflict_warning(after, snapshot)).collect()
-}
-
-/// Warns if another `LoadBalancer` Service already has one of a Service's ports on the nodes.
-fn port_conflict_warning(service: &Object, snapshot: &Snapshot) -> Option<String> {
-    load_balancer_ports(service).into_iter().find_map(|port| {
-        let owner = &load_balancer_port_owners(snapshot).get(&port).copied()?.object;
-        let (namespace, name, port) = (owner.namespace()?, owner.name(), port.1);
-        (owner.uid() != service.uid()).then(|| {
-            format!("port {port} is used on all nodes by service {namespace}/{name}, so the external IP stays pending")
-        })
-    })
+    insecure.into_iter().chain(strategy.warning(after)).chain(networking::service_warning(after, snapshot)).collect()
 }
 
 /// Sets a new pod's priority from its priority class.

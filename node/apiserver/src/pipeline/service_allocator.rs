@@ -34,6 +34,8 @@ use crate::{
 /// Reserved offsets in the service range: the API server's service and cluster DNS.
 const RESERVED_OFFSETS: [u32; 2] = [1, 10];
 
+const HEALTH_CHECK_PORT: [&str; 2] = ["spec", "healthCheckNodePort"];
+
 /// Copies allocations that the update leaves unset from the stored service, and drops those that
 /// the new service type does not support.
 pub(crate) fn preserve_allocations(kind: &Kind, stored: &Object, next: &mut Object) {
@@ -64,10 +66,16 @@ pub(crate) fn preserve_allocations(kind: &Kind, stored: &Object, next: &mut Obje
     for (field, types) in [
         ("externalTrafficPolicy", &["NodePort", "LoadBalancer"][..]),
         ("allocateLoadBalancerNodePorts", &["LoadBalancer"]),
+        ("loadBalancerClass", &["LoadBalancer"]),
     ] {
         if !types.contains(&service_type(next)) && next.at(&["spec", field]) == stored.at(&["spec", field]) {
             next.unset(&["spec", field]);
         }
+    }
+    match (needs_health_check(next), health_check_port(stored), health_check_port(next)) {
+        (true, Some(known), None) => next.set(&HEALTH_CHECK_PORT, known),
+        (false, Some(known), Some(given)) if known == given => next.unset(&HEALTH_CHECK_PORT),
+        _ => {}
     }
     let nodes = has_node_ports(next);
     let number = |port: &Value| port.get("nodePort").cloned();
@@ -113,6 +121,10 @@ pub(crate) fn allocate(
         }
         if has_node_ports(next) {
             allocator.allocate_node_ports(next)?;
+        }
+        if needs_health_check(next) && health_check_port(next).is_none() {
+            let port = allocator.free_port(&node_ports(next).collect()).ok_or_else(|| allocator.no_free_port())?;
+            next.set(&HEALTH_CHECK_PORT, port);
         }
     }
     let (before, after) = (stored.map(record_names).unwrap_or_default(), record_names(next));
@@ -166,8 +178,7 @@ impl ServiceAllocator<'_> {
     }
 
     fn allocate_node_ports(&self, service: &mut Object) -> Result<(), ApiError> {
-        let mut used: BTreeSet<u64> =
-            ports(service).iter().filter_map(|port| port.get("nodePort").and_then(Value::as_u64)).collect();
+        let mut used: BTreeSet<u64> = node_ports(service).collect();
         let mut failed = false;
         change_ports(service, |port| {
             if port.get("nodePort").and_then(Value::as_u64).is_some_and(|number| number != 0) {
@@ -181,11 +192,12 @@ impl ServiceAllocator<'_> {
                 None => failed = true,
             }
         });
-        if failed {
-            let because = format!("all node ports from {} to {} are allocated", NODE_PORTS.start(), NODE_PORTS.end());
-            return Err(self.subject.error(Reason::TooManyRequests, because).hint("delete services of type NodePort"));
-        }
-        Ok(())
+        if failed { Err(self.no_free_port()) } else { Ok(()) }
+    }
+
+    fn no_free_port(&self) -> ApiError {
+        let because = format!("all node ports from {} to {} are allocated", NODE_PORTS.start(), NODE_PORTS.end());
+        self.subject.error(Reason::TooManyRequests, because).hint("delete services of type NodePort")
     }
 
     /// Returns the offset of `address` in the service range, if it is allocatable.
@@ -291,9 +303,21 @@ fn owner<'a>(record: &Stored, snapshot: &'a Snapshot) -> Option<&'a Object> {
 /// Returns the names of a service's address records.
 fn record_names(service: &Object) -> BTreeSet<String> {
     let address = service.text(&["spec", "clusterIP"]).filter(|text| !matches!(*text, "" | "None"));
-    let ports =
-        ports(service).iter().filter_map(|port| port.get("nodePort").and_then(Value::as_u64)).map(node_port_record);
-    address.map(str::to_owned).into_iter().chain(ports).collect()
+    address.map(str::to_owned).into_iter().chain(node_ports(service).map(node_port_record)).collect()
+}
+
+/// Returns the node ports that a service has, including that of its health check.
+fn node_ports(service: &Object) -> impl Iterator<Item = u64> {
+    let health_check = health_check_port(service).filter(|_| needs_health_check(service));
+    ports(service).iter().filter_map(|port| port["nodePort"].as_u64()).chain(health_check)
+}
+
+fn needs_health_check(service: &Object) -> bool {
+    service_type(service) == "LoadBalancer" && service.text(&["spec", "externalTrafficPolicy"]) == Some("Local")
+}
+
+fn health_check_port(service: &Object) -> Option<u64> {
+    service.at(&HEALTH_CHECK_PORT).and_then(Value::as_u64).filter(|port| *port != 0)
 }
 
 fn node_port_record(number: u64) -> String {

@@ -1,15 +1,9 @@
 //! The `status` subresource, for every kind whose strategy has one.
 //!
-//! A write to the subresource changes only `status` and, for a built-in kind, labels and
-//! annotations. A write to the object itself cannot change `status`.
+//! A write to the subresource changes only `status` and the metadata that the kind's strategy
+//! permits. A write to the object itself cannot change `status`.
 
-use quorate_objects::{
-    accessors::EXTENDED_RESOURCES,
-    kinds::{DEPLOYMENTS, Kind, NODES},
-    object::Object,
-    patch::without_nulls,
-    schema,
-};
+use quorate_objects::{kinds::Kind, object::Object, patch::without_nulls, schema};
 use quorate_proto::error::Reason;
 use serde_json::Value;
 
@@ -34,16 +28,6 @@ pub(super) fn is_writable(kind: &Kind, context: &RequestContext<'_>) -> bool {
         || !is_separate(context.registry.strategy(kind), kind)
 }
 
-/// Returns the metadata fields that a write to the subresource can change.
-fn writable_metadata(kind: &Kind) -> &'static [&'static str] {
-    match kind.is_builtin() {
-        // Kubernetes makes this exception.
-        true if kind == &DEPLOYMENTS => &["annotations", "managedFields"],
-        true => &["annotations", "labels", "managedFields"],
-        false => &["managedFields"],
-    }
-}
-
 /// Resets the parts of `next` that the request cannot change, and checks a written `status`.
 pub(super) fn restrict_update(
     subject: &ErrorSubject,
@@ -58,7 +42,8 @@ pub(super) fn restrict_update(
         }
         return Ok(());
     }
-    if !context.registry.strategy(kind).has_status_subresource(kind) {
+    let strategy = context.registry.strategy(kind);
+    if !strategy.has_status_subresource(kind) {
         let because = format!("a {} has no `status` subresource", kind.singular);
         return Err(subject.error(Reason::BadRequest, because).into());
     }
@@ -67,10 +52,8 @@ pub(super) fn restrict_update(
         Some(status) if kind.is_builtin() => next.set(&[STATUS], without_nulls(status)),
         _ => copy_field(&sent, next, &[STATUS]),
     }
-    writable_metadata(kind).iter().for_each(|field| copy_field(&sent, next, &["metadata", field]));
-    if kind == &NODES {
-        record_extended_resources(stored, next);
-    }
+    strategy.status_metadata(kind).iter().for_each(|field| copy_field(&sent, next, &["metadata", field]));
+    strategy.prepare_for_status_update(stored, next);
     // Controllers and agents read the status, so its types must be right.
     let known = schema::check_status(kind, stored);
     let added = schema::check_status(kind, next).into_iter().filter(|error| !known.contains(error));
@@ -78,19 +61,6 @@ pub(super) fn restrict_update(
         .map(|error| FieldError { field: Some(error.path.to_string()), text: error.message, hint: error.hint })
         .collect();
     if problems.is_empty() { Ok(()) } else { Err(subject.invalid(&problems)) }
-}
-
-/// Records the extended resources that a user has added to a node's capacity, and makes them allocatable.
-fn record_extended_resources(stored: &Object, next: &mut Object) {
-    let is_added = |name: &str| name.contains('/') && stored.at(&[STATUS, "capacity", name]).is_none();
-    let mut resources = next.at(&[STATUS, "capacity"]).and_then(Value::as_object).cloned().unwrap_or_default();
-    resources.retain(|name, _| is_added(name) || stored.as_node().has_extended_resource(name));
-    let annotation = ["metadata", "annotations", EXTENDED_RESOURCES];
-    match resources.keys().map(String::as_str).collect::<Vec<_>>().join(",") {
-        names if names.is_empty() => next.unset(&annotation),
-        names => next.set(&annotation, names),
-    }
-    resources.into_iter().for_each(|(name, amount)| next.set(&[STATUS, "allocatable", &name], amount));
 }
 
 /// Removes from an applied manifest the fields that the request cannot change, so that its manager
@@ -101,7 +71,8 @@ pub(super) fn restrict_manifest(kind: &Kind, manifest: &mut Value, context: &Req
         fields.retain(|field, _| ["apiVersion", "kind", "metadata", STATUS].contains(&field.as_str()));
         if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
             let identity = ["name", "namespace", "uid", "resourceVersion"];
-            metadata.retain(|field, _| identity.iter().chain(writable_metadata(kind)).any(|kept| kept == field));
+            let writable = context.registry.strategy(kind).status_metadata(kind);
+            metadata.retain(|field, _| identity.iter().chain(writable).any(|kept| kept == field));
         }
     } else if !is_writable(kind, context) {
         fields.remove(STATUS);

@@ -253,9 +253,6 @@ fn service_type_change_updates_allocations() {
     world.delete("svc", "web", None).unwrap();
     let stored = world.apply(&manifest).unwrap().object;
     assert_eq!((stored.text(&["spec", "clusterIP"]), records(&world)), (Some("None"), 0));
-    manifest["spec"]["ports"] = json!([{"port": 53, "protocol": "UDP"}]);
-    let warnings = world.apply(&manifest).unwrap().warnings;
-    assert!(matches!(&warnings[..], [only] if only.ends_with("UDP reaches only pods on the same node")));
 }
 
 #[test]
@@ -269,9 +266,43 @@ fn session_affinity_and_local_traffic_policy_are_accepted() {
     let because = "`spec.externalTrafficPolicy` is `Local`, which requires the type `NodePort` or `LoadBalancer`";
     assert_eq!(world.apply(&manifest).unwrap_err().because, because);
     manifest["spec"]["type"] = json!("NodePort");
-    let warnings = world.apply(&manifest).unwrap().warnings;
-    assert!(matches!(&warnings[..], [only] if only.ends_with("pods see the node's address instead of the client's")));
-    assert_eq!(world.patch("svc", "web", &json!({"metadata": {"labels": {"a": "b"}}})).unwrap().warnings, [""; 0]);
+    assert_eq!(world.apply(&manifest).unwrap().warnings, [""; 0]);
+}
+
+#[test]
+fn health_check_port_exists_only_for_local_load_balancers() {
+    let mut world = TestCluster::new();
+    let mut manifest = service("web");
+    (manifest["spec"]["type"], manifest["spec"]["externalTrafficPolicy"]) = (json!("LoadBalancer"), json!("Local"));
+    let mut port =
+        |manifest: &Value| world.apply(manifest).unwrap().object.at(&["spec", "healthCheckNodePort"]).cloned();
+    let allocated = port(&manifest);
+    assert!(allocated.as_ref().is_some_and(|port| port.as_u64() >= Some(30_000)));
+    manifest["metadata"]["labels"] = json!({"a": "b"});
+    assert_eq!(port(&manifest), allocated);
+    manifest["spec"]["externalTrafficPolicy"] = json!("Cluster");
+    assert_eq!(port(&manifest), None);
+}
+
+#[test]
+fn ingress_gets_the_default_class_and_checked_annotations() {
+    let mut world = TestCluster::new();
+    world.apply(&quorate_objects::ingress::builtin_class()).unwrap();
+    let ingress = |annotation: &str, class: Option<&str>| {
+        let annotations = json!({format!("nginx.ingress.kubernetes.io/{annotation}"): "yes"});
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let mut spec = json!({"defaultBackend": backend});
+        class.into_iter().for_each(|class| spec["ingressClassName"] = class.into());
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": annotation, "annotations": annotations}, "spec": spec})
+    };
+    let plan = world.apply(&ingress("enable-cors", None)).unwrap();
+    assert_eq!(plan.object.text(&["spec", "ingressClassName"]), Some("quorate"));
+    assert!(matches!(&plan.warnings[..], [only] if only.contains("/enable-cors` has no effect")));
+    for annotation in ["whitelist-source-range", "auth-url"] {
+        assert!(world.apply(&ingress(annotation, None)).unwrap_err().because.contains(annotation));
+        let warnings = world.apply(&ingress(annotation, Some("nginx"))).unwrap().warnings;
+        assert!(matches!(&warnings[..], [only] if only.starts_with("ingress class `nginx` does not exist")));
+    }
 }
 
 #[test]

@@ -87,6 +87,7 @@ pub(crate) fn plan(
     let txn = if delete::completes_deletion(kind, &stored.object, &next) {
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified)
     } else {
+        admission::networking::check(kind, subject, &next, snapshot)?;
         let txn = admission::update(kind, subject, (&known, &next), snapshot)?;
         let txn = node_capacity::reserve(kind, subject, (Some(&known), &next), snapshot, txn)?;
         let txn = service_allocator::allocate(subject, kind, Some(&stored.object), &mut next, snapshot, context, txn)?;

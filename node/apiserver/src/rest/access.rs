@@ -27,7 +27,7 @@ use crate::{
     },
     backend::{Attributes, Caller, Credential, User, UserInfo},
     rest::{
-        handler::{RestHandler, Session},
+        handler::{RestHandler, UpgradedConnection},
         query::Query,
         response::{self, Reply},
         status::HttpError,
@@ -73,7 +73,7 @@ impl RestHandler {
         }
         match handshake.filter(|_| reply.status().is_success()) {
             Some((Ok(handshake), upgrade)) => {
-                self.upgrade(upgrade, Session::Response(Box::new(reply)));
+                self.upgrade(upgrade, UpgradedConnection::Response(Box::new(reply)));
                 handshake
             }
             Some((Err(failure), _)) => response::error_status(&failure),

@@ -90,12 +90,12 @@ pub(crate) struct RestHandler {
     /// Ends watches and log streams.
     pub(crate) shutdown: CancellationToken,
     /// The negotiated protocol upgrade, if any.
-    pub(crate) pending_upgrade: Arc<Mutex<Option<(OnUpgrade, Session)>>>,
+    pub(crate) pending_upgrade: Arc<Mutex<Option<(OnUpgrade, UpgradedConnection)>>>,
     pub(crate) unread: Arc<UnreadChunks>,
 }
 
 /// The use of a connection after a protocol upgrade.
-pub(crate) enum Session {
+pub(crate) enum UpgradedConnection {
     /// Connections to a pod, over a protocol.
     Pod(Box<dyn StreamProtocol>, Box<PodConnections>),
     /// A log or a watch, over WebSocket.
@@ -120,7 +120,7 @@ impl RestHandler {
     }
 
     /// Hands the connection to a session once the response has been sent.
-    pub(crate) fn upgrade(&self, upgrade: OnUpgrade, session: Session) {
+    pub(crate) fn upgrade(&self, upgrade: OnUpgrade, session: UpgradedConnection) {
         *self.pending_upgrade.lock().unwrap_or_else(PoisonError::into_inner) = Some((upgrade, session));
     }
 
@@ -192,7 +192,7 @@ impl RestHandler {
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
                 streaming::negotiate(&target, uri.query(), headers).map(|(reply, protocol, pod)| {
                     let pods = PodConnections::new(self.user.clone(), Arc::clone(&self.backend), pod);
-                    self.upgrade(upgrade, Session::Pod(protocol, Box::new(pods)));
+                    self.upgrade(upgrade, UpgradedConnection::Pod(protocol, Box::new(pods)));
                     reply
                 })
             }
@@ -240,7 +240,11 @@ impl RestHandler {
         match parse_get(target, query, form)? {
             GetRequest::One(object, read) => {
                 let mut text = Vec::new();
-                form.write(&conversion::convert_document(kind, self.get_object(object, read).await?), None, &mut text);
+                form.write(
+                    &conversion::convert_document(kind, self.get_object(object, read).await?),
+                    Vec::new(),
+                    &mut text,
+                );
                 Ok(response::buffered(StatusCode::OK, JSON, text))
             }
             GetRequest::Scale(object, read) => {
@@ -365,13 +369,12 @@ impl RestHandler {
     /// may never write, and clients block until they have the status code.
     async fn call_for_log(&self, request: Request) -> Result<RemainingResponses, HttpError> {
         let follows = matches!(&request, Request::Logs(logs) | Request::LogsSince { logs, .. } if logs.follow);
-        let handler = self.clone();
-        let mut responses = Box::pin(async move {
-            handler.call(&request).await.map(|(first, rest)| stream::iter([first]).chain(rest).boxed())
-        });
+        let join = |(first, rest)| stream::iter([first]).chain::<RemainingResponses>(rest).boxed();
         if !follows {
-            return responses.await;
+            return self.call(&request).await.map(join);
         }
+        let handler = self.clone();
+        let mut responses = Box::pin(async move { handler.call(&request).await.map(join) });
         tokio::time::timeout(FOLLOW_TIMEOUT, &mut responses).await.unwrap_or_else(|_| {
             let failed = |failure: HttpError| stream::iter([Response::Error(failure.error)]).boxed();
             Ok(stream::once(responses).flat_map(move |result| result.unwrap_or_else(failed)).boxed())
@@ -411,7 +414,7 @@ async fn to_partial_metadata(reply: Reply, form: ResponseFormat) -> Result<Reply
     // A `Status` has no name and stays as it is.
     let form = if negotiation::metadata(&object).get("name").is_some() { form } else { ResponseFormat::Objects };
     let mut text = Vec::new();
-    form.write(&object, None, &mut text);
+    form.write(&object, Vec::new(), &mut text);
     Ok(Reply::from_parts(head, response::buffered(StatusCode::OK, JSON, text).into_body()))
 }
 

@@ -104,18 +104,18 @@ impl ResponseFormat {
                 )
             }
             Self::Table(version, _) => {
-                let columns = definitions(columns);
+                let columns = definitions(kind, columns);
                 let head = format!(r#"{{"kind":"Table","apiVersion":"{version}","metadata":{metadata}"#);
                 format!(r#"{head},"columnDefinitions":{columns},"rows":["#)
             }
         }
     }
 
-    /// Appends an object to a list's JSON. A table needs the object's `row`.
-    pub(crate) fn write(self, object: &Document, row: Option<TableRow>, text: &mut Vec<u8>) {
+    /// Appends an object to a list's JSON. A table needs the object's [`cells`].
+    pub(crate) fn write(self, object: &Document, cells: Vec<Value>, text: &mut Vec<u8>) {
         let partial =
             |version| json!({"kind": "PartialObjectMetadata", "apiVersion": version, "metadata": metadata(object)});
-        let row = |object: Value| json!({"cells": row.map(|row| row.cells).unwrap_or_default(), "object": object});
+        let row = |object: Value| Value::from_iter([("cells", Value::Array(cells)), ("object", object)]);
         let item = match self {
             Self::Objects => return text.extend_from_slice(&object.0),
             Self::Metadata(version) => partial(version),
@@ -152,12 +152,37 @@ pub(crate) fn parameter<'a>(range: &'a str, name: &str) -> Option<&'a str> {
     range.split(';').skip(1).find_map(|parameter| parameter.trim().strip_prefix(name)?.strip_prefix('='))
 }
 
-fn definitions(columns: &[TableColumn]) -> Value {
+/// Returns whether Kubernetes sends the cells of a column as integers. Clients such as k9s rely on it.
+fn is_integer(kind: &Kind, column: &TableColumn) -> bool {
+    let headings: &[&str] = match &*kind.plural {
+        _ if !kind.is_builtin() => &[],
+        "deployments" => &["UP-TO-DATE", "AVAILABLE"],
+        "replicasets" | "replicationcontrollers" | "daemonsets" => {
+            &["DESIRED", "CURRENT", "READY", "UP-TO-DATE", "AVAILABLE"]
+        }
+        "horizontalpodautoscalers" => &["MAXPODS", "REPLICAS"],
+        "priorityclasses" => &["VALUE"],
+        _ => &["DATA", "SECRETS", "ACTIVE", "ALLOWED DISRUPTIONS", "WEBHOOKS", "VALIDATIONS", "DRIVERS"],
+    };
+    headings.contains(&column.name.as_str())
+}
+
+/// Converts the text of a table row to JSON cells.
+pub(crate) fn cells(kind: &Kind, columns: &[TableColumn], row: Option<TableRow>) -> Vec<Value> {
+    let convert = |(index, text): (usize, String)| match text.parse::<i64>() {
+        Ok(number) if columns.get(index).is_some_and(|column| is_integer(kind, column)) => number.into(),
+        _ => text.into(),
+    };
+    row.into_iter().flat_map(|row| row.cells).enumerate().map(convert).collect()
+}
+
+fn definitions(kind: &Kind, columns: &[TableColumn]) -> Value {
     let definition = |(index, column): (usize, &TableColumn)| {
         let format = if index == 0 { "name" } else { "" };
         // `kubectl` shows columns with a priority above 0 only in wide output.
         let priority = u8::from(column.wide);
-        json!({"name": title_case(&column.name), "type": "string", "format": format, "description": "", "priority": priority})
+        let type_name = if is_integer(kind, column) { "integer" } else { "string" };
+        json!({"name": title_case(&column.name), "type": type_name, "format": format, "description": "", "priority": priority})
     };
     columns.iter().enumerate().map(definition).collect()
 }
@@ -200,7 +225,7 @@ mod tests {
         let columns = [("NAME", false), ("IP", true)];
         let columns = columns.map(|(name, wide)| TableColumn { name: name.to_owned(), wide });
         let mut text = form.list_prefix(&PODS, "PodList", &json!({"resourceVersion": "7"}), &columns).into_bytes();
-        form.write(&Document(Bytes::from_static(pod)), Some(row), &mut text);
+        form.write(&Document(Bytes::from_static(pod)), cells(&PODS, &columns, Some(row)), &mut text);
         text.extend_from_slice(b"]}");
         let table: Value = serde_json::from_slice(&text).unwrap();
         assert_eq!((&table["kind"], &table["metadata"]["resourceVersion"]), (&json!("Table"), &json!("7")));

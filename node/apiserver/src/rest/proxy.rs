@@ -1,4 +1,4 @@
-//! Reverse proxy: the `proxy` subresource of pods and services, and aggregated APIs.
+//! Reverse proxy: the `proxy` subresource of pods, services and nodes, and aggregated APIs.
 //!
 //! Invariant: the client's credentials never reach the upstream server, and the client cannot set
 //! the headers from which an aggregated API server learns the user.

@@ -48,7 +48,7 @@ use crate::{
     registry::ResourceRegistry,
     rest::{
         access::Client,
-        handler::{RestHandler, Session},
+        handler::{RestHandler, UpgradedConnection},
         streaming::{pump, response_relay},
     },
 };
@@ -169,7 +169,7 @@ pub async fn serve<C>(
 }
 
 /// Serves a connection after its upgrade from HTTP.
-async fn serve_upgraded<C>((upgrade, session): (OnUpgrade, Session), shutdown: &CancellationToken)
+async fn serve_upgraded<C>((upgrade, session): (OnUpgrade, UpgradedConnection), shutdown: &CancellationToken)
 where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -180,10 +180,10 @@ where
         match session {
             // Drop the write timeout: a user who pages through a command's output may read nothing
             // for a long time. Little data is buffered meanwhile.
-            Session::Pod(mut protocol, pods) => {
+            UpgradedConnection::Pod(mut protocol, pods) => {
                 pump(connection.into_inner(), early, &mut *protocol, *pods, shutdown).await;
             }
-            Session::Response(reply) => {
+            UpgradedConnection::Response(reply) => {
                 if let Err(error) = response_relay::relay(connection, early, *reply).await {
                     tracing::debug!(%error, "WebSocket connection failed");
                 }

@@ -1,6 +1,9 @@
 //! Strategies of the `apps` group.
 
-use quorate_objects::{kinds::Registry, object::Object};
+use quorate_objects::{
+    kinds::{Kind, Registry},
+    object::Object,
+};
 
 use super::Strategy;
 use crate::{
@@ -16,6 +19,11 @@ use crate::{
 pub(super) struct DeploymentStrategy;
 
 impl Strategy for DeploymentStrategy {
+    /// As in Kubernetes, a status write cannot change a Deployment's labels.
+    fn status_metadata(&self, _: &Kind) -> &'static [&'static str] {
+        &["annotations", "managedFields"]
+    }
+
     fn set_defaults(&self, object: &mut Object) {
         edit(object, "spec", defaults::apps::deployment);
     }

@@ -1,6 +1,12 @@
 //! Strategies of the core group.
 
-use quorate_objects::{kinds::Registry, object::Object, persistent_volume};
+use quorate_objects::{
+    accessors::EXTENDED_RESOURCES,
+    kinds::Registry,
+    network_settings::{self, NetworkSettings},
+    object::Object,
+    persistent_volume,
+};
 use serde_json::Value;
 
 use super::Strategy;
@@ -44,6 +50,19 @@ pub(super) struct NodeStrategy;
 impl Strategy for NodeStrategy {
     fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
         restrict_spec_update(stored, next, &["unschedulable", "taints"]);
+    }
+
+    /// Records the extended resources that a user has added to a node's capacity, and makes them allocatable.
+    fn prepare_for_status_update(&self, stored: &Object, next: &mut Object) {
+        let is_added = |name: &str| name.contains('/') && stored.at(&["status", "capacity", name]).is_none();
+        let mut resources = next.at(&["status", "capacity"]).and_then(Value::as_object).cloned().unwrap_or_default();
+        resources.retain(|name, _| is_added(name) || stored.as_node().has_extended_resource(name));
+        let annotation = ["metadata", "annotations", EXTENDED_RESOURCES];
+        match resources.keys().map(String::as_str).collect::<Vec<_>>().join(",") {
+            names if names.is_empty() => next.unset(&annotation),
+            names => next.set(&annotation, names),
+        }
+        resources.into_iter().for_each(|(name, amount)| next.set(&["status", "allocatable", &name], amount));
     }
 
     fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
@@ -229,10 +248,6 @@ impl Strategy for ServiceStrategy {
         validation::core::service_change(stored, next, errors);
     }
 
-    fn warning(&self, object: &Object) -> Option<String> {
-        validation::core::limitation_warning(object)
-    }
-
     fn delete_returns_object(&self) -> bool {
         true
     }
@@ -263,6 +278,11 @@ impl Strategy for ConfigMapStrategy {
 
     fn validate(&self, object: &Object, _: &Registry, errors: &mut Vec<FieldError>) {
         typed(object, errors, validation::core::config_map);
+        if (object.namespace(), object.name()) == (Some(network_settings::NAMESPACE), network_settings::NAME) {
+            let (_, invalid) = NetworkSettings::parse(object);
+            errors
+                .extend(invalid.iter().map(|(key, error)| FieldError::new(&format!("data[{key}]"), error.to_string())));
+        }
     }
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {

@@ -16,10 +16,6 @@ use crate::{
     },
 };
 
-/// The warning for Ingresses and their classes.
-const NO_INGRESS_CONTROLLER: &str =
-    "ingress rules are not enforced by Quorate itself: they take effect only if you run an ingress controller";
-
 pub(super) struct IngressStrategy;
 
 impl Strategy for IngressStrategy {
@@ -43,10 +39,6 @@ impl Strategy for IngressStrategy {
                 tls.get("secretName").syntax(names::subdomain);
             }
         });
-    }
-
-    fn warning(&self, _: &Object) -> Option<String> {
-        Some(NO_INGRESS_CONTROLLER.to_owned())
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -127,10 +119,6 @@ impl Strategy for IngressClassStrategy {
         immutable_field(stored, next, &["spec", "controller"], errors);
     }
 
-    fn warning(&self, _: &Object) -> Option<String> {
-        Some(NO_INGRESS_CONTROLLER.to_owned())
-    }
-
     fn columns(&self) -> Vec<Column> {
         let parameters = |class: &Object| columns::joined(class, &["spec", "parameters"], &["kind", "name"], "<none>");
         vec![
@@ -170,10 +158,6 @@ impl Strategy for NetworkPolicyStrategy {
                 }
             }
         });
-    }
-
-    fn warning(&self, _: &Object) -> Option<String> {
-        Some("network policies are not enforced yet: all pods can still reach each other".to_owned())
     }
 
     fn columns(&self) -> Vec<Column> {

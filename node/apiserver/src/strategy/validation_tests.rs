@@ -113,10 +113,10 @@ fn valid_manifest_is_stable_and_invalid_field_is_named() {
 }
 
 #[test]
-fn network_policy_warns_that_it_is_not_enforced() {
+fn network_policy_isolates_ingress_by_default() {
     let plan = TestCluster::new().apply(&manifest("netpol", json!({}))).unwrap();
     assert_eq!(plan.object.at(&["spec"]), Some(&json!({"podSelector": {}, "policyTypes": ["Ingress"]})));
-    assert!(plan.warnings[0].starts_with("network policies are not enforced"));
+    assert_eq!(plan.warnings, [""; 0]);
 }
 
 #[test]

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
+use ipnet::IpNet;
 use quorate_objects::{
     k8s::{
         ByteString,
-        api::core::v1::{ConfigMap, Node, Secret, Service},
+        api::core::v1::{ConfigMap, Node, Secret, Service, ServiceSpec},
     },
     object::Object,
 };
@@ -16,6 +17,9 @@ use crate::errors::{FieldError, truncate};
 
 /// Maximum data size of a config map or secret in bytes, as in Kubernetes.
 const MAX_DATA: usize = 1 << 20;
+
+/// Maximum timeout of session affinity, as in Kubernetes.
+const MAX_AFFINITY_SECONDS: i32 = 86_400;
 
 pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
     let Some(spec) = &service.spec else {
@@ -45,6 +49,7 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
         let message = "is `Local`, which requires the type `NodePort` or `LoadBalancer`";
         errors.push(FieldError::new("spec.externalTrafficPolicy", message));
     }
+    traffic_settings(spec, errors);
     let headless = spec.cluster_ip.as_deref() == Some("None");
     let ports = spec.ports.as_deref().unwrap_or_default();
     if service_type == "ExternalName" {
@@ -115,22 +120,31 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// Returns a warning if a service behaves more restrictively than in Kubernetes, even though all of
-/// its fields are supported.
-pub(crate) fn limitation_warning(service: &Object) -> Option<String> {
-    let is_udp = |port: &Value| port["protocol"] == "UDP";
-    let ports = service.at(&["spec", "ports"]).and_then(Value::as_array);
-    if service.text(&["spec", "clusterIP"]) == Some("None") && ports.is_some_and(|ports| ports.iter().any(is_udp)) {
-        return Some(
-            "`spec.clusterIP: None` resolves to pod addresses, and UDP reaches only pods on the same node".to_owned(),
-        );
+/// Validates the fields that direct a Service's traffic.
+fn traffic_settings(spec: &ServiceSpec, errors: &mut Vec<FieldError>) {
+    let preferences = ["PreferClose", "PreferSameZone", "PreferSameNode"];
+    let preference = spec.traffic_distribution.as_deref().filter(|preference| !preference.is_empty());
+    rules::one_of("spec.trafficDistribution", preference, &preferences, errors);
+    if let Some(seconds) =
+        spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds)
+    {
+        rules::number("spec.sessionAffinityConfig.clientIP.timeoutSeconds", seconds, 1..=MAX_AFFINITY_SECONDS, errors);
     }
-    let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
-    is_local.then(|| {
-        "`spec.externalTrafficPolicy: Local` keeps connections on their node, but pods see the node's address \
-         instead of the client's"
-            .to_owned()
-    })
+    for (index, range) in spec.load_balancer_source_ranges.iter().flatten().enumerate() {
+        if range.trim().parse::<IpNet>().is_err() {
+            let message = format!("must be a CIDR such as `10.9.8.0/24`, not `{}`", truncate(range));
+            errors.push(FieldError::new(&format!("spec.loadBalancerSourceRanges[{index}]"), message));
+        }
+    }
+    let has_health_check =
+        spec.type_.as_deref() == Some("LoadBalancer") && spec.external_traffic_policy.as_deref() == Some("Local");
+    if let Some(port) = spec.health_check_node_port.filter(|port| *port != 0 && has_health_check) {
+        let path = "spec.healthCheckNodePort";
+        rules::number(path, port, i32::from(*NODE_PORTS.start())..=i32::from(*NODE_PORTS.end()), errors);
+        if spec.ports.iter().flatten().any(|other| other.node_port == Some(port)) {
+            errors.push(FieldError::new(path, format!("{port} is also a `nodePort` of this service")));
+        }
+    }
 }
 
 /// Checks that the cluster IP is unchanged, unless the type changes to or from `ExternalName`.

@@ -13,7 +13,10 @@ use quorate_proto::{
 };
 use serde_json::json;
 
-use crate::rest::{negotiation::ResponseFormat, verbs::pagination};
+use crate::rest::{
+    negotiation::{self, ResponseFormat},
+    verbs::pagination,
+};
 
 /// Encodes one list incrementally.
 pub(crate) struct ListEncoder {
@@ -73,7 +76,7 @@ impl ListEncoder {
                 let mut separator = self.separator.unwrap_or_default();
                 for object in &objects {
                     text.extend_from_slice(separator.as_bytes());
-                    self.form.write(object, rows.next(), &mut text);
+                    self.form.write(object, negotiation::cells(&self.kind, &self.columns, rows.next()), &mut text);
                     separator = ",";
                 }
                 self.separator = Some(separator);

@@ -98,7 +98,7 @@ impl WatchEncoder {
             self.form.list_prefix(&self.kind, "Table", &json!({"resourceVersion": revision}), &self.columns)
         });
         self.write_str(&format!("{{\"type\":\"{kind}\",\"object\":{}", opening.unwrap_or_default()));
-        self.form.write(object, self.row.take(), &mut self.buffer);
+        self.form.write(object, negotiation::cells(&self.kind, &self.columns, self.row.take()), &mut self.buffer);
         self.write_str(if table { "]}}\n" } else { "}\n" });
     }
 
