@@ -14,6 +14,7 @@ pub(crate) mod disruption;
 pub(crate) mod endpoints;
 pub(crate) mod garbage_collector;
 pub(crate) mod identity;
+pub(crate) mod ingress;
 pub(crate) mod job;
 pub(crate) mod load_balancer;
 pub(crate) mod namespace;
@@ -28,9 +29,9 @@ pub(crate) mod ttl;
 
 use quorate_objects::{
     kinds::{
-        CLUSTERROLES, CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS, JOBS,
-        JOINTOKENS, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS,
-        RESOURCEQUOTAS, SERVICES, STATEFULSETS,
+        CLUSTERROLES, CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS, DISRUPTIONBUDGETS, EVENTS,
+        INGRESSES, JOBS, JOINTOKENS, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, REPLICASETS,
+        REPLICATIONCONTROLLERS, RESOURCEQUOTAS, SERVICES, STATEFULSETS,
     },
     snapshot::Stored,
 };
@@ -106,6 +107,8 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),
     Controller::Each(Scope::Kind(&SERVICES), load_balancer::reconcile),
     Controller::Each(Scope::Kind(&SERVICES), endpoints::reconcile),
+    Controller::Cluster(ingress::reconcile_class),
+    Controller::Each(Scope::Kind(&INGRESSES), ingress::reconcile),
     Controller::Each(Scope::Kind(&DISRUPTIONBUDGETS), disruption::reconcile),
     Controller::Each(Scope::Matching(deferred_pod::is_deferred), deferred_pod::reconcile),
     Controller::Each(Scope::Kind(&JOINTOKENS), ttl::reconcile_join_token),

@@ -143,7 +143,7 @@ fn new_object(kind: &Kind, namespace: &str, name: &str) -> Value {
 
 /// Returns the transaction that applies `repair` to an object, which is first created from `initial`
 /// if it does not exist. Returns `None` if there is nothing to write.
-fn ensure(
+pub(super) fn ensure(
     objects: &Snapshot,
     context: &ReconcileContext<'_>,
     kind: &Kind,

@@ -1,7 +1,8 @@
 //! Status controller for Services of type `LoadBalancer`.
 //!
-//! As in k3s, such a Service is exposed on its own ports on every ready node. The nodes open the
-//! ports themselves, and this controller only publishes the addresses.
+//! A Service has a floating address if the cluster has a pool. Otherwise it is exposed on its own
+//! ports on every ready node, as in k3s. The nodes open the ports themselves, and this controller
+//! only publishes the addresses.
 //!
 //! A port belongs to its first user. A pod that requests a Service's port is not scheduled, and a
 //! pod that already has the port keeps it on its node.
@@ -11,7 +12,10 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    endpoints::{Protocol, load_balancer_port_owners, load_balancer_ports},
+    endpoints::{
+        Protocol, floating_addresses, is_builtin_load_balancer, is_excluded_from_load_balancers,
+        load_balancer_port_owners, load_balancer_ports,
+    },
     kinds::{NODES, PODS},
     meta::selector::Selector,
     object::Object,
@@ -29,22 +33,27 @@ use crate::{
     state::ClusterState,
 };
 
-/// Label that excludes a node from load balancers, regardless of its value.
-const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-
 /// Reconciles `status.loadBalancer` of a Service.
 pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>, service: &Stored, decision: &mut Decision) {
-    let ingress = ingress(state.objects, service, decision);
-    if service.object.items(&["status", "loadBalancer", "ingress"]) == ingress {
+    // The controller of another `loadBalancerClass` owns the status of its Services.
+    if is_builtin_load_balancer(&service.object) || service.object.text(&["spec", "type"]) != Some("LoadBalancer") {
+        let addresses = ingress(state.objects, service, decision);
+        publish(service, addresses, decision);
+    }
+}
+
+/// Proposes `status.loadBalancer.ingress` of a Service or an Ingress, if it differs.
+pub(super) fn publish(stored: &Stored, addresses: Vec<Value>, decision: &mut Decision) {
+    if stored.object.items(&["status", "loadBalancer", "ingress"]) == addresses {
         return;
     }
-    let mut changed = service.object.clone();
-    if ingress.is_empty() {
+    let mut changed = stored.object.clone();
+    if addresses.is_empty() {
         changed.unset(&["status", "loadBalancer"]);
     } else {
-        changed.set(&["status", "loadBalancer", "ingress"], ingress);
+        changed.set(&["status", "loadBalancer", "ingress"], addresses);
     }
-    decision.propose(update(Txn::new(), service, &changed));
+    decision.propose(update(Txn::new(), stored, &changed));
 }
 
 /// Returns the addresses to publish for a Service, and explains any conflict over its ports.
@@ -52,6 +61,14 @@ fn ingress(objects: &Snapshot, service: &Stored, decision: &mut Decision) -> Vec
     let requested = load_balancer_ports(&service.object);
     if requested.is_empty() {
         return Vec::new();
+    }
+    match floating_addresses(objects).get(&service.key) {
+        Some(Ok(address)) => return vec![json!({"ip": address, "ipMode": "VIP"})],
+        Some(Err(error)) => {
+            decision.explain(&service.key, error.to_string());
+            return Vec::new();
+        }
+        None => {}
     }
     let owners = load_balancer_port_owners(objects);
     let mut owned = requested.iter().filter_map(|port| Some((port.1, owners.get(port)?)));
@@ -85,7 +102,7 @@ pub(crate) fn host_port_conflict(
     })
 }
 
-fn conflict_message(port: u16, owner: &Object) -> String {
+pub(super) fn conflict_message(port: u16, owner: &Object) -> String {
     format!("port {port} is used on all nodes by service {}", namespaced_name(owner))
 }
 
@@ -123,8 +140,13 @@ fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> 
             .collect()
     });
     let has_pod = |node: &Object| endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(node.name()));
-    let nodes = objects.list(&NODES).map(|node| &node.object).filter(|node| node.label(EXCLUDED).is_none());
-    let open = nodes.filter(|node| node.as_node().is_ready() && is_free(node) && has_pod(node));
+    node_addresses(objects, |node| is_free(node) && has_pod(node))
+}
+
+/// Returns one address for each ready node that accepts external traffic and passes a filter.
+pub(super) fn node_addresses(objects: &Snapshot, filter: impl Fn(&Object) -> bool) -> Vec<Value> {
+    let nodes = objects.list(&NODES).map(|node| &node.object).filter(|node| !is_excluded_from_load_balancers(node));
+    let open = nodes.filter(|node| node.as_node().is_ready() && filter(node));
     let ipv4 = open.filter_map(|node| node.as_node().status().internal_ips().find(|address| !address.contains(':')));
     ipv4.map(|address| json!({"ip": address})).collect()
 }

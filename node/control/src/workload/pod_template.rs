@@ -2,7 +2,8 @@
 //!
 //! A pod is its template plus a name and an owner reference. Each controller adds its own fields.
 //! Every pod goes through the scheduler, even if the template sets `nodeName`, so that the node's
-//! capacity is checked.
+//! capacity is checked. The exception is a StatefulSet pod that must fail for its host port
+//! (`node/control/src/controllers/statefulset/new_pod.rs`).
 
 use quorate_objects::{
     admission::Admission,

@@ -97,3 +97,34 @@ fn first_service_owns_port_until_deleted() {
     cluster.run();
     assert_eq!(ingress_ips(&cluster, &second), ["10.99.0.1"]);
 }
+
+#[test]
+fn floating_addresses_are_unique_and_stable() {
+    let mut cluster = nodes(2);
+    let metadata = json!({"namespace": "kube-system", "name": "quorate-network"});
+    let data = json!({"address-pool": "10.99.0.100-10.99.0.103", "cluster-address": "10.99.0.101"});
+    cluster.apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}));
+    let requested = [("a", ""), ("b", "10.99.0.100"), ("c", "10.99.0.100"), ("d", "10.99.0.1"), ("e", ""), ("f", "")];
+    let keys = requested.map(|(name, address)| {
+        let mut manifest = service(name, "LoadBalancer");
+        manifest["spec"]["loadBalancerIP"] = address.into();
+        cluster.apply(manifest)
+    });
+    let addresses = |cluster: &Cluster| keys.each_ref().map(|key| ingress_ips(cluster, key).concat());
+    cluster.run();
+    assert_eq!(addresses(&cluster), ["10.99.0.102", "10.99.0.100", "", "", "10.99.0.103", ""]);
+    cluster.patch(&keys[0], &json!({"spec": {"type": "ClusterIP"}}));
+    cluster.run();
+    assert_eq!(addresses(&cluster), ["", "10.99.0.100", "", "", "10.99.0.103", "10.99.0.102"]);
+}
+
+#[test]
+fn service_of_another_class_keeps_its_status() {
+    let mut cluster = nodes(1);
+    let mut manifest = service("web", "LoadBalancer");
+    manifest["spec"]["loadBalancerClass"] = "example.com/metal".into();
+    let key = cluster.apply(manifest);
+    cluster.patch(&key, &json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}}));
+    cluster.run();
+    assert_eq!(ingress_ips(&cluster, &key), ["192.0.2.7"]);
+}
