@@ -65,6 +65,8 @@ unsafe extern "C" {
 pub(crate) struct NetworkConfig {
     /// Name of the pod bridge.
     bridge: String,
+    /// MTU of the pod's interface.
+    mtu: u32,
     /// The pod's address.
     address: Ipv4Addr,
     /// Prefix length of the node's pod CIDR.
@@ -76,13 +78,14 @@ pub(crate) struct NetworkConfig {
 }
 
 impl NetworkConfig {
-    /// Parses arguments such as `quorate0 10.214.1.5/24 10.214.1.1 net.ipv4.tcp_syncookies=1`.
+    /// Parses arguments such as `quorate0 1410 10.214.1.5/24 10.214.1.1 net.ipv4.tcp_syncookies=1`.
     pub(crate) fn parse(arguments: &[String]) -> Option<Self> {
-        let [bridge, address, gateway, sysctls @ ..] = arguments else { return None };
+        let [bridge, mtu, address, gateway, sysctls @ ..] = arguments else { return None };
         let (address, prefix) = address.split_once('/')?;
         let sysctls = sysctls.iter().map(|sysctl| sysctl.split_once('='));
         Some(Self {
             bridge: bridge.clone(),
+            mtu: mtu.parse().ok()?,
             address: address.parse().ok()?,
             prefix: prefix.parse().ok()?,
             gateway: gateway.parse().ok()?,
@@ -95,16 +98,12 @@ impl NetworkConfig {
 
 /// Moves the process from the host network into a new namespace and configures it.
 pub(crate) fn set_up(network: &NetworkConfig) -> Result<(), String> {
-    let NetworkConfig { bridge, address, prefix, gateway, .. } = network;
+    let NetworkConfig { bridge, mtu, address, prefix, gateway, .. } = network;
     let host_netlink = NetlinkSocket::open().map_err(context("failed to open a netlink socket in the host network"))?;
-    let bridge_attribute = |file: &str| {
-        let text = fs::read_to_string(format!("/sys/class/net/{bridge}/{file}"));
-        text.map_err(context(&format!("bridge {bridge} not found")))?
-            .trim()
-            .parse::<u32>()
-            .map_err(|error| format!("failed to parse {file} of bridge {bridge}: {error}"))
-    };
-    let (index, mtu) = (bridge_attribute("ifindex")?, bridge_attribute("mtu")?);
+    let index = fs::read_to_string(format!("/sys/class/net/{bridge}/ifindex"));
+    let index = index.map_err(context(&format!("bridge {bridge} not found")))?;
+    let index =
+        index.trim().parse().map_err(|error| format!("failed to parse the index of bridge {bridge}: {error}"))?;
 
     // SAFETY: `unshare` takes only an integer, and the process is single-threaded.
     check_errno(unsafe { unshare(CLONE_NEWNET) }).map_err(context("failed to create the network namespace"))?;
@@ -114,7 +113,7 @@ pub(crate) fn set_up(network: &NetworkConfig) -> Result<(), String> {
     let veth = VethPair {
         name: HOST_VETH_NAME,
         bridge: index,
-        mtu,
+        mtu: *mtu,
         peer: &INTERFACE.to_string_lossy(),
         // Derive the MAC from the IP address, as Docker does. ARP entries for an earlier pod with
         // this address then stay valid.

@@ -44,8 +44,8 @@ use crate::{
         runtime_health::RuntimeHealth,
     },
     sync::{
-        self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor, node_shutdown::NodeShutdown,
-        plan_cache::PlanCache,
+        self, SyncLoop, endpoint_drain::EndpointDrain, execute::ActionExecutor, network_gate::NetworkGate,
+        node_shutdown::NodeShutdown, plan_cache::PlanCache,
     },
 };
 
@@ -97,6 +97,8 @@ pub struct AgentDependencies {
     pub reporter: Arc<dyn Reporter>,
     /// Signals when no node routes connections to a pod any more.
     pub withdrawal: Arc<dyn EndpointDrain>,
+    /// Signals when the network policies of a pod are in force. `None` for simulated pods.
+    pub network_gate: Option<Arc<dyn NetworkGate>>,
     /// Other nodes, as a source of images that no registry provides.
     pub peers: Arc<dyn ImagePeers>,
     /// Signs the service account tokens of pods.
@@ -122,6 +124,7 @@ impl Agent {
             snapshots,
             reporter,
             withdrawal,
+            network_gate,
             peers,
             token_key,
             presence: local_endpoints,
@@ -182,7 +185,8 @@ impl Agent {
             clock: Arc::clone(&clock),
             random: Arc::clone(&random),
         };
-        let executor = ActionExecutor::new(runtime, images, tokens, withdrawal, messages, config.parallel_starts);
+        let executor =
+            ActionExecutor::new(runtime, images, tokens, withdrawal, network_gate, messages, config.parallel_starts);
         let now = clock.now();
         let sync_loop = SyncLoop {
             config,

@@ -38,5 +38,6 @@ pub use status::reporter::{MAX_REPORT_BYTES, MAX_UPDATES, ReportError, Reporter}
 pub use status::runtime_health::RuntimeHealth;
 pub use streaming::{InputStream, client_disconnected};
 pub use sync::endpoint_drain::EndpointDrain;
+pub use sync::network_gate::NetworkGate;
 pub use sync::node_shutdown::NodeShutdown;
 pub use sync::stop_all::stop_all_containers;

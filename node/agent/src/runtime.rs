@@ -443,7 +443,7 @@ pub struct SandboxSpec {
     pub domain: Option<String>,
     /// The pod's DNS configuration. `None` means the node's.
     pub dns: Option<DnsConfig>,
-    /// Lines of `/etc/hosts`: name and address.
+    /// Lines of `/etc/hosts`: space-separated names, and their address.
     pub hosts: Vec<(String, String)>,
     /// Sysctls for the pod's namespaces.
     pub sysctls: BTreeMap<String, String>,

@@ -12,6 +12,7 @@ pub(crate) mod backoff;
 pub(crate) mod endpoint_drain;
 pub(crate) mod execute;
 mod lifecycle_hook;
+pub(crate) mod network_gate;
 pub(crate) mod node_shutdown;
 pub(crate) mod plan;
 pub(crate) mod plan_cache;

@@ -304,6 +304,7 @@ impl RunningAgent {
             snapshots,
             reporter,
             withdrawal,
+            network_gate: None,
             peers,
             token_key: Arc::clone(&token_key) as _,
             presence,

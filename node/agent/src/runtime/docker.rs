@@ -82,6 +82,8 @@ pub struct Config {
     pub bridge: String,
     /// The node's pod CIDR. Its first address is the gateway.
     pub pod_range: Ipv4Net,
+    /// The MTU of new pods.
+    pub mtu: u16,
     /// CDI spec directories, used unless the engine has its own. See [`Config::CDI_DIRS`]. Later
     /// directories take precedence.
     pub devices: Vec<PathBuf>,

@@ -35,6 +35,7 @@ use crate::{
     sync::{
         endpoint_drain::EndpointDrain,
         lifecycle_hook::{Hook, HookCall},
+        network_gate::NetworkGate,
         plan::Action,
         pod_state::MountedVolumes,
         runtime_spec::ImageSource,
@@ -139,6 +140,7 @@ pub(crate) struct ActionExecutor {
     images: ImageManager,
     tokens: TokenIssuer,
     withdrawal: Arc<dyn EndpointDrain>,
+    network_gate: Option<Arc<dyn NetworkGate>>,
     starts: Arc<Semaphore>,
     pulls: Arc<Semaphore>,
     /// The `preStop` hooks of stopping containers. Each runs once, even if the stop is repeated. An
@@ -152,6 +154,7 @@ impl ActionExecutor {
         images: ImageManager,
         tokens: TokenIssuer,
         withdrawal: Arc<dyn EndpointDrain>,
+        network_gate: Option<Arc<dyn NetworkGate>>,
         messages: mpsc::Sender<SyncMessage>,
         parallel_starts: usize,
     ) -> Self {
@@ -160,6 +163,7 @@ impl ActionExecutor {
             images,
             tokens,
             withdrawal,
+            network_gate,
             messages,
             starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
             pulls: Arc::new(Semaphore::new(PARALLEL_PULLS)),
@@ -235,7 +239,12 @@ impl ActionExecutor {
                 started.map_err(ActionError::sandbox)?;
                 Ok(Outcome::SandboxStarted)
             }
-            Action::Start { container, image, field } => self.start(pod, *container, &image, &field, cancel).await,
+            Action::Start { container, image, field, address } => {
+                if let Some((gate, address)) = self.network_gate.as_ref().zip(address) {
+                    gate.wait_for_policies(pod, address).await.map_err(ActionError::sandbox)?;
+                }
+                self.start(pod, *container, &image, &field, cancel).await
+            }
             Action::PostStart { name, id, call, .. } => {
                 // A previous agent may have run the hook without being able to report it.
                 if self.runtime.is_post_start_done(pod, &name, &id).await.map_err(ActionError::without_event)? {

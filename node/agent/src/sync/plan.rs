@@ -8,6 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
     time::Duration,
 };
 
@@ -56,8 +57,9 @@ pub(crate) enum Action {
     Mount { volumes: Vec<Volume>, tokens: Vec<TokenFile>, version: u64, rotate_at: Option<Instant> },
     /// Starts the pod sandbox.
     StartSandbox(Box<SandboxSpec>),
-    /// Pulls the image if necessary, then creates and starts a container.
-    Start { container: Box<ContainerSpec>, image: Box<ImageSource>, field: String },
+    /// Pulls the image if necessary, then creates and starts a container. `address` is that of
+    /// the sandbox, unless the pod uses the host network.
+    Start { container: Box<ContainerSpec>, image: Box<ImageSource>, field: String, address: Option<Ipv4Addr> },
     /// Runs the `postStart` hook of a started container.
     PostStart { slot: String, name: String, id: String, call: HookCall },
     /// Updates the limits of a running container. `lowers_memory` is set if the memory limit
@@ -592,6 +594,7 @@ fn plan_start(
                 container: Box::new(spec),
                 image: Box::new(runtime_spec::image_source(bound, container, context.snapshot)),
                 field: format!("spec.{list}{{{name}}}"),
+                address: sandbox.address.filter(|_| !bound.host_network()),
             };
             plan.push_action(context, action);
             if attempt == 0 {

@@ -54,7 +54,9 @@ pub(crate) fn sandbox_spec(bound: &BoundPod, config: &Config, attempt: u32) -> S
         domain: subdomain.map(|subdomain| format!("{subdomain}.{}.svc.{}", bound.reference.namespace, config.zone)),
         dns: dns(bound, config),
         hosts: aliases
-            .flat_map(|alias| alias.hostnames.iter().flatten().map(|name| (name.clone(), alias.ip.clone())))
+            .filter_map(|alias| {
+                Some((alias.hostnames.as_ref().filter(|names| !names.is_empty())?.join(" "), alias.ip.clone()))
+            })
             .collect(),
         sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect(),
         share_processes: spec.share_process_namespace == Some(true),

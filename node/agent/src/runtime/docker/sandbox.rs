@@ -93,7 +93,7 @@ impl Drop for AddressReservation<'_> {
 impl Docker {
     /// Starts a sandbox. When this returns, the pod's containers may join it.
     pub(super) async fn launch_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
-        let mut sandbox = SandboxSpec { hosts: etc_hosts::join_names(&sandbox.hosts), ..sandbox.clone() };
+        let mut sandbox = sandbox.clone();
         if let Some(dns) = sandbox.dns.as_mut().filter(|dns| dns.inherit_from_node) {
             resolv_conf::merge_node_config(dns, &read_node_file(resolv_conf::FILE).await?, sandbox.host_network);
         }
@@ -165,7 +165,7 @@ impl Docker {
     async fn reformat_hosts_file(&self, id: &str) -> Result<(), RuntimeError> {
         let file = self.inspect(id).await?.hosts_path.unwrap_or_default();
         let failed = |error: io::Error| RuntimeError::Host {
-            what: "failed to write the file".to_owned(),
+            what: "failed to write the pod's hosts file".to_owned(),
             because: error.to_string(),
         };
         blocking(move || etc_hosts::reformat(Path::new(&file)).map_err(failed)).await

@@ -120,6 +120,7 @@ impl TestEngine {
             bridge: format!("qt{}-{number}", std::process::id()),
             // Makes collisions unlikely with concurrent test runs and with leftovers of killed
             // ones.
+            mtu: 1410,
             pod_range: format!("10.214.{}.0/24", 200 + (parent_id() + 5 * slot + u32::from(number)) % 50)
                 .parse()
                 .unwrap(),
@@ -190,6 +191,7 @@ fn mock_config(dir: &Path) -> Config {
         dir: dir.to_owned(),
         network: "quorate".into(),
         bridge: "quorate0".into(),
+        mtu: 1410,
         pod_range: "10.214.0.0/24".parse().unwrap(),
         devices: vec![],
         seccomp: dir.join("seccomp"),

@@ -202,7 +202,7 @@ fn network_arguments(config: &Config, address: Ipv4Addr, settings: &BTreeMap<Str
     let gateway = setup::gateway(config).map(|gateway| gateway.to_string()).unwrap_or_default();
     let address = format!("{address}/{}", config.pod_range.prefix_len());
     let settings = settings.iter().map(|(name, value)| format!("{name}={value}"));
-    [config.bridge.clone(), address, gateway].into_iter().chain(settings).collect()
+    [config.bridge.clone(), config.mtu.to_string(), address, gateway].into_iter().chain(settings).collect()
 }
 
 fn endpoint(config: &Config, address: Ipv4Addr) -> NetworkingConfig {
@@ -554,6 +554,7 @@ mod tests {
             dir: "/var/lib/quorate".into(),
             network: "quorate".into(),
             bridge: "quorate0".into(),
+            mtu: 1410,
             pod_range: "10.214.1.0/24".parse().unwrap(),
             devices: vec![],
             seccomp: "/var/lib/quorate/seccomp".into(),
@@ -585,7 +586,10 @@ mod tests {
             (body.cmd, host.extra_hosts.unwrap(), sysctls.into_keys().collect::<Vec<_>>(), body.networking_config)
         };
         let (arguments, hosts, sysctls, endpoints) = created(&spec, SandboxNetwork::Own(address));
-        assert_eq!(arguments.unwrap(), ["quorate0", "10.214.1.5/24", "10.214.1.1", "net.ipv4.tcp_syncookies=0"]);
+        assert_eq!(
+            arguments.unwrap(),
+            ["quorate0", "1410", "10.214.1.5/24", "10.214.1.1", "net.ipv4.tcp_syncookies=0"]
+        );
         assert_eq!((hosts, endpoints), (vec!["web:10.214.1.5".to_owned(), "db:10.0.0.9".to_owned()], None));
         assert_eq!(sysctls, ["kernel.shm_rmid_forced"]);
 

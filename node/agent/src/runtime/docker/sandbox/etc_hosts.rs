@@ -21,14 +21,6 @@ pub(crate) fn entries(node: &str) -> impl Iterator<Item = (String, String)> {
     })
 }
 
-/// Joins consecutive names of one address, so that each of a pod's aliases is one line.
-pub(crate) fn join_names(hosts: &[(String, String)]) -> Vec<(String, String)> {
-    let join = |group: &[(String, String)]| {
-        (group.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" "), group[0].1.clone())
-    };
-    hosts.chunk_by(|(_, one), (_, other)| one == other).map(join).collect()
-}
-
 /// Rewrites the file that the engine generated for a pod in the kubelet's format. The file is
 /// changed in place, because containers mount it.
 pub(crate) fn reformat(file: &Path) -> io::Result<()> {
@@ -56,7 +48,5 @@ mod tests {
     fn pod_file_has_the_kubelets_header_and_tabs() {
         let expected = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n192.0.2.9\tdb\tcache\n";
         assert_eq!(kubelet_format("127.0.0.1\tlocalhost\n192.0.2.9\tdb cache"), expected);
-        let aliases = ["db", "cache"].map(|name| (name.to_owned(), "192.0.2.9".to_owned()));
-        assert_eq!(join_names(&aliases), [("db cache".to_owned(), "192.0.2.9".to_owned())]);
     }
 }

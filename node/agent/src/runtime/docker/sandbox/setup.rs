@@ -172,7 +172,8 @@ pub(crate) fn gateway(config: &Config) -> Option<Ipv4Addr> {
 fn network(config: &Config) -> NetworkCreateRequest {
     let gateway = gateway(config).map(|address| address.to_string());
     let subnet = IpamConfig { subnet: Some(config.pod_range.to_string()), gateway, ..IpamConfig::default() };
-    let options = [("com.docker.network.bridge.name", config.bridge.as_str())];
+    let mtu = config.mtu.to_string();
+    let options = [("com.docker.network.bridge.name", config.bridge.as_str()), ("com.docker.network.driver.mtu", &mtu)];
     let labels = [(convert::CLUSTER, config.cluster.to_string())];
     NetworkCreateRequest {
         name: config.network.clone(),

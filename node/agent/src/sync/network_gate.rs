@@ -1,0 +1,17 @@
+//! Network gate: holds a pod's containers back until the node enforces its network policies.
+
+use std::net::Ipv4Addr;
+
+use async_trait::async_trait;
+
+use crate::runtime::{PodRef, RuntimeError};
+
+/// Tracks the policies that the node enforces. Implemented by the agent's owner.
+#[async_trait]
+pub trait NetworkGate: Send + Sync + 'static {
+    /// Returns once the policies that select a pod, if any, apply to its sandbox's `address`.
+    ///
+    /// # Errors
+    /// Fails if the node cannot enforce them.
+    async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError>;
+}
