@@ -17,11 +17,16 @@ pub enum Alpn {
     Join,
     /// DNS over QUIC (RFC 9250).
     Doq,
+    /// Between nodes: the IP packets of pods, in datagrams, and relayed connections.
+    Packet,
 }
 
 impl Alpn {
     /// All protocols.
-    pub const ALL: [Self; 5] = [Self::Peer, Self::Data, Self::Client, Self::Join, Self::Doq];
+    pub const ALL: [Self; 6] = [Self::Peer, Self::Data, Self::Client, Self::Join, Self::Doq, Self::Packet];
+
+    /// The protocols between members.
+    pub(crate) const BETWEEN_NODES: [Self; 3] = [Self::Peer, Self::Data, Self::Packet];
 
     /// The name on the wire.
     #[must_use]
@@ -32,6 +37,7 @@ impl Alpn {
             Self::Client => "quorate-client/1",
             Self::Join => "quorate-join/1",
             Self::Doq => "doq",
+            Self::Packet => "quorate-packet/1",
         }
     }
 

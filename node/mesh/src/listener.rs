@@ -7,6 +7,7 @@
 //! Invariant: no stream of a connection is read before [`admit`] has allowed the connection.
 
 use std::{
+    io,
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
@@ -14,14 +15,19 @@ use std::{
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use bytes::Bytes;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, TokioRuntime};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     ids::NodeId,
     limits::fair_share::FairShareLimiter,
+    random::Random,
     rpc::handshake::Epoch,
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    runtime::Handle,
+    time::{sleep, timeout},
+};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -42,6 +48,7 @@ use crate::{
     quic::{
         bind::{self, canonical},
         outbound,
+        packet_runtime::{self, PacketRuntime},
         stream::Stream,
         transport_config::{self, HANDSHAKE_TIMEOUT, RETRY_THRESHOLD},
         udp_socket::QuicUdpSocket,
@@ -82,6 +89,12 @@ pub trait Handler: Send + Sync + 'static {
     async fn stream(&self, caller: Caller, stream: Stream);
 }
 
+/// Receives the packets that members send with [`Mesh::send_packets`](crate::Mesh::send_packets).
+pub trait PacketSink: Send + Sync + 'static {
+    /// Processes a batch of packets. It runs on the packet runtime and must not block.
+    fn deliver(&self, from: NodeId, packets: &[Bytes]);
+}
+
 /// The handlers for incoming streams. An ALPN without a handler is not offered.
 #[derive(Clone)]
 pub struct Handlers {
@@ -93,6 +106,8 @@ pub struct Handlers {
     pub client: Arc<dyn Handler>,
     /// DNS over QUIC.
     pub doq: Option<Arc<dyn Handler>>,
+    /// Packets on `quorate-packet/1`. Only nodes that have this handler relay connections.
+    pub packets: Option<Arc<dyn PacketSink>>,
     /// Joins.
     pub admission: Option<Arc<dyn JoinAdmission>>,
 }
@@ -125,10 +140,14 @@ pub(crate) fn admit(
         return Err(CloseReason::Expired);
     }
     match (alpn, leaf.map(|leaf| &leaf.subject)) {
-        (Alpn::Peer | Alpn::Data | Alpn::Client, Some(Subject::Node(node))) if !members.is_member(*node) => {
+        (Alpn::Peer | Alpn::Data | Alpn::Packet | Alpn::Client, Some(Subject::Node(node)))
+            if !members.is_member(*node) =>
+        {
             Err(CloseReason::NotMember)
         }
-        (Alpn::Peer | Alpn::Data, Some(Subject::Node(node))) if *node != own.node => Ok(ConnectionRole::Peer(*node)),
+        (Alpn::Peer | Alpn::Data | Alpn::Packet, Some(Subject::Node(node))) if *node != own.node => {
+            Ok(ConnectionRole::Peer(*node))
+        }
         (Alpn::Client, Some(subject)) => Ok(ConnectionRole::Serve(Some(subject.clone()))),
         (Alpn::Doq, subject) => Ok(ConnectionRole::Serve(subject.cloned())),
         (Alpn::Join, None) => Ok(ConnectionRole::Join(None)),
@@ -146,6 +165,21 @@ pub(crate) struct TlsState {
     pub(crate) https: TlsAcceptor,
     peer: quinn::ClientConfig,
     data: quinn::ClientConfig,
+    packet: quinn::ClientConfig,
+    server: quinn::ServerConfig,
+    /// Like `server`, with datagrams.
+    packet_server: Arc<quinn::ServerConfig>,
+}
+
+impl TlsState {
+    fn endpoint_on(&self, socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Endpoint> {
+        Endpoint::new_with_abstract_socket(
+            EndpointConfig::default(),
+            Some(self.server.clone()),
+            socket,
+            Arc::new(TokioRuntime),
+        )
+    }
 }
 
 /// Listener configuration.
@@ -154,6 +188,7 @@ pub(crate) struct ListenerConfig {
     pub(crate) link: transport_config::LinkClass,
     pub(crate) segmentation_offload: bool,
     pub(crate) alpns: Vec<Alpn>,
+    pub(crate) random: Arc<dyn Random>,
 }
 
 /// Handle for waiting until the UDP port is released. quinn's tasks hold the socket briefly after
@@ -189,6 +224,8 @@ pub(crate) struct QuicListener {
     tls_state: Arc<ArcSwap<TlsState>>,
     config: ListenerConfig,
     clock: Arc<dyn Clock>,
+    /// Present if the listener offers `quorate-packet/1`.
+    packet_runtime: Option<PacketRuntime>,
     /// Serialises identity replacements.
     replace_lock: Mutex<()>,
 }
@@ -196,15 +233,25 @@ pub(crate) struct QuicListener {
 impl QuicListener {
     /// Binds the UDP port. Requires a tokio runtime.
     pub(crate) fn bind(config: ListenerConfig, identity: Identity, clock: Arc<dyn Clock>) -> Result<Self, PortError> {
-        let (tls_state, server) = build_tls_state(&config, identity, &clock)?;
+        let tls_state = build_tls_state(&config, identity, &clock)?;
         let listen = config.listen;
         let failed = |source| PortError::Bind { listen, source };
         let socket: Arc<dyn AsyncUdpSocket> = Arc::new(QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?);
         let in_use = PortInUse::new(&socket);
-        let runtime = Arc::new(TokioRuntime);
-        let endpoint = Endpoint::new_with_abstract_socket(EndpointConfig::default(), Some(server), socket, runtime);
-        let (endpoint, tls_state) = (endpoint.map_err(failed)?, Arc::new(ArcSwap::from_pointee(tls_state)));
-        Ok(Self { endpoint, in_use, tls_state, config, clock, replace_lock: Mutex::new(()) })
+        let endpoint = tls_state.endpoint_on(socket).map_err(failed)?;
+        let packet_runtime =
+            config.alpns.contains(&Alpn::Packet).then(PacketRuntime::start).transpose().map_err(failed)?;
+        let tls_state = Arc::new(ArcSwap::from_pointee(tls_state));
+        Ok(Self { endpoint, in_use, tls_state, config, clock, packet_runtime, replace_lock: Mutex::new(()) })
+    }
+
+    /// Creates another endpoint with this listener's identity.
+    pub(crate) fn endpoint_on(&self, socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Endpoint> {
+        self.tls_state.load().endpoint_on(socket)
+    }
+
+    pub(crate) fn packet_runtime(&self) -> Option<&Handle> {
+        self.packet_runtime.as_ref().map(|runtime| &runtime.handle)
     }
 
     pub(crate) fn in_use(&self) -> PortInUse {
@@ -232,19 +279,36 @@ impl QuicListener {
     /// Uses a renewed identity for all new connections.
     pub(crate) fn replace_identity(&self, identity: Identity) -> Result<(), PortError> {
         let _one = self.replace_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        let (trust, server) = build_tls_state(&self.config, identity, &self.clock)?;
-        self.tls_state.store(Arc::new(trust));
-        self.endpoint.set_server_config(Some(server));
+        let trust = Arc::new(build_tls_state(&self.config, identity, &self.clock)?);
+        self.tls_state.store(Arc::clone(&trust));
+        self.endpoint.set_server_config(Some(trust.server.clone()));
         Ok(())
     }
 
     /// Dials a node at one address and verifies its identity. The peer's verdict on this node
     /// arrives later, in the hello exchange.
     pub(crate) async fn dial(&self, to: NodeId, alpn: Alpn, address: SocketAddr) -> Result<quinn::Connection, String> {
+        self.dial_from(&self.endpoint, to, alpn, address).await
+    }
+
+    /// Like [`Self::dial`], from any endpoint.
+    pub(crate) async fn dial_from(
+        &self,
+        endpoint: &Endpoint,
+        to: NodeId,
+        alpn: Alpn,
+        address: SocketAddr,
+    ) -> Result<quinn::Connection, String> {
         let trust = self.tls_state.load_full();
-        let config = if alpn == Alpn::Data { trust.data.clone() } else { trust.peer.clone() };
-        let name = server_name(trust.identity.cluster, to);
-        let connecting = self.endpoint.connect_with(config, address, &name).map_err(|error| error.to_string())?;
+        let connecting = {
+            let (config, _runtime) = match alpn {
+                Alpn::Packet => (&trust.packet, self.packet_runtime().map(Handle::enter)),
+                Alpn::Data => (&trust.data, None),
+                _ => (&trust.peer, None),
+            };
+            let name = server_name(trust.identity.cluster, to);
+            endpoint.connect_with(config.clone(), address, &name).map_err(|error| error.to_string())?
+        };
         let connection = match timeout(HANDSHAKE_TIMEOUT, connecting).await {
             Ok(connected) => connected.map_err(|error| crate::error::describe_close(&error))?,
             Err(_) => return Err("no response".to_owned()),
@@ -289,8 +353,7 @@ impl QuicListener {
             let (port, dispatcher) = (Arc::clone(&self), Arc::clone(&dispatcher));
             let shutdown = shutdown.clone();
             dispatcher.tasks.clone().spawn(async move {
-                let handshake = async { timeout(HANDSHAKE_TIMEOUT, incoming.accept().ok()?).await.ok()?.ok() };
-                let connection = handshake.await;
+                let connection = port.handshake(incoming).await;
                 drop(permit);
                 if let Some(connection) = connection {
                     tokio::select! {
@@ -303,6 +366,38 @@ impl QuicListener {
         self.endpoint.close(CloseReason::Stopping.code(), CloseReason::Stopping.reason().as_bytes());
         // A peer that misses the close detects it by idle timeout.
         timeout(Duration::from_secs(1), self.endpoint.wait_idle()).await.unwrap_or_default();
+    }
+
+    /// Completes the handshake of an inbound connection.
+    async fn handshake(&self, incoming: quinn::Incoming) -> Option<quinn::Connection> {
+        let runtime = self.packet_runtime().filter(|_| packet_runtime::is_marked(&incoming));
+        let connecting = match runtime.map(Handle::enter) {
+            Some(_entered) => incoming.accept_with(Arc::clone(&self.tls_state.load().packet_server)),
+            None => incoming.accept(),
+        };
+        let connection = timeout(HANDSHAKE_TIMEOUT, connecting.ok()?).await.ok()?.ok()?;
+        if runtime.is_some() != (tls::handshake_info(&connection).0 == Some(Alpn::Packet)) {
+            CloseReason::Forbidden.close(&connection);
+            return None;
+        }
+        Some(connection)
+    }
+
+    /// Accepts and authorises a relayed connection, which only members may use.
+    pub(crate) async fn accept_relayed(
+        &self,
+        incoming: quinn::Incoming,
+        members: &dyn Membership,
+    ) -> Result<(quinn::Connection, NodeId, Alpn), &'static str> {
+        let connection = self.handshake(incoming).await.ok_or("the handshake failed")?;
+        let (Some(alpn), Ok(leaf)) = tls::handshake_info(&connection) else { return Err("the certificate is invalid") };
+        match admit(alpn, leaf.as_ref(), &self.tls_state.load().identity, members, self.clock.wall()) {
+            Ok(ConnectionRole::Peer(node)) => {
+                transport_config::raise_limits(&connection, alpn, self.config.link);
+                Ok((connection, node, alpn))
+            }
+            _ => Err("the caller is not a member"),
+        }
     }
 
     async fn serve(&self, dispatcher: &Arc<Dispatcher>, connection: &quinn::Connection, address: SocketAddr) {
@@ -453,7 +548,7 @@ fn build_tls_state(
     config: &ListenerConfig,
     identity: Identity,
     clock: &Arc<dyn Clock>,
-) -> Result<(TlsState, quinn::ServerConfig), IdentityError> {
+) -> Result<TlsState, IdentityError> {
     let credentials = &identity.credentials;
     let roots = verify::roots(&credentials.authorities).map_err(IdentityError::Untrusted)?;
     let verifier = verify::client_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
@@ -461,8 +556,10 @@ fn build_tls_state(
     let server = tls::server(credentials, verifier, &config.alpns, Arc::clone(clock))?;
     let https = tls::https(credentials, Arc::clone(&roots), Arc::clone(clock))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(server));
-    server.transport_config(transport_config::inbound(config.link, config.segmentation_offload));
     transport_config::limit_incoming(&mut server);
+    let mut packet_server = server.clone();
+    server.transport_config(transport_config::inbound(config.link, false, config.segmentation_offload));
+    packet_server.transport_config(transport_config::inbound(config.link, true, config.segmentation_offload));
     let client = |alpn| {
         let verifier = verify::server_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
         let client = tls::client(Some(credentials), verifier, alpn, Arc::clone(clock))?;
@@ -470,8 +567,9 @@ fn build_tls_state(
         client.transport_config(transport_config::outbound(alpn, config.link, config.segmentation_offload));
         Ok::<_, IdentityError>(client)
     };
-    let (peer, data) = (client(Alpn::Peer)?, client(Alpn::Data)?);
-    Ok((TlsState { identity, https, peer, data }, server))
+    let (peer, data, mut packet) = (client(Alpn::Peer)?, client(Alpn::Data)?, client(Alpn::Packet)?);
+    packet_runtime::mark(&mut packet, Arc::clone(&config.random));
+    Ok(TlsState { identity, https, peer, data, packet, server, packet_server: Arc::new(packet_server) })
 }
 
 #[cfg(test)]

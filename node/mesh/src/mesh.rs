@@ -25,6 +25,7 @@ use quorate_proto::{
     rpc::handshake::Epoch,
 };
 use tokio::{
+    runtime::Handle,
     sync::{Notify, watch},
     time::timeout,
 };
@@ -57,6 +58,8 @@ mod address_book;
 mod connection;
 mod dial;
 pub(crate) mod duplicate_check;
+mod packets;
+mod relay;
 mod tie_break;
 
 /// The time that [`Mesh::open`] waits for a connection.
@@ -134,6 +137,8 @@ struct Inner {
     members: Arc<AllowList>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
+    /// The runtime of everything except packets.
+    runtime: Handle,
     tasks: TaskTracker,
     shutdown: CancellationToken,
     table: Mutex<PeerTable>,
@@ -207,11 +212,13 @@ impl Mesh {
         let mut alpns = vec![Alpn::Peer, Alpn::Data, Alpn::Client];
         alpns.extend(handlers.admission.is_some().then_some(Alpn::Join));
         alpns.extend(handlers.doq.is_some().then_some(Alpn::Doq));
+        alpns.extend(handlers.packets.is_some().then_some(Alpn::Packet));
         let port = ListenerConfig {
             listen: config.listen,
             link: config.link,
             segmentation_offload: config.segmentation_offload,
             alpns,
+            random: Arc::clone(&random),
         };
         let (cluster, node) = (config.identity.cluster, config.identity.node);
         let port = Arc::new(QuicListener::bind(port, config.identity, Arc::clone(&clock))?);
@@ -227,6 +234,7 @@ impl Mesh {
             members: Arc::clone(&members),
             clock: Arc::clone(&clock),
             random,
+            runtime: Handle::current(),
             tasks: tasks.clone(),
             shutdown: shutdown.clone(),
             table: Mutex::new(PeerTable { own_addresses: config.addresses, ..PeerTable::default() }),
@@ -315,6 +323,7 @@ impl Mesh {
     pub fn set_recorded_addresses(&self, node: NodeId, addresses: Vec<SocketAddr>) {
         if node != self.0.node {
             self.0.learn(node, AddressSource::Recorded, addresses);
+            self.0.maintain_packet_link(node);
         }
     }
 
@@ -391,7 +400,7 @@ impl Mesh {
             let mut table = self.0.table();
             table.addresses.remove(&node);
             table.dials.remove(&node);
-            let slots = [Alpn::Peer, Alpn::Data].map(|alpn| table.slots.remove(&(node, alpn)));
+            let slots = Alpn::BETWEEN_NODES.map(|alpn| table.slots.remove(&(node, alpn)));
             slots
                 .into_iter()
                 .flatten()
@@ -478,6 +487,20 @@ impl Inner {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps a packet connection to a peer from now on, if this node carries packets. A node behind
+    /// NAT must dial before anyone needs it, because nobody can dial that node.
+    fn maintain_packet_link(self: &Arc<Self>, to: NodeId) {
+        if self.handlers.packets.is_some() && self.members.is_member(to) {
+            self.ensure_connecting(to, Alpn::Packet);
+        }
+    }
+
+    /// Runs a task on the packet runtime until shutdown.
+    fn spawn_on_packet_runtime(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let runtime = self.port.packet_runtime().unwrap_or(&self.runtime);
+        self.tasks.spawn_on(self.shutdown.clone().run_until_cancelled_owned(task), runtime);
+    }
+
     /// Records that `peer` accepted this node as a member, or rejected it at a revision.
     fn record_membership_verdict(&self, peer: NodeId, rejected_at: Option<Revision>) {
         self.rejected_by.send_if_modified(|by| match rejected_at {
@@ -540,7 +563,7 @@ impl Inner {
         let to_wake: Vec<_> = {
             let mut table = self.table();
             let is_new = table.addresses.entry(node).or_default().learn(origin, addresses);
-            let slots = [Alpn::Peer, Alpn::Data].into_iter().filter_map(|alpn| table.slots.get(&(node, alpn)));
+            let slots = Alpn::BETWEEN_NODES.into_iter().filter_map(|alpn| table.slots.get(&(node, alpn)));
             slots.filter(|_| is_new).map(|slot| (slot.state.clone(), Arc::clone(&slot.retry_now))).collect()
         };
         self.publish_peer(node, |_| {});

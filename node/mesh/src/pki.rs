@@ -6,3 +6,4 @@ pub(crate) mod certificate;
 pub(crate) mod identity;
 pub(crate) mod seal;
 pub(crate) mod verify;
+pub(crate) mod web;

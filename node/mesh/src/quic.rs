@@ -3,7 +3,9 @@
 pub(crate) mod bind;
 pub mod frame;
 pub(crate) mod outbound;
+pub(crate) mod packet_runtime;
 pub(crate) mod rate_limit;
 pub(crate) mod stream;
+pub(crate) mod stream_socket;
 pub(crate) mod transport_config;
 pub(crate) mod udp_socket;

@@ -129,6 +129,7 @@ impl TestNodeBuilder {
             segmentation_offload: true,
         };
         let handlers = Handlers {
+            packets: None,
             peer: Arc::new(Echo("peer")),
             data: self.data,
             client: Arc::new(Echo("client")),

@@ -9,6 +9,7 @@
 
 pub(crate) mod insecure;
 pub(crate) mod outbound;
+pub(crate) mod sni;
 
 use std::{
     fmt,

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use quorate_proto::clock::Instant;
 
-use crate::quic::bind::canonical;
+use crate::quic::{bind::canonical, stream_socket::RELAYED};
 
 /// Maximum number of addresses stored per source.
 const MAX_ADDRESSES: usize = 16;
@@ -54,6 +54,9 @@ impl AddressBook {
     /// Records that a connection to `address` was alive at `now`.
     pub(crate) fn record_success(&mut self, address: SocketAddr, now: Instant) {
         let address = canonical(address);
+        if address == RELAYED {
+            return;
+        }
         self.recent.retain(|(_, other)| *other != address);
         self.recent.insert(0, (now, address));
         self.recent.truncate(2);

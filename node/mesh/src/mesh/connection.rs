@@ -3,7 +3,7 @@
 //! Invariant: a superseded connection opens no new local streams, and is closed only after its
 //! streams have finished.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, sync::atomic::AtomicU16, time::Duration};
 
 use quorate_proto::ids::NodeId;
 use tokio_util::task::TaskTracker;
@@ -12,7 +12,7 @@ use crate::{
     alpn::Alpn,
     close_reason::CloseReason,
     mesh::tie_break::Rank,
-    quic::{bind::canonical, stream::Stream},
+    quic::{bind::canonical, stream::Stream, stream_socket::RELAYED},
 };
 
 /// Grace period of a superseded connection, for streams that the peer opened before it noticed and
@@ -27,6 +27,8 @@ pub(crate) struct Link {
     pub(crate) rank: Rank,
     pub(crate) connection: quinn::Connection,
     pub(crate) streams: TaskTracker,
+    /// Counts the packets that were sent in two datagrams.
+    pub(crate) split_packets: AtomicU16,
 }
 
 impl Link {
@@ -37,6 +39,11 @@ impl Link {
     /// Returns the peer's current address, which may have changed through migration.
     pub(crate) fn remote(&self) -> SocketAddr {
         canonical(self.connection.remote_address())
+    }
+
+    /// Returns whether the connection runs inside a stream of another one.
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.remote() == RELAYED
     }
 
     /// Returns whether this node dialled the connection.

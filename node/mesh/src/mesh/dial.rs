@@ -6,7 +6,10 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt,
+    stream::{self, FuturesUnordered},
+};
 use quorate_proto::{
     clock::Timestamp,
     codec::cap,
@@ -25,12 +28,13 @@ use crate::{
     close_reason::{CloseReason, clock_skew, not_member, stale_epoch, superseded::NewerIncarnation},
     error::{FailedAttempt, MeshError, describe_close},
     listener::{Caller, PeerConnections, allow_list::Membership, close_on_expiry, serve_stream},
-    mesh::{address_book::AddressSource, connection::Link, tie_break::Rank},
+    mesh::{address_book::AddressSource, connection::Link, packets, tie_break::Rank},
     pki::certificate::Subject,
     quic::{
         bind::canonical,
         frame::{self, FrameError},
         stream::Stream,
+        stream_socket::RELAYED,
         transport_config::{HELLO_TIMEOUT, StreamLimit},
     },
     tls,
@@ -41,6 +45,8 @@ const DIAL_STAGGER: Duration = Duration::from_millis(150);
 /// Initial and maximum backoff after a failed connection attempt.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// Maximum interval between attempts to replace a relayed connection with a direct one.
+const MAX_DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum length of a peer's reported version string, in characters.
 const MAX_BUILD_LEN: usize = 64;
@@ -65,19 +71,7 @@ pub(super) struct PeerAcceptor(pub(super) Arc<Inner>);
 #[async_trait]
 impl PeerConnections for PeerAcceptor {
     async fn on_accepted(&self, connection: quinn::Connection, node: NodeId, alpn: Alpn) {
-        match timeout(HELLO_TIMEOUT, self.0.accept_hello(&connection, node, alpn)).await {
-            Ok(Ok(link)) => self.0.install_link(link),
-            Ok(Err(HelloError::OtherEpoch(theirs))) => self.0.reject_epoch(&connection, node, theirs),
-            Ok(Err(HelloError::StaleIncarnation(later))) => {
-                tracing::debug!(%node, %alpn, ?later, "rejected stale peer incarnation");
-                later.close(&connection);
-            }
-            Ok(Err(error)) => {
-                tracing::debug!(%node, %alpn, %error, "hello exchange failed");
-                CloseReason::Protocol.close(&connection);
-            }
-            Err(_) => CloseReason::Protocol.close(&connection),
-        }
+        self.0.accept_peer(connection, node, alpn).await;
     }
 
     fn on_certificate_expired(&self, node: NodeId, since: Timestamp) {
@@ -118,8 +112,25 @@ impl Inner {
         }
     }
 
+    /// Exchanges hellos on an authorised inbound connection, then installs or closes it.
+    pub(super) async fn accept_peer(self: &Arc<Self>, connection: quinn::Connection, node: NodeId, alpn: Alpn) {
+        match timeout(HELLO_TIMEOUT, self.accept_hello(&connection, node, alpn)).await {
+            Ok(Ok(link)) => self.install_link(link),
+            Ok(Err(HelloError::OtherEpoch(theirs))) => self.reject_epoch(&connection, node, theirs),
+            Ok(Err(HelloError::StaleIncarnation(later))) => {
+                tracing::debug!(%node, %alpn, ?later, "rejected stale peer incarnation");
+                later.close(&connection);
+            }
+            Ok(Err(error)) => {
+                tracing::debug!(%node, %alpn, %error, "hello exchange failed");
+                CloseReason::Protocol.close(&connection);
+            }
+            Err(_) => CloseReason::Protocol.close(&connection),
+        }
+    }
+
     /// Starts the reconnect loop for a peer, unless the peer is connected or the loop is running.
-    fn ensure_connecting(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
+    pub(super) fn ensure_connecting(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
         let started = self.table().slots.entry((to, alpn)).or_default().state.send_if_modified(|state| {
             let start = match state {
                 SlotState::Idle => true,
@@ -133,10 +144,8 @@ impl Inner {
         });
         if started {
             let inner = Arc::clone(self);
-            self.tasks.spawn(async move {
-                let shutdown = inner.shutdown.clone();
-                shutdown.run_until_cancelled(inner.reconnect_loop(to, alpn)).await;
-            });
+            let reconnect = async move { inner.reconnect_loop(to, alpn).await };
+            self.tasks.spawn_on(self.shutdown.clone().run_until_cancelled_owned(reconnect), &self.runtime);
         }
     }
 
@@ -145,7 +154,7 @@ impl Inner {
         let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let error = match self.members.is_member(to) {
-                true => match self.dial(to, alpn).await {
+                true => match self.dial(to, alpn, true).await {
                     Ok(link) => return self.install_link(link),
                     Err(error) => error,
                 },
@@ -190,8 +199,9 @@ impl Inner {
         half + half * share / 1000
     }
 
-    /// Races all known addresses, then exchanges hellos on the first connection that succeeds.
-    async fn dial(&self, to: NodeId, alpn: Alpn) -> Result<Link, MeshError> {
+    /// Races all known addresses, and a relay if `may_relay` is set. Then exchanges hellos on the
+    /// first connection that succeeds.
+    async fn dial(&self, to: NodeId, alpn: Alpn, may_relay: bool) -> Result<Link, MeshError> {
         if self.is_superseded() {
             return Err(MeshError::StaleIncarnation);
         }
@@ -199,13 +209,14 @@ impl Inner {
         if candidates.is_empty() {
             return Err(MeshError::NoAddress(to));
         }
-        let mut dials: FuturesUnordered<_> = (0_u32..)
-            .zip(candidates)
-            .map(|(position, address)| async move {
-                sleep(DIAL_STAGGER * position).await;
-                (address, self.port.dial(to, alpn, address).await)
-            })
-            .collect();
+        let direct = (0_u32..).zip(candidates).map(|(position, address)| async move {
+            sleep(DIAL_STAGGER * position).await;
+            (address, self.port.dial(to, alpn, address).await)
+        });
+        let relayed = stream::iter(may_relay.then_some(RELAYED));
+        let relayed =
+            relayed.filter_map(|address| async move { Some((address, Ok(self.dial_relayed(to, alpn).await?))) });
+        let mut dials = stream::select(direct.collect::<FuturesUnordered<_>>(), Box::pin(relayed));
         let mut tried = Vec::new();
         while let Some((address, dialled)) = dials.next().await {
             let because = match dialled {
@@ -370,7 +381,7 @@ impl Inner {
         self.publish_peer(peer, |state| {
             state.incarnation = theirs.incarnation.max(state.incarnation);
             state.build = theirs.build.chars().take(MAX_BUILD_LEN).collect();
-            state.observed_address = Some(canonical(theirs.seen));
+            state.observed_address = Some(canonical(theirs.seen)).filter(|seen| *seen != RELAYED);
             state.clock_skew_secs = None;
         });
         self.learn(peer, AddressSource::Advertised, theirs.addresses);
@@ -380,6 +391,7 @@ impl Inner {
             rank: Rank::new(theirs.incarnation, theirs.dial, dialler),
             connection: connection.clone(),
             streams: TaskTracker::new(),
+            split_packets: 0.into(),
         })
     }
 
@@ -429,6 +441,10 @@ impl Inner {
             self.tasks.spawn(async move { shutdown.run_until_cancelled(other.retire()).await });
         }
         self.publish_peer(link.peer, |_| {});
+        if link.alpn == Alpn::Peer {
+            // The peer is reachable again, so its packets need not wait for the backoff.
+            self.slot(link.peer, Alpn::Packet, |slot| slot.retry_now.notify_waiters());
+        }
         let inner = Arc::clone(self);
         self.tasks.spawn(async move { inner.serve_link(&link).await });
     }
@@ -436,7 +452,7 @@ impl Inner {
     /// Returns the active connections to a peer.
     fn links(&self, peer: NodeId) -> Vec<Arc<Link>> {
         let table = self.table();
-        let slots = [Alpn::Peer, Alpn::Data].into_iter().filter_map(|alpn| table.slots.get(&(peer, alpn)));
+        let slots = Alpn::BETWEEN_NODES.into_iter().filter_map(|alpn| table.slots.get(&(peer, alpn)));
         slots.filter_map(Slot::link).collect()
     }
 
@@ -446,8 +462,16 @@ impl Inner {
         let (_, leaf) = tls::handshake_info(&link.connection);
         let not_after = leaf.ok().flatten().map(|leaf| leaf.not_after);
         let mut allowance = StreamLimit::new(link.alpn);
+        if let Some(sink) = self.handlers.packets.clone().filter(|_| link.alpn == Alpn::Packet) {
+            let (connection, peer) = (link.connection.clone(), link.peer);
+            self.spawn_on_packet_runtime(async move { packets::receive(&connection, peer, &*sink).await });
+        }
         let serving = async {
             while let Ok(streams) = link.connection.accept_bi().await {
+                if link.alpn == Alpn::Packet {
+                    self.spawn_relay(link.stream(streams));
+                    continue;
+                }
                 let (subject, address) = (Some(Subject::Node(link.peer)), link.remote());
                 let caller = Caller { subject, address, alpn: link.alpn };
                 serve_stream(handler, caller, link.stream(streams), &self.tasks, &self.shutdown);
@@ -458,8 +482,24 @@ impl Inner {
             () = self.shutdown.cancelled() => return CloseReason::Stopping.close(&link.connection),
             () = close_on_expiry(&link.connection, not_after, &*self.clock) => {}
             () = serving => {}
+            () = self.retry_direct(link), if link.is_relayed() => {}
         }
         self.on_link_closed(link);
+    }
+
+    /// Tries to replace a relayed connection with a direct one, for as long as the future is polled.
+    async fn retry_direct(self: &Arc<Self>, relayed: &Arc<Link>) {
+        let mut backoff = Backoff::new(MAX_BACKOFF, MAX_DIRECT_RETRY_INTERVAL);
+        loop {
+            sleep(self.jitter(backoff.next_delay())).await;
+            let is_active = self
+                .slot(relayed.peer, relayed.alpn, Slot::link)
+                .flatten()
+                .is_some_and(|link| Arc::ptr_eq(&link, relayed));
+            if is_active {
+                self.spawn_redial(Arc::clone(relayed), false);
+            }
+        }
     }
 
     /// Handles a closed connection, and reconnects if it was the active one.
@@ -490,19 +530,18 @@ impl Inner {
     /// to a new local address, or all of them. Streams in flight continue on the old connection.
     pub(super) fn redial(self: &Arc<Self>, filter: impl Fn(&Link) -> bool) {
         let links: Vec<_> = self.table().slots.values().filter_map(Slot::link).filter(|link| filter(link)).collect();
-        for link in links {
-            let inner = Arc::clone(self);
-            self.tasks.spawn(async move {
-                let shutdown = inner.shutdown.clone();
-                let dialled = shutdown.run_until_cancelled(inner.dial(link.peer, link.alpn)).await;
-                match dialled {
-                    Some(Ok(newer)) => inner.install_link(newer),
-                    // A dead connection times out by itself, which starts the reconnect loop.
-                    Some(Err(error)) => tracing::debug!(%error, "failed to redial peer"),
-                    None => {}
-                }
-            });
-        }
+        links.into_iter().for_each(|link| self.spawn_redial(link, true));
+    }
+
+    fn spawn_redial(self: &Arc<Self>, link: Arc<Link>, may_relay: bool) {
+        let inner = Arc::clone(self);
+        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
+            match inner.dial(link.peer, link.alpn, may_relay).await {
+                Ok(newer) => inner.install_link(newer),
+                // A dead connection times out by itself, which starts the reconnect loop.
+                Err(error) => tracing::debug!(%error, "failed to redial peer"),
+            }
+        }));
     }
 
     fn slot<T>(&self, to: NodeId, alpn: Alpn, read: impl FnOnce(&Slot) -> T) -> Option<T> {

@@ -5,11 +5,15 @@ use std::{
     net::{SocketAddr, UdpSocket},
 };
 
+use nix::sys::socket::{
+    setsockopt,
+    sockopt::{RcvBufForce, SndBufForce},
+};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::error::PortError;
 
-/// Requested buffer size. Linux caps it at `net.core.rmem_max` and `wmem_max`.
+/// Requested buffer size. Without root, Linux caps it at `net.core.rmem_max` and `wmem_max`.
 const BUFFER_SIZE: usize = 7 << 20;
 /// Buffer size below which bulk transfers were measured to drop packets in the socket.
 const MIN_BUFFER_SIZE: usize = 1 << 20;
@@ -34,7 +38,11 @@ pub(crate) fn bind(listen: SocketAddr) -> Result<UdpSocket, PortError> {
 /// Enlarges the socket buffers. Small buffers only reduce throughput, so a failure is logged and
 /// not returned.
 fn enlarge_buffers(socket: &Socket) {
-    let set = socket.set_recv_buffer_size(BUFFER_SIZE).and_then(|()| socket.set_send_buffer_size(BUFFER_SIZE));
+    // Only root may exceed the system's limits.
+    let forced =
+        setsockopt(socket, RcvBufForce, &BUFFER_SIZE).and_then(|()| setsockopt(socket, SndBufForce, &BUFFER_SIZE));
+    let set =
+        forced.or_else(|_| socket.set_recv_buffer_size(BUFFER_SIZE).and(socket.set_send_buffer_size(BUFFER_SIZE)));
     let granted = socket.recv_buffer_size().and_then(|receive| Ok(receive.min(socket.send_buffer_size()?)));
     match (set, granted) {
         (Ok(()), Ok(granted)) if granted >= MIN_BUFFER_SIZE => {}

@@ -52,6 +52,8 @@ const MAX_DATA_STREAMS: u32 = 65_536;
 /// in-flight data counts against the shared connection window, and exhausting that window blocks
 /// all other streams.
 const MAX_STALLED_STREAMS: u32 = 256;
+/// Bytes of datagrams that may wait to be sent, or to be read. The oldest are dropped beyond that.
+const DATAGRAM_BUFFER: usize = 4 << 20;
 /// Idle timeout of the accepting side. It applies if the dialler's timeout is longer or absent.
 const ACCEPTOR_IDLE_TIMEOUT_MS: u32 = 30_000;
 
@@ -86,6 +88,15 @@ const fn tuning(alpn: Alpn, link: LinkClass) -> Tuning {
                 send_window: 32 << 20,
             }
         }
+        // The keep-alive also holds a NAT mapping open.
+        Alpn::Packet => Tuning {
+            idle_ms: if wan { 30_000 } else { 12_000 },
+            keep_alive: Some(Duration::from_secs(5)),
+            streams: 1024,
+            stream_window: 1 << 20,
+            window: 64 << 20,
+            send_window: 32 << 20,
+        },
         // A watch should fail over to another node soon after its node is lost.
         Alpn::Client => Tuning {
             idle_ms: if wan { 20_000 } else { 10_000 },
@@ -109,7 +120,7 @@ const fn tuning(alpn: Alpn, link: LinkClass) -> Tuning {
 /// Returns the transport configuration for outbound connections.
 pub(crate) fn outbound(alpn: Alpn, link: LinkClass, segmentation_offload: bool) -> Arc<TransportConfig> {
     let tuning = tuning(alpn, link);
-    let mut config = common(segmentation_offload);
+    let mut config = common(alpn == Alpn::Packet, segmentation_offload);
     config.max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(tuning.idle_ms))));
     config.keep_alive_interval(tuning.keep_alive);
     config.max_concurrent_bidi_streams(VarInt::from_u32(tuning.streams));
@@ -124,8 +135,8 @@ pub(crate) fn outbound(alpn: Alpn, link: LinkClass, segmentation_offload: bool) 
 
 /// Returns the transport configuration for inbound connections, used until the caller is
 /// authorised.
-pub(crate) fn inbound(link: LinkClass, segmentation_offload: bool) -> Arc<TransportConfig> {
-    let mut config = common(segmentation_offload);
+pub(crate) fn inbound(link: LinkClass, datagrams: bool, segmentation_offload: bool) -> Arc<TransportConfig> {
+    let mut config = common(datagrams, segmentation_offload);
     config.max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(ACCEPTOR_IDLE_TIMEOUT_MS))));
     config.max_concurrent_bidi_streams(VarInt::from_u32(UNAUTHENTICATED_STREAMS));
     // The stream window cannot be changed later, so unauthenticated peers are limited through the
@@ -173,11 +184,12 @@ pub(crate) fn limit_incoming(config: &mut quinn::ServerConfig) {
     config.incoming_buffer_size_total(INCOMING_BUFFER_TOTAL);
 }
 
-fn common(segmentation_offload: bool) -> TransportConfig {
+fn common(datagrams: bool, segmentation_offload: bool) -> TransportConfig {
     let mut config = TransportConfig::default();
     // quinn's default congestion control is Cubic, which is what we want; its BBR is not maintained.
     config.max_concurrent_uni_streams(VarInt::from_u32(0));
-    config.datagram_receive_buffer_size(None);
+    config.datagram_receive_buffer_size(datagrams.then_some(DATAGRAM_BUFFER));
+    config.datagram_send_buffer_size(DATAGRAM_BUFFER);
     config.enable_segmentation_offload(segmentation_offload);
     config
 }
