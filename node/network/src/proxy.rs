@@ -1,4 +1,4 @@
-//! Userspace service proxy for cluster IPs, node ports and pod-to-pod connections between nodes.
+//! Userspace service proxy: the fallback for traffic from or to a node without the kernel data plane.
 //!
 //! Service addresses are local on every node ([`kernel::local_route`]), so an ordinary listener
 //! accepts the connection and selects an endpoint ([`balancer`]). It dials a local pod directly,
@@ -7,8 +7,8 @@
 //! connections. Connections to the IP of a remote pod are redirected to a listener of the same kind
 //! ([`kernel::redirect`]).
 //!
-//! Invariant: a service never opens a connection to an unready pod, unless it sets
-//! `publishNotReadyAddresses`. An open connection is never closed because its pod is terminating.
+//! Invariant: a service opens connections only to the endpoints that its table marks as ready. An
+//! open connection is never closed because its pod is terminating.
 
 pub mod balancer;
 mod config;
@@ -17,7 +17,7 @@ mod dial;
 pub mod kernel;
 mod listeners;
 #[cfg(test)]
-mod netns;
+pub(crate) mod netns;
 mod pod_table;
 mod service_proxy;
 mod service_table;
@@ -27,9 +27,10 @@ mod udp;
 
 pub use config::{Config, Limits};
 pub use dial::DialError;
-pub use pod_table::PodAddresses;
+pub(crate) use pod_table::PodAddresses;
 pub use service_proxy::{Proxy, ProxyHealth};
 pub use service_table::ListenAddr;
+pub(crate) use service_table::{Affinity, ServicePort, ServiceTable, Sources};
 pub use tunnel::header::TunnelStatus;
 pub use tunnel::server::TunnelServerError;
 pub use tunnel::{Receiver, Sender, Tunnel, TunnelError};

@@ -43,6 +43,14 @@ pub enum DialError {
     /// The address is not in the pod CIDR of any other node.
     #[error("{0} is not in the pod CIDR of any other node")]
     UnknownPodIp(SocketAddrV4),
+    /// A network policy or `loadBalancerSourceRanges` forbids the connection.
+    #[error("{client} may not connect to {target}")]
+    Forbidden {
+        /// The client.
+        client: SocketAddr,
+        /// The pod or the service port.
+        target: SocketAddrV4,
+    },
     /// The pod could not be dialled.
     #[error("failed to connect to the pod at {endpoint}")]
     Pod {
@@ -126,8 +134,11 @@ impl Dialler {
                 (table.ports.get(&listen).cloned(), table.dials.token())
             };
             let Some(port) = port else { break };
+            if !port.admits(source.ip()) {
+                return Err(DialError::Forbidden { client: source, target: listen.address });
+            }
             let random = self.random.number();
-            let target = if port.session_affinity {
+            let target = if port.affinity.is_some() {
                 pick_by_client_ip(&port.endpoints, &tried, source.ip())
             } else {
                 pick(&port.endpoints, &self.config.node, &tried, |endpoint| self.active.count(endpoint), random)
@@ -165,6 +176,7 @@ impl Dialler {
     ) -> Result<BackendConnection, DialError> {
         let node = self.pods.borrow().node_of(*endpoint.ip()).map(str::to_owned);
         let node = node.filter(|node| *node != self.config.node).ok_or(DialError::UnknownPodIp(endpoint))?;
+        self.check_policies(source, Protocol::Tcp, endpoint)?;
         let (id, port) = (self.random.number(), endpoint.port());
         let flow = Flow { id, source, namespace: String::new(), service: String::new(), port, endpoint };
         let load = self.active.add(endpoint);
@@ -172,8 +184,14 @@ impl Dialler {
         Ok(BackendConnection { far, endpoint, _load: load })
     }
 
+    fn check_policies(&self, client: SocketAddr, protocol: Protocol, target: SocketAddrV4) -> Result<(), DialError> {
+        let is_allowed = self.pods.borrow().allows(client.ip(), protocol, target, self.config.service_range);
+        if is_allowed { Ok(()) } else { Err(DialError::Forbidden { client, target }) }
+    }
+
     async fn dial(&self, protocol: Protocol, target: &PodPort, flow: Flow) -> Result<Backend, DialError> {
         let endpoint = flow.endpoint;
+        self.check_policies(flow.source, protocol, endpoint)?;
         let node = &target.endpoint.node;
         if node.is_empty() || *node == self.config.node {
             let limit = self.config.limits.dial;

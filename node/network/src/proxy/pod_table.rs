@@ -2,17 +2,27 @@
 //!
 //! Invariant: the node's own addresses never count as local pods, whatever a pod's status reports.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    sync::Arc,
+};
 
 use ipnet::Ipv4Net;
+use quorate_objects::{
+    endpoints::Protocol,
+    network_policy::{Connection, PolicyTable, Transport},
+};
 
 /// The pod CIDRs of all nodes and the addresses of local pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PodAddresses {
+pub(crate) struct PodAddresses {
     /// Each node's name and pod CIDR.
-    pub nodes: Vec<(String, Ipv4Net)>,
+    pub(crate) nodes: Vec<(String, Ipv4Net)>,
     /// Addresses of the pods that currently run on this node.
-    pub local: BTreeSet<Ipv4Addr>,
+    pub(crate) local: BTreeSet<Ipv4Addr>,
+    /// The policies that select those pods.
+    pub(crate) policies: Arc<PolicyTable>,
 }
 
 impl PodAddresses {
@@ -26,6 +36,17 @@ impl PodAddresses {
     pub(crate) fn is_local_pod(&self, node: &str, address: Ipv4Addr) -> bool {
         let is_pod_address = |(name, cidr): &(String, Ipv4Net)| name == node && cidr.hosts().next() != Some(address);
         self.local.contains(&address) && self.cidr_of(address).is_some_and(is_pod_address)
+    }
+
+    /// Returns whether the policies of local pods allow a relayed connection. The kernel cannot check
+    /// it, because it sees the proxy as the client. A node's own processes are always allowed: their
+    /// address is a loopback address, a gateway, or in the range of `services`.
+    pub(crate) fn allows(&self, source: IpAddr, protocol: Protocol, to: SocketAddrV4, services: Ipv4Net) -> bool {
+        let IpAddr::V4(source) = source else { return false };
+        let is_gateway = self.cidr_of(source).is_some_and(|(_, cidr)| cidr.hosts().next() == Some(source));
+        let transport = if protocol == Protocol::Tcp { Transport::Tcp } else { Transport::Udp };
+        let connection = Connection { source, destination: *to.ip(), transport, port: to.port() };
+        source.is_loopback() || is_gateway || services.contains(&source) || self.policies.blocker(connection).is_none()
     }
 
     fn cidr_of(&self, address: Ipv4Addr) -> Option<&(String, Ipv4Net)> {
@@ -42,7 +63,7 @@ mod tests {
         let cidr = |text: &str| text.parse::<Ipv4Net>().unwrap();
         let own = ["10.214.2.9", "10.214.2.1", "10.99.0.2", "10.214.1.5"].map(|text| text.parse::<Ipv4Addr>().unwrap());
         let nodes = vec![("n1".to_owned(), cidr("10.214.1.0/24")), ("n2".to_owned(), cidr("10.214.2.0/24"))];
-        let pods = PodAddresses { nodes, local: own.into() };
+        let pods = PodAddresses { nodes, local: own.into(), policies: Arc::default() };
         let has = |address: &str| pods.is_local_pod("n2", address.parse().unwrap());
         assert!(has("10.214.2.9"));
         assert!(!has("10.214.2.8"), "no pod has this address");

@@ -1,16 +1,15 @@
 //! The service proxy's handle, held by the daemon.
 //!
-//! Invariant: a connection accepted after [`Proxy::publish`] returns goes to one of the published
+//! Invariant: a connection accepted after `Proxy::publish` returns goes to one of the published
 //! endpoints. A port without endpoints accepts no connections.
 
 use std::{
     collections::BTreeMap,
-    fmt,
-    net::Ipv4Addr,
+    fmt, io,
+    net::SocketAddrV4,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use quorate_objects::endpoints::{HostPort, ServiceEndpoints};
 use quorate_proto::{limits::fair_share::FairShareLimiter, random::Random};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -47,7 +46,6 @@ pub struct Proxy {
 struct Inner {
     config: Arc<Config>,
     dialler: Arc<Dialler>,
-    sources: Mutex<Sources>,
     table: watch::Sender<Arc<ServiceTable>>,
     pods: watch::Sender<Arc<PodAddresses>>,
     /// Owned by the listener task, and dropped when it exits.
@@ -58,14 +56,6 @@ struct Inner {
     /// Limits on inbound tunnel streams, per node and shared among its clients.
     streams: Mutex<BTreeMap<String, FairShareLimiter>>,
     shutdown: CancellationToken,
-}
-
-/// The inputs from which the table is built.
-#[derive(Default)]
-struct Sources {
-    services: Arc<[ServiceEndpoints]>,
-    host_ports: Vec<HostPort>,
-    addresses: Vec<Ipv4Addr>,
 }
 
 impl Proxy {
@@ -96,7 +86,6 @@ impl Proxy {
         let inner = Inner {
             config,
             dialler,
-            sources: Mutex::default(),
             table,
             pods,
             listeners,
@@ -108,20 +97,20 @@ impl Proxy {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Replaces the services and the host ports of this node's pods. New ports are bound
-    /// asynchronously. Existing ports switch endpoints immediately, and are open from then on only
-    /// if an endpoint is ready.
-    pub fn publish(&self, services: Arc<[ServiceEndpoints]>, host_ports: Vec<HostPort>) {
-        self.update(|sources| (sources.services, sources.host_ports) = (services, host_ports));
+    pub(crate) fn config(&self) -> &Config {
+        &self.inner.config
     }
 
-    /// Replaces this node's own addresses, on which node ports listen.
-    pub fn publish_addresses(&self, addresses: Vec<Ipv4Addr>) {
-        self.update(|sources| sources.addresses = addresses);
+    /// Opens the listener to which nftables redirects connections to the pods of relaying nodes.
+    ///
+    /// # Errors
+    /// Fails if no socket can be opened.
+    pub fn listen_for_redirects(&self, network: &PodNetwork, tasks: &TaskTracker) -> io::Result<SocketAddrV4> {
+        redirect::listen(network, &self.inner.dialler, tasks, &self.inner.shutdown)
     }
 
     /// Replaces the pod IP table, which routes connections addressed directly to pods.
-    pub fn publish_pods(&self, pods: PodAddresses) {
+    pub(crate) fn publish_pods(&self, pods: PodAddresses) {
         self.inner.pods.send_replace(Arc::new(pods));
     }
 
@@ -177,14 +166,10 @@ impl Proxy {
         self.inner.health.clone()
     }
 
-    fn update(&self, change: impl FnOnce(&mut Sources)) {
-        let Inner { config, sources, table, listeners, .. } = &*self.inner;
-        // Hold the lock until the table is replaced, so that an older table never overwrites a
-        // newer one.
-        let mut sources = sources.lock().unwrap_or_else(PoisonError::into_inner);
-        change(&mut sources);
-        let Sources { services, host_ports, addresses } = &*sources;
-        let next = ServiceTable::build(config, addresses, services, host_ports);
+    /// Replaces the ports. New ports are bound asynchronously. Existing ports switch endpoints
+    /// immediately, and are open from then on only if an endpoint is ready.
+    pub(crate) fn publish(&self, next: ServiceTable) {
+        let Inner { table, listeners, .. } = &*self.inner;
         let before = table.send_replace(Arc::new(next));
         if let Some(listeners) = listeners.upgrade() {
             // The listener task retries and reports any failures.

@@ -1,17 +1,19 @@
 //! Service table: listen addresses and their endpoints (pure). It is rebuilt whenever services or
 //! pods change.
 //!
-//! Invariant: the table contains no address reserved for another component of this node, and none
-//! outside the service range except the node's own.
+//! Invariant: the table contains no address reserved for another component of this node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
     sync::Arc,
 };
 
-use quorate_objects::endpoints::{HostPort, PodPort, PortEndpoints, Protocol, ServiceAddress, ServiceEndpoints};
+use ipnet::Ipv4Net;
+use quorate_objects::endpoints::{
+    DEFAULT_AFFINITY_SECONDS, HostPort, PodPort, PortEndpoints, Preference, Protocol, ServiceAddress, ServiceEndpoints,
+};
 use tokio_util::task::TaskTracker;
 
 use crate::proxy::{balancer::address, config::Config};
@@ -31,15 +33,48 @@ pub(crate) struct ServicePort {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) port: u16,
+    /// The endpoints. Those that are marked as ready receive new connections.
     pub(crate) endpoints: Vec<PodPort>,
-    /// Whether the service has `ClientIP` session affinity.
-    pub(crate) session_affinity: bool,
+    pub(crate) affinity: Option<Affinity>,
+    /// The only clients that may connect.
+    pub(crate) source_ranges: Option<Vec<Ipv4Net>>,
 }
 
-/// All ports that the proxy listens on.
+/// `ClientIP` session affinity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Affinity {
+    /// The idle time after which a client is forgotten.
+    pub(crate) seconds: u32,
+    /// Whether a new client's endpoint follows from its address, so that all nodes select the same
+    /// one. A Service with a short timeout expects clients to move, so its choice is random.
+    pub(crate) is_hashed: bool,
+}
+
+impl ServicePort {
+    /// Returns whether a client may connect.
+    pub(crate) fn admits(&self, client: IpAddr) -> bool {
+        let contains = |range: &Ipv4Net| matches!(client, IpAddr::V4(client) if range.contains(&client));
+        self.source_ranges.as_ref().is_none_or(|ranges| ranges.iter().any(contains))
+    }
+}
+
+/// The inputs from which a table is built.
+pub(crate) struct Sources<'a> {
+    /// This node's own addresses, for node ports and host ports.
+    pub(crate) addresses: &'a [Ipv4Addr],
+    pub(crate) services: &'a [ServiceEndpoints],
+    pub(crate) host_ports: &'a [HostPort],
+    /// The zone of each node that has one, by node name.
+    pub(crate) zones: BTreeMap<&'a str, &'a str>,
+}
+
+/// All ports that this node serves.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceTable {
+    /// The ports on addresses that a socket can be bound to.
     pub(crate) ports: BTreeMap<ListenAddr, Arc<ServicePort>>,
+    /// The ports on floating and external addresses, which only the kernel can serve.
+    pub(crate) virtual_ports: BTreeMap<ListenAddr, Arc<ServicePort>>,
     /// Addresses that are rejected before any attempt to bind them, with the reasons.
     pub(crate) rejected: BTreeMap<ListenAddr, String>,
     /// Endpoints of local pods, ready or terminating, which other nodes may dial.
@@ -49,22 +84,30 @@ pub(crate) struct ServiceTable {
 }
 
 impl ServiceTable {
-    /// Builds the table. `addresses` are this node's own, used for node ports and host ports.
-    pub(crate) fn build(
-        config: &Config,
-        addresses: &[Ipv4Addr],
-        services: &[ServiceEndpoints],
-        host_ports: &[HostPort],
-    ) -> Self {
+    /// Builds the table.
+    pub(crate) fn build(config: &Config, sources: &Sources<'_>) -> Self {
+        let Sources { addresses, services, host_ports, .. } = *sources;
         let mut table = Self::default();
         let (mut on_nodes, mut on_external_ips) = (Vec::new(), Vec::new());
         for service in services {
             for port in &service.ports {
-                let from_outside = table.add(config, addresses, service, port);
-                let own: Vec<_> = service.external_ips.iter().copied().filter(|ip| addresses.contains(ip)).collect();
-                on_external_ips
-                    .extend(from_outside.clone().filter(|_| !own.is_empty()).map(|entry| (own, port, entry)));
-                on_nodes.extend(from_outside.filter(|_| port.on_nodes).map(|entry| (port, entry)));
+                if !table.add(config, sources, service, port) {
+                    continue;
+                }
+                let entry = |exposure| service_port(config, sources, service, port, exposure);
+                on_nodes.extend(port.on_nodes.then(|| (port, entry(Exposure { is_balanced: true, is_own: true }))));
+                let balancer = &service.load_balancer;
+                let balanced = balancer.floating_address.iter().chain(&balancer.foreign_addresses).map(|ip| (ip, true));
+                for (ip, is_balanced) in balanced.chain(service.external_ips.iter().map(|ip| (ip, false))) {
+                    let listen = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(*ip, port.port) };
+                    let is_own = addresses.contains(ip);
+                    let entry = entry(Exposure { is_balanced, is_own });
+                    if is_own {
+                        on_external_ips.push((listen, entry));
+                    } else if !config.service_range.contains(ip) {
+                        table.virtual_ports.entry(listen).or_insert(entry);
+                    }
+                }
             }
         }
         // Allocated node ports take precedence over ports that are only requested. Among those, a
@@ -82,13 +125,12 @@ impl ServiceTable {
             table.claim(addresses, (port.protocol, port.port), &entry, "service");
         }
         behind.into_iter().for_each(|port| table.add_host_port(addresses, port));
-        for (mut own, port, entry) in on_external_ips {
+        for (listen, entry) in on_external_ips {
             // A `LoadBalancer` Service may already have the port.
-            own.retain(|ip| {
-                let listen = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(*ip, port.port) };
-                !table.ports.get(&listen).is_some_and(|owner| Arc::ptr_eq(owner, &entry))
-            });
-            table.claim(&own, (port.protocol, port.port), &entry, "service");
+            let is_same = |owner: &Arc<ServicePort>| (&owner.namespace, &owner.name) == (&entry.namespace, &entry.name);
+            if !table.ports.get(&listen).is_some_and(is_same) {
+                table.claim(&[*listen.address.ip()], (listen.protocol, listen.address.port()), &entry, "service");
+            }
         }
         table
     }
@@ -100,7 +142,8 @@ impl ServiceTable {
             name: port.endpoint.endpoint.pod.clone(),
             port: port.port,
             endpoints: vec![port.endpoint.clone()],
-            session_affinity: false,
+            affinity: None,
+            source_ranges: None,
         });
         let on = port.address.as_ref().map_or(addresses, std::slice::from_ref);
         self.claim(on, (port.protocol, port.port), &entry, "pod");
@@ -142,51 +185,102 @@ impl ServiceTable {
         self.ports.get(listen).is_some_and(|port| port.endpoints.iter().any(serves))
     }
 
-    /// Adds a service's cluster IP port and node port. Returns the entry for external traffic.
+    /// Adds a service's cluster IP port and node port. Returns `false` if it has no cluster IP.
     fn add(
         &mut self,
         config: &Config,
-        addresses: &[Ipv4Addr],
+        sources: &Sources<'_>,
         service: &ServiceEndpoints,
         port: &PortEndpoints,
-    ) -> Option<Arc<ServicePort>> {
+    ) -> bool {
         let ours = port.endpoints.iter().filter(|end| end.endpoint.node == config.node);
         self.local_endpoints.extend(ours.map(|end| (port.protocol, address(end))));
-        let ServiceAddress::Cluster(cluster) = service.address else { return None };
-        // With a `Local` traffic policy, only this node's endpoints are used.
-        let entry = |local_only: bool| {
-            let open = port.endpoints.iter().filter(|end| !local_only || end.endpoint.node == config.node).cloned();
-            // An endpoint in the service range would make the proxy connect to itself.
-            let open = open
-                .filter(|end| !end.endpoint.node.is_empty() || !config.service_range.contains(&end.endpoint.address));
-            // A terminating pod gets no new connections, even with `publishNotReadyAddresses`.
-            let open = open.map(|mut end| {
-                end.endpoint.ready |= service.publish_not_ready && !end.endpoint.terminating;
-                end
-            });
-            Arc::new(ServicePort {
-                namespace: service.namespace.clone(),
-                name: service.name.clone(),
-                port: port.port,
-                endpoints: open.collect(),
-                session_affinity: service.routing.client_ip_affinity,
-            })
-        };
+        let ServiceAddress::Cluster(cluster) = service.address else { return false };
         let own = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(cluster, port.port) };
         if !config.service_range.contains(&cluster) {
             let because = format!("{cluster} is outside the service range {}", config.service_range);
             self.rejected.insert(own, because);
         } else if !config.reserved.contains(&own.address) {
-            self.ports.insert(own, entry(service.routing.internal_local));
+            let endpoints = select_endpoints(config, sources, service, port, service.routing.internal_local);
+            self.ports.insert(own, Arc::new(ServicePort::new(service, port, endpoints)));
         }
-        let from_outside = entry(service.routing.external_local);
-        let on_nodes = port.node_port.into_iter().flat_map(|port| addresses.iter().map(move |at| (*at, port)));
-        for (at, node_port) in on_nodes {
-            let listen = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(at, node_port) };
-            self.ports.insert(listen, Arc::clone(&from_outside));
+        if let Some(node_port) = port.node_port {
+            let entry = service_port(config, sources, service, port, Exposure { is_balanced: false, is_own: true });
+            let listen =
+                |at: &Ipv4Addr| ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(*at, node_port) };
+            self.ports.extend(sources.addresses.iter().map(|at| (listen(at), Arc::clone(&entry))));
         }
-        Some(from_outside)
+        true
     }
+}
+
+/// The kind of address on which a port receives external traffic.
+#[derive(Clone, Copy)]
+struct Exposure {
+    /// Whether `loadBalancerSourceRanges` applies.
+    is_balanced: bool,
+    /// Whether the address belongs to this node permanently.
+    is_own: bool,
+}
+
+/// Returns the entry for a port's external traffic.
+fn service_port(
+    config: &Config,
+    sources: &Sources<'_>,
+    service: &ServiceEndpoints,
+    port: &PortEndpoints,
+    exposure: Exposure,
+) -> Arc<ServicePort> {
+    // Outside clients reach a floating address only at a node with endpoints. The other nodes serve
+    // it for their own pods.
+    let has_local = || port.endpoints.iter().any(|end| end.endpoint.node == config.node && end.endpoint.ready);
+    let local_only = service.routing.external_local && (exposure.is_own || has_local());
+    let entry = ServicePort::new(service, port, select_endpoints(config, sources, service, port, local_only));
+    let source_ranges = service.load_balancer.source_ranges.clone().filter(|_| exposure.is_balanced);
+    Arc::new(ServicePort { source_ranges, ..entry })
+}
+
+impl ServicePort {
+    fn new(service: &ServiceEndpoints, port: &PortEndpoints, endpoints: Vec<PodPort>) -> Self {
+        let affinity = |seconds| Affinity { seconds, is_hashed: seconds >= DEFAULT_AFFINITY_SECONDS };
+        let (namespace, name) = (service.namespace.clone(), service.name.clone());
+        let affinity = service.routing.affinity_seconds.map(affinity);
+        Self { namespace, name, port: port.port, endpoints, affinity, source_ranges: None }
+    }
+}
+
+/// Returns a port's endpoints, and marks as ready those that receive new connections.
+fn select_endpoints(
+    config: &Config,
+    sources: &Sources<'_>,
+    service: &ServiceEndpoints,
+    port: &PortEndpoints,
+    local_only: bool,
+) -> Vec<PodPort> {
+    let is_local = |end: &PodPort| end.endpoint.node == config.node;
+    let zone = |node: &str| sources.zones.get(node).copied();
+    let is_in_zone = |end: &PodPort| zone(&config.node).is_some_and(|own| zone(&end.endpoint.node) == Some(own));
+    // An endpoint in the service range would lead back to this table.
+    let is_valid =
+        |end: &PodPort| !end.endpoint.node.is_empty() || !config.service_range.contains(&end.endpoint.address);
+    // The endpoints with the lowest rank are used.
+    let rank = |end: &PodPort| {
+        let pod = &end.endpoint;
+        let distance = match service.routing.preference {
+            Preference::SameNode if is_local(end) => 0,
+            Preference::SameNode | Preference::SameZone if is_in_zone(end) => 1,
+            _ => 2,
+        };
+        let is_usable = if pod.terminating { pod.serving } else { pod.ready || service.publish_not_ready };
+        is_usable.then_some((pod.terminating, distance))
+    };
+    let candidates = port.endpoints.iter().filter(|end| is_valid(end) && (!local_only || is_local(end)));
+    let mut endpoints: Vec<PodPort> = candidates.cloned().collect();
+    let best = endpoints.iter().filter_map(rank).min();
+    for end in &mut endpoints {
+        end.endpoint.ready = best.is_some() && rank(end) == best;
+    }
+    endpoints
 }
 
 impl fmt::Display for ListenAddr {

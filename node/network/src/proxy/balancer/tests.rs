@@ -12,6 +12,7 @@ fn endpoint(node: u8, last: u8, ready: bool) -> PodPort {
         node: format!("n{node}"),
         ready,
         terminating: false,
+        serving: ready,
         hostname: None,
     };
     PodPort { endpoint, port: 8080 }

@@ -1,5 +1,5 @@
-//! iptables rules that redirect connections to remote pods and allow pods to reach services. Like
-//! the Docker Engine, the proxy uses the `iptables` programs.
+//! iptables rules that let pod traffic pass the firewall, and that redirect connections to the proxy.
+//! Like the Docker Engine, the node uses the `iptables` programs.
 //!
 //! iptables normalises rules in its own way, so drift is detected by comparing the current listing
 //! with the one taken after installation.
@@ -7,12 +7,15 @@
 //! Invariant: rules of other programs are never changed, and Quorate's rules are replaced in one
 //! transaction, so they are never absent.
 
-use std::{env, io, net::SocketAddrV4, process::Stdio, time::Duration};
+use std::net::SocketAddrV4;
 
 use ipnet::Ipv4Net;
-use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 
-use crate::proxy::kernel::redirect::{PodNetwork, RedirectError};
+use crate::proxy::kernel::{
+    SERVICE_MARK, SERVICE_MARK_MASK,
+    command::run,
+    redirect::{PodNetwork, RedirectError},
+};
 
 /// The chain that holds the rules. The built-in chains jump to it.
 const CHAIN: &str = "QUORATE-PODS";
@@ -23,21 +26,20 @@ const API_CHAIN: &str = "QUORATE-API";
 /// The tables in use: `nat` redirects connections, and `filter` accepts them.
 const NAT: &str = "nat";
 const FILTER: &str = "filter";
+const RAW: &str = "raw";
+
+/// The line that declares Docker's chain for the rules of other programs.
+const DOCKER_USER: &str = "-N DOCKER-USER";
 
 /// The command that changes rules. It waits for the xtables lock, which other programs may hold.
 const RESTORE_COMMAND: (&str, &[&str]) = ("iptables-restore", &["-w", "--noflush"]);
-
-/// Directories that contain both programs. Debian's `su` omits them from `PATH`.
-const SBIN_PATH: &str = "/usr/sbin:/sbin";
-
-/// Timeout for each command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The rules as iptables listed them after installation.
 #[derive(Debug, Default)]
 pub(crate) struct IptablesRules {
     nat: Option<Vec<String>>,
     filter: Option<Vec<String>>,
+    raw: Option<Vec<String>>,
 }
 
 impl IptablesRules {
@@ -50,6 +52,20 @@ impl IptablesRules {
     /// firewall.
     pub(crate) async fn sync_filter(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
         sync_table(&mut self.filter, FILTER, CHAIN, |current| render_filter(current, network)).await
+    }
+
+    /// Installs or reinstalls the rules that let the kernel data plane forward. Docker sets the policy
+    /// of `FORWARD` to `DROP`, and an accept in an nftables table does not override that.
+    pub(crate) async fn sync_forwarding(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
+        sync_table(&mut self.filter, FILTER, CHAIN, |current| render_forwarding(current, network)).await?;
+        match sync_table(&mut self.raw, RAW, CHAIN, |current| render_raw(current, network)).await {
+            // If the kernel lacks the table, Docker has no rules in it either.
+            Err(error @ RedirectError::CommandFailed { .. }) => {
+                tracing::debug!(%error, "failed to update the raw table");
+            }
+            synced => synced?,
+        }
+        Ok(())
     }
 }
 
@@ -104,7 +120,16 @@ async fn sync_table(
 
 /// Removes Quorate's rules, if present.
 pub(crate) async fn remove() -> Result<(), RedirectError> {
-    remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN)]).await
+    remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN)]).await?;
+    if let Err(error) = remove_chains(&[(RAW, CHAIN)]).await {
+        tracing::debug!(%error, "failed to clean up the raw table, which the kernel may lack");
+    }
+    Ok(())
+}
+
+/// Removes the rules that redirect connections to the proxy, if present.
+pub(crate) async fn remove_redirects() -> Result<(), RedirectError> {
+    remove_chains(&[(NAT, CHAIN), (NAT, API_CHAIN)]).await
 }
 
 async fn remove_chains(chains: &[(&str, &str)]) -> Result<(), RedirectError> {
@@ -169,6 +194,44 @@ fn render_filter(current: &[String], network: &PodNetwork) -> String {
     )
 }
 
+/// Renders the transaction that accepts traffic between pods, and to and from Services. Docker moves
+/// its own rules to the top of `FORWARD` when it starts, so its chain for other programs gets a jump too.
+fn render_forwarding(current: &[String], network: &PodNetwork) -> String {
+    let PodNetwork { range, services, bridge, .. } = network;
+    let jumps = render_jump_deletions(current);
+    let docker = if current.iter().any(|line| line == DOCKER_USER) {
+        format!("-I DOCKER-USER -j {CHAIN}\n")
+    } else {
+        String::new()
+    };
+    format!(
+        "*filter\n\
+         :{CHAIN} - [0:0]\n\
+         {jumps}{docker}\
+         -I INPUT -i {bridge} -d {services} -j {CHAIN}\n\
+         -I FORWARD -j {CHAIN}\n\
+         -A {CHAIN} -s {range} -d {range} -j ACCEPT\n\
+         -A {CHAIN} -m connmark --mark {SERVICE_MARK:#x}/{SERVICE_MARK_MASK:#x} -j ACCEPT\n\
+         -A {CHAIN} -d {services} -j ACCEPT\n\
+         COMMIT\n"
+    )
+}
+
+/// Renders the transaction that exempts pods from the rules with which Docker 28 and later drop
+/// packets that are routed to a container from another interface.
+fn render_raw(current: &[String], network: &PodNetwork) -> String {
+    let PodNetwork { range, node_range, bridge, .. } = network;
+    let jumps = render_jump_deletions(current);
+    format!(
+        "*raw\n\
+         :{CHAIN} - [0:0]\n\
+         {jumps}\
+         -I PREROUTING ! -i {bridge} -d {node_range} -j {CHAIN}\n\
+         -A {CHAIN} -s {range} -j ACCEPT\n\
+         COMMIT\n"
+    )
+}
+
 fn render_removal(table: &str, chain: &str, current: &[String]) -> String {
     format!("*{table}\n:{chain} - [0:0]\n{}-X {chain}\nCOMMIT\n", render_jump_deletions(current))
 }
@@ -184,35 +247,13 @@ async fn list_rules(table: &str, chain: &str) -> Result<Vec<String>, RedirectErr
     Ok(own_rules(&run(("iptables", &["-w", "-t", table, "-S"]), "").await?, chain))
 }
 
-/// Selects the lines that declare a chain, belong to it or jump to it.
+/// Selects the lines that declare a chain, belong to it or jump to it, and [`DOCKER_USER`].
 fn own_rules(all: &str, chain: &str) -> Vec<String> {
     let is_ours = |rule: &&str| {
         let words: Vec<&str> = rule.split(' ').collect();
-        words.windows(2).any(|pair| matches!(pair[0], "-N" | "-A" | "-j") && pair[1] == chain)
+        *rule == DOCKER_USER || words.windows(2).any(|pair| matches!(pair[0], "-N" | "-A" | "-j") && pair[1] == chain)
     };
     all.lines().filter(is_ours).map(str::to_owned).collect()
-}
-
-async fn run((program, words): (&'static str, &[&str]), input: &str) -> Result<String, RedirectError> {
-    let mut command = Command::new(program);
-    command.env("PATH", env::var("PATH").map_or_else(|_| SBIN_PATH.to_owned(), |path| format!("{path}:{SBIN_PATH}")));
-    command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let execute = async {
-        let mut child = command.spawn()?;
-        if let Some(mut stdin) = child.stdin.take() {
-            // A failing command may not read its input. Its stderr gives the reason.
-            stdin.write_all(input.as_bytes()).await.unwrap_or_default();
-        }
-        child.wait_with_output().await
-    };
-    let output = timeout(COMMAND_TIMEOUT, execute).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let output = output.map_err(|source| RedirectError::Program { program, source })?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let stderr = stderr.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("; ");
-    Err(RedirectError::CommandFailed { program, output: stderr })
 }
 
 #[cfg(test)]

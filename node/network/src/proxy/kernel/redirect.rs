@@ -87,6 +87,14 @@ pub enum RedirectError {
     Route(#[from] RouteError),
 }
 
+impl RedirectError {
+    /// Returns whether the program is not installed.
+    #[must_use]
+    pub fn is_program_missing(&self) -> bool {
+        matches!(self, Self::Program { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+}
+
 /// Maintains redirection from the time a second node exists until `shutdown` is cancelled, and
 /// reports failures. The rules stay in place on exit, and the next start adopts them.
 pub(crate) async fn run(
@@ -167,7 +175,7 @@ fn report_status(report: &watch::Sender<Option<String>>, failure: Option<String>
 }
 
 /// Opens the redirect listener on a free port.
-fn listen(
+pub(crate) fn listen(
     network: &PodNetwork,
     dialler: &Arc<Dialler>,
     tasks: &TaskTracker,
@@ -187,6 +195,12 @@ fn listen(
 fn original_destination(stream: &TcpStream) -> io::Result<SocketAddrV4> {
     let destination = SockRef::from(stream).original_dst_v4()?;
     destination.as_socket_ipv4().ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
+}
+
+/// Removes the redirect rules and their route, which the kernel data plane replaces.
+pub(crate) async fn stop_redirecting(range: Ipv4Net) -> Result<(), RedirectError> {
+    local_route::remove_pod_route(range).await?;
+    iptables::remove_redirects().await
 }
 
 /// Removes the redirection when this host stops being a node.

@@ -3,7 +3,8 @@
 
 use std::{
     io,
-    net::{SocketAddr, SocketAddrV4},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
+    ops::Deref,
     pin::Pin,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     task::{Context, Poll},
@@ -12,7 +13,9 @@ use std::{
 
 use async_trait::async_trait;
 use ipnet::Ipv4Net;
-use quorate_objects::endpoints::{Endpoint, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress};
+use quorate_objects::endpoints::{
+    Endpoint, HostPort, LoadBalancer, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress, ServiceEndpoints,
+};
 use quorate_proto::testing::SeededRandom;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex},
@@ -23,7 +26,7 @@ use tokio::{
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::proxy::{
-    Limits, TunnelError,
+    Limits, Sources, TunnelError,
     listeners::port::BoundPort,
     service_proxy::*,
     tcp::{ProxyTarget, serve},
@@ -71,9 +74,42 @@ impl Subscriber for Warnings {
     fn exit(&self, _: &span::Id) {}
 }
 
+/// A proxy with the inputs of its table.
+#[derive(Clone)]
+pub(crate) struct TestNode {
+    proxy: Proxy,
+    inputs: Arc<Mutex<crate::Desired>>,
+}
+
+impl TestNode {
+    pub(crate) fn publish(&self, services: Arc<[ServiceEndpoints]>, host_ports: Vec<HostPort>) {
+        self.update(|inputs| (inputs.services, inputs.host_ports) = (services, host_ports));
+    }
+
+    pub(crate) fn publish_addresses(&self, addresses: Vec<Ipv4Addr>) {
+        self.update(|inputs| inputs.addresses = addresses);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut crate::Desired)) {
+        let mut inputs = self.inputs.lock().unwrap();
+        change(&mut inputs);
+        let crate::Desired { addresses, services, host_ports, .. } = &*inputs;
+        let sources = Sources { addresses, services, host_ports, zones: BTreeMap::new() };
+        self.proxy.publish(ServiceTable::build(self.proxy.config(), &sources));
+    }
+}
+
+impl Deref for TestNode {
+    type Target = Proxy;
+
+    fn deref(&self) -> &Proxy {
+        &self.proxy
+    }
+}
+
 /// The proxies and the tunnels between them. Dropping it shuts them all down.
 pub(crate) struct TestCluster {
-    nodes: Arc<Mutex<BTreeMap<String, Proxy>>>,
+    nodes: Arc<Mutex<BTreeMap<String, TestNode>>>,
     pub(crate) tasks: TaskTracker,
     pub(crate) shutdown: CancellationToken,
     limits: Limits,
@@ -91,17 +127,17 @@ impl TestCluster {
     }
 
     /// Starts a node that listens on service addresses (127.213.0.0/16).
-    pub(crate) fn node(&self, name: &str) -> Proxy {
+    pub(crate) fn node(&self, name: &str) -> TestNode {
         self.start(name, [127, 213, 0, 0])
     }
 
     /// Starts a node that does not listen on service addresses. All nodes share one loopback
     /// interface, so only one can bind them.
-    pub(crate) fn remote_node(&self, name: &str) -> Proxy {
+    pub(crate) fn remote_node(&self, name: &str) -> TestNode {
         self.start(name, [127, 255, 0, 0])
     }
 
-    fn start(&self, name: &str, services: [u8; 4]) -> Proxy {
+    fn start(&self, name: &str, services: [u8; 4]) -> TestNode {
         let config = Config {
             node: name.to_owned(),
             service_range: Ipv4Net::new_assert(services.into(), 16),
@@ -111,8 +147,9 @@ impl TestCluster {
         let wire = MemoryTunnel { from: name.to_owned(), nodes: Arc::clone(&self.nodes), tasks: self.tasks.clone() };
         let random = Arc::new(SeededRandom::new(1));
         let proxy = Proxy::start(config, Arc::new(wire), random, &self.tasks, &self.shutdown);
-        self.nodes.lock().unwrap().insert(name.to_owned(), proxy.clone());
-        proxy
+        let node = TestNode { proxy, inputs: Arc::default() };
+        self.nodes.lock().unwrap().insert(name.to_owned(), node.clone());
+        node
     }
 
     pub(crate) fn publish(&self, services: &[ServiceEndpoints]) {
@@ -129,7 +166,7 @@ impl TestCluster {
         let parts: Vec<_> = nodes.keys().zip(1..).map(|(name, number)| (name.clone(), part(number))).collect();
         for (node, (_, part)) in nodes.values().zip(&parts) {
             let local = pods.iter().map(|pod| *pod.ip()).filter(|pod| part.contains(pod)).collect();
-            node.publish_pods(PodAddresses { nodes: parts.clone(), local });
+            node.publish_pods(PodAddresses { nodes: parts.clone(), local, policies: Arc::default() });
         }
     }
 
@@ -162,7 +199,7 @@ impl Drop for TestCluster {
 
 struct MemoryTunnel {
     from: String,
-    nodes: Arc<Mutex<BTreeMap<String, Proxy>>>,
+    nodes: Arc<Mutex<BTreeMap<String, TestNode>>>,
     tasks: TaskTracker,
 }
 
@@ -234,7 +271,8 @@ impl AsyncRead for PipeReader {
 /// Builds the endpoint of a pod.
 pub(crate) fn endpoint(node: &str, address: SocketAddrV4, ready: bool) -> PodPort {
     let (pod, node) = (address.to_string(), node.to_owned());
-    let endpoint = Endpoint { pod, address: *address.ip(), node, ready, terminating: false, hostname: None };
+    let endpoint =
+        Endpoint { pod, address: *address.ip(), node, ready, terminating: false, serving: ready, hostname: None };
     PodPort { endpoint, port: address.port() }
 }
 
@@ -245,6 +283,7 @@ pub(crate) fn service(test: u8, protocol: Protocol, endpoints: &[PodPort]) -> Se
         name: "web".into(),
         address: ServiceAddress::Cluster([127, 213, test, 1].into()),
         external_ips: Vec::new(),
+        load_balancer: LoadBalancer::default(),
         ports: vec![PortEndpoints {
             name: None,
             protocol,

@@ -1,15 +1,15 @@
 use std::{
     collections::BTreeSet,
     io::ErrorKind,
-    net::{SocketAddr, SocketAddrV4},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     sync::atomic::Ordering,
     time::Duration,
 };
 
 use quorate_objects::endpoints::{
-    PodPort, PortEndpoints,
+    HostPort, PodPort, PortEndpoints,
     Protocol::{Tcp, Udp},
-    Routing,
+    Routing, ServiceEndpoints,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -477,7 +477,7 @@ async fn session_affinity_pins_client_to_one_pod() {
     for node in ["n1", "n2", "n2", "n2"] {
         endpoints.push(endpoint(node, echo().await, true));
     }
-    let routing = Routing { client_ip_affinity: true, ..Routing::default() };
+    let routing = Routing { affinity_seconds: Some(10_800), ..Routing::default() };
     cluster.publish(&[ServiceEndpoints { routing, ..service(24, Tcp, &endpoints) }]);
     wait_for_listeners(&n1, 1).await;
     let own = connect_and_greet(address(24)).await.unwrap().1;
@@ -608,7 +608,7 @@ async fn udp_session_keeps_terminating_pod_but_not_unready() {
     exchange(&client, 31, b"who?").await;
 
     let mut leaving = endpoint("n1", first, false);
-    leaving.endpoint.terminating = true;
+    (leaving.endpoint.terminating, leaving.endpoint.serving) = (true, false);
     for endpoints in [vec![leaving.clone()], vec![leaving, endpoint("n1", second, true)]] {
         cluster.publish(&[service(31, Udp, &endpoints)]);
         for _ in 0..10 {

@@ -1,0 +1,288 @@
+//! The kernel backend: remembers what the kernel has, and sends it the differences.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{Ipv4Addr, SocketAddrV4},
+    sync::Arc,
+    time::Duration,
+};
+
+use quorate_objects::endpoints::{PodPort, Protocol};
+use quorate_proto::{error::chain, ids::NodeId};
+use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::Instant};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{Desired, host_listeners::HostListeners};
+use crate::{
+    error::NetworkError,
+    floating::{Announcer, Candidates},
+    kernel::{
+        conntrack,
+        interfaces::Interface,
+        netlink::{self, Netlink, NextHop},
+        nft, tun,
+    },
+    proxy::{
+        ListenAddr, ServicePort, ServiceTable, balancer,
+        kernel::{
+            IptablesRules,
+            redirect::{self, PodNetwork},
+        },
+    },
+    ruleset::{self, Frontend, Inputs, Ruleset},
+    topology::{Mode, NodeInfo, gateway},
+    tunnel::Tunnel,
+};
+
+/// Interval for checking that the rules and routes still exist.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The addresses to which each UDP port may deliver.
+type UdpTargets = BTreeMap<SocketAddrV4, BTreeSet<SocketAddrV4>>;
+
+/// The settings and the tunnel of a node that uses the kernel data plane.
+pub struct KernelBackend {
+    node: NodeId,
+    network: PodNetwork,
+    mtu: u16,
+    tunnel: Arc<Tunnel>,
+    /// The proxy's listener for connections to the pods of relaying nodes.
+    redirect: SocketAddrV4,
+    /// The Service addresses that the daemon serves itself, each with its listener.
+    builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+    floating: watch::Sender<Candidates>,
+    host_listeners: HostListeners,
+    installed: Installed,
+    next_repair: Instant,
+}
+
+/// The state of the kernel. A part that is `None` is unknown, and the next plan rewrites it.
+#[derive(Default)]
+struct Installed {
+    ruleset: Option<Ruleset>,
+    /// The nodes, and the host's addresses, from which the routes were derived.
+    routes: Option<(Vec<NodeInfo>, Vec<Ipv4Addr>)>,
+    /// The pods whose bridge ports are configured.
+    pods: Option<BTreeSet<Ipv4Addr>>,
+    iptables: Option<IptablesRules>,
+    iptables_is_due: bool,
+    udp_targets: UdpTargets,
+    relayed: BTreeSet<ListenAddr>,
+}
+
+/// The kernel's part of a plan.
+pub(super) struct KernelPlan {
+    ruleset: Ruleset,
+    script: String,
+    udp_targets: UdpTargets,
+}
+
+impl KernelBackend {
+    /// Creates the backend. `redirect` is the result of
+    /// [`Proxy::listen_for_redirects`](crate::proxy::Proxy::listen_for_redirects), and `builtin` maps
+    /// the Service addresses of DNS and the API server to their listeners.
+    #[must_use]
+    pub fn new(
+        node: NodeId,
+        network: PodNetwork,
+        mtu: u16,
+        tunnel: Arc<Tunnel>,
+        redirect: SocketAddrV4,
+        builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+    ) -> Self {
+        let (floating, host_listeners, installed) = Default::default();
+        let next_repair = Instant::now() + REPAIR_INTERVAL;
+        Self { node, network, mtu, tunnel, redirect, builtin, floating, host_listeners, installed, next_repair }
+    }
+
+    /// Starts forwarding packets and announcing floating addresses, on a runtime that nothing else
+    /// depends on. `address` is the node's own.
+    pub fn spawn(
+        &self,
+        address: Option<Ipv4Addr>,
+        runtime: &Handle,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) {
+        let tunnel = Arc::clone(&self.tunnel);
+        let announcer = Announcer { node: self.node, node_address: address, tunnel: Arc::clone(&tunnel) };
+        let forward = async move {
+            if let Err(error) = tunnel.forward().await {
+                tracing::error!(%error, "the tunnel has stopped, so pods cannot reach other nodes; restart the daemon");
+            }
+        };
+        tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(forward), runtime);
+        tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(announcer.run(self.floating.subscribe())), runtime);
+    }
+
+    /// Takes the ports that the kernel can serve out of `table`, and plans the ruleset.
+    pub(super) fn plan(&mut self, desired: &Desired, table: &mut ServiceTable) -> KernelPlan {
+        let others = desired.nodes.iter().filter(|node| node.id != self.node);
+        let relaying: BTreeSet<&str> = others.filter(|node| node.mode == Mode::Relay).map(|node| &*node.name).collect();
+        // A pod in the host network is reached at its node's address, whatever the node's mode.
+        let is_routable = |end: &PodPort| {
+            !relaying.contains(&*end.endpoint.node) || !self.network.range.contains(&end.endpoint.address)
+        };
+        let is_kernel_port =
+            |port: &ServicePort| port.endpoints.iter().all(|end| !end.endpoint.ready || is_routable(end));
+        let mut ports: BTreeMap<_, _> = table.ports.extract_if(.., |_, port| is_kernel_port(port)).collect();
+        let on_host = ports.keys().filter(|listen| desired.addresses.contains(listen.address.ip())).copied().collect();
+        for taken in self.host_listeners.taken(on_host, |listen| self.installed.relayed.contains(listen)) {
+            ports.remove(&taken);
+        }
+        ports.append(&mut table.virtual_ports);
+        self.installed.relayed = table.ports.keys().copied().collect();
+
+        let (mut frontends, mut udp_targets) = (BTreeMap::new(), UdpTargets::new());
+        for (listen, port) in &ports {
+            let usable = || port.endpoints.iter().filter(|end| is_routable(end));
+            let endpoints: BTreeSet<_> = usable().filter(|end| end.endpoint.ready).map(balancer::address).collect();
+            if listen.protocol == Protocol::Udp {
+                let draining = usable().filter(|end| end.endpoint.terminating).map(balancer::address);
+                udp_targets.insert(listen.address, draining.chain(endpoints.iter().copied()).collect());
+            }
+            let (affinity, source_ranges) = (port.affinity, port.source_ranges.clone());
+            frontends.insert(*listen, Frontend { endpoints: endpoints.into_iter().collect(), affinity, source_ranges });
+        }
+        for (listen, listener) in &self.builtin {
+            frontends.insert(*listen, Frontend { endpoints: vec![*listener], ..Frontend::default() });
+            udp_targets.extend((listen.protocol == Protocol::Udp).then(|| (listen.address, [*listener].into())));
+        }
+        let ruleset = ruleset::build(&Inputs {
+            network: &self.network,
+            nodes: &desired.nodes,
+            local_pods: &desired.local_pods,
+            frontends: &frontends,
+            relayed: &self.installed.relayed,
+            redirect: self.redirect,
+            builtin: &self.builtin.keys().copied().collect::<Vec<_>>(),
+            policies: &desired.policies,
+        });
+        KernelPlan { script: ruleset.script(self.installed.ruleset.as_ref()), ruleset, udp_targets }
+    }
+
+    /// Applies a plan. A step that fails does not hold up the others.
+    pub(super) async fn apply(&mut self, desired: &Desired, plan: KernelPlan) -> Result<(), NetworkError> {
+        self.tunnel.set_nodes(&desired.nodes);
+        let routes = self.sync_routes(desired).await.map_err(NetworkError::kernel("update the routes to other nodes"));
+        let bridge = self.sync_bridge(desired).await.map_err(NetworkError::kernel("configure the pod bridge"));
+        let ruleset = self.sync_ruleset(plan.ruleset, &plan.script).await;
+        let flows =
+            self.remove_stale_flows(plan.udp_targets).await.map_err(NetworkError::kernel("remove stale UDP flows"));
+        let iptables = self.sync_iptables().await;
+        let candidates = floating_candidates(desired);
+        self.floating.send_if_modified(|current| std::mem::replace(current, candidates) != *current);
+        ruleset.and(routes).and(bridge).and(iptables).and(flows)
+    }
+
+    /// Returns whether a new plan is needed.
+    pub(super) async fn detect_drift(&mut self) -> bool {
+        let has_new_listeners = self.host_listeners.refresh();
+        if Instant::now() < self.next_repair {
+            return has_new_listeners;
+        }
+        self.next_repair = Instant::now() + REPAIR_INTERVAL;
+        let installed = &mut self.installed;
+        if installed.ruleset.is_some() && !nft::is_installed().await {
+            tracing::info!("the nftables rules were removed, reinstalling them");
+            installed.ruleset = None;
+        }
+        (installed.routes, installed.pods, installed.iptables_is_due) = (None, None, true);
+        true
+    }
+
+    async fn sync_ruleset(&mut self, ruleset: Ruleset, script: &str) -> Result<(), NetworkError> {
+        let was_incremental = self.installed.ruleset.take().is_some();
+        match if script.is_empty() { Ok(()) } else { nft::apply(script).await } {
+            Err(error) if was_incremental => {
+                tracing::info!(error = %chain(&error), "failed to update the nftables rules, reinstalling them");
+                nft::apply(&ruleset.script(None)).await?;
+            }
+            applied => applied?,
+        }
+        self.installed.ruleset = Some(ruleset);
+        Ok(())
+    }
+
+    async fn sync_routes(&mut self, desired: &Desired) -> io::Result<()> {
+        let inputs = Some((desired.nodes.clone(), desired.addresses.clone()));
+        if self.installed.routes == inputs {
+            return Ok(());
+        }
+        let (netlink, source) = (Netlink::connect()?, gateway(self.network.node_range));
+        let interface = netlink.configure_tun(tun::NAME, source, self.mtu).await?;
+        let mut routes = BTreeMap::from([(self.network.range.trunc(), NextHop { interface, gateway: None })]);
+        let direct = desired.nodes.iter().filter(|node| node.mode == Mode::Direct);
+        let (own, peers): (Vec<_>, Vec<_>) = direct.partition(|node| node.id == self.node);
+        let lans = if own.is_empty() { Vec::new() } else { Interface::list()? };
+        for peer in peers {
+            if let Some(lan) =
+                lans.iter().find(|lan| peer.address.is_some_and(|address| lan.network.contains(&address)))
+            {
+                netlink::allow_loopback_sources(&lan.name)?;
+                routes.insert(peer.pod_range, NextHop { interface: lan.index(), gateway: peer.address });
+            }
+        }
+        netlink.sync_routes(routes, source).await?;
+        self.installed.routes = inputs;
+        Ok(())
+    }
+
+    async fn sync_bridge(&mut self, desired: &Desired) -> io::Result<()> {
+        if self.installed.pods.as_ref() != Some(&desired.local_pods) {
+            Netlink::connect()?.configure_bridge(&self.network.bridge).await?;
+            self.installed.pods = Some(desired.local_pods.clone());
+        }
+        Ok(())
+    }
+
+    /// Removes the UDP flows of changed ports that lead to no current endpoint.
+    async fn remove_stale_flows(&mut self, targets: UdpTargets) -> io::Result<()> {
+        let before = &self.installed.udp_targets;
+        let ports = before.keys().chain(targets.keys()).filter(|port| before.get(port) != targets.get(port));
+        let changed: UdpTargets = ports.map(|port| (*port, targets.get(port).cloned().unwrap_or_default())).collect();
+        if !changed.is_empty() {
+            let is_stale = move |port, target| changed.get(&port).is_some_and(|current| !current.contains(&target));
+            spawn_blocking(|| conntrack::remove_udp_flows(is_stale)).await??;
+            self.installed.udp_targets = targets;
+        }
+        Ok(())
+    }
+
+    /// Lets pod traffic pass Docker's and the host's iptables rules, and removes those of the relay.
+    async fn sync_iptables(&mut self) -> Result<(), NetworkError> {
+        if self.installed.iptables.is_some() && !self.installed.iptables_is_due {
+            return Ok(());
+        }
+        let sync = async {
+            if self.installed.iptables.is_none() {
+                redirect::stop_redirecting(self.network.range).await?;
+            }
+            self.installed.iptables.get_or_insert_default().sync_forwarding(&self.network).await
+        };
+        match sync.await {
+            // Without iptables, no such rule drops pod traffic.
+            Err(error) if error.is_program_missing() => self.installed.iptables = Some(IptablesRules::default()),
+            synced => synced?,
+        }
+        self.installed.iptables_is_due = false;
+        Ok(())
+    }
+}
+
+/// Returns the floating addresses, each with the nodes that may hold it.
+fn floating_candidates(desired: &Desired) -> Candidates {
+    let eligible = || desired.nodes.iter().filter(|node| node.announces && node.mode != Mode::Relay);
+    let of_services = desired.services.iter().filter_map(|service| {
+        let address = service.load_balancer.floating_address?;
+        let has_pod = |node: &&NodeInfo| service.pods.iter().any(|pod| pod.ready && pod.node == node.name);
+        Some((
+            address,
+            eligible().filter(|node| !service.routing.external_local || has_pod(node)).map(|node| node.id).collect(),
+        ))
+    });
+    of_services
+        .chain(desired.cluster_address.map(|address| (address, eligible().map(|node| node.id).collect())))
+        .collect()
+}

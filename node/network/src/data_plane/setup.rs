@@ -1,0 +1,92 @@
+//! Preparing a machine for the kernel data plane, and removing it again.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{Ipv4Addr, SocketAddrV4},
+    path::Path,
+};
+
+use quorate_objects::{endpoints::Protocol, network_policy::PolicyTable};
+
+use crate::{
+    error::NetworkError,
+    kernel::{
+        interfaces::Interface,
+        netlink::Netlink,
+        nft,
+        tun::{self, TunDevice},
+    },
+    proxy::{
+        Affinity, ListenAddr,
+        kernel::{command, redirect::PodNetwork},
+    },
+    ruleset::{self, Frontend, Inputs},
+    topology::Mode,
+};
+
+/// A directory that exists only if the kernel has bridge netfilter.
+const BRIDGE_SYSCTLS: &str = "/proc/sys/net/bridge";
+
+const ETHERNET_MTU: u16 = 1500;
+const MIN_MTU: u16 = 1280;
+/// The headers of IP, UDP and QUIC, and the precision of QUIC's path MTU discovery, in bytes.
+const TUNNEL_OVERHEAD: u16 = 90;
+
+/// Checks that this machine supports the kernel data plane, and opens its TUN device.
+///
+/// # Errors
+/// Names the missing program or kernel feature. The node must then relay.
+pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
+    let address = SocketAddrV4::new(network.redirect_address, 1);
+    let frontend = |protocol, affinity| {
+        (ListenAddr { protocol, address }, Frontend { endpoints: vec![address], affinity, source_ranges: None })
+    };
+    let affinity = Some(Affinity { seconds: 1, is_hashed: true });
+    let sample = ruleset::build(&Inputs {
+        network,
+        nodes: &[],
+        local_pods: &BTreeSet::new(),
+        frontends: &[frontend(Protocol::Tcp, None), frontend(Protocol::Udp, affinity)].into(),
+        relayed: &BTreeSet::new(),
+        redirect: address,
+        builtin: &[],
+        policies: &PolicyTable::default(),
+    });
+    nft::check(&sample.script(None)).await?;
+    if !Path::new(BRIDGE_SYSCTLS).exists()
+        && let Err(error) = command::run(("modprobe", &["br_netfilter"]), "").await
+    {
+        tracing::debug!(%error, "failed to load bridge netfilter");
+        return Err(NetworkError::BridgeNetfilterMissing);
+    }
+    TunDevice::open().await
+}
+
+/// Returns the MTU for pods: that of the interface with the node's `address`, less the tunnel's
+/// overhead.
+pub async fn pod_mtu(mode: Mode, address: Option<Ipv4Addr>) -> u16 {
+    let query = async {
+        let interfaces = Interface::list()?;
+        match interfaces.iter().find(|interface| Some(interface.network.addr()) == address) {
+            Some(interface) => Netlink::connect()?.mtu(interface.index()).await,
+            None => Ok(None),
+        }
+    };
+    let host = query.await.inspect_err(|error| tracing::warn!(%error, "failed to read the host's MTU; assuming 1500"));
+    let host = host.ok().flatten().and_then(|mtu| u16::try_from(mtu).ok()).unwrap_or(ETHERNET_MTU).min(ETHERNET_MTU);
+    host.saturating_sub(if mode == Mode::Tunnel { TUNNEL_OVERHEAD } else { 0 }).max(MIN_MTU)
+}
+
+/// Removes the ruleset, the routes and the TUN device. Idempotent.
+///
+/// # Errors
+/// Fails if the kernel rejects a request.
+pub async fn release() -> Result<(), NetworkError> {
+    let remove = async {
+        let netlink = Netlink::connect()?;
+        netlink.sync_routes(BTreeMap::new(), Ipv4Addr::UNSPECIFIED).await?;
+        netlink.remove_link(tun::NAME).await
+    };
+    remove.await.map_err(NetworkError::kernel("remove the routes and the TUN device of the pod network"))?;
+    nft::remove_table().await
+}

@@ -1,0 +1,99 @@
+//! Tests of the ruleset against the real kernel, in a network namespace of their own.
+
+use std::net::SocketAddrV4;
+
+use quorate_objects::{
+    endpoints::Protocol,
+    network_policy::{Direction, Isolation, Peers, Rule, Transport},
+};
+use quorate_proto::{random::Random as _, testing::SeededRandom};
+
+use super::*;
+use crate::{
+    kernel::nft,
+    proxy::{
+        Affinity, ListenAddr,
+        kernel::redirect::PodNetwork,
+        netns::{run, run_in_netns},
+    },
+    ruleset::{self, Frontend, Inputs, Ruleset},
+};
+
+/// Generates a ruleset from so few addresses that successive ones overlap.
+fn generate(random: &SeededRandom) -> Ruleset {
+    let below = |limit: u8| u8::try_from(random.number() % u64::from(limit)).unwrap();
+    let pod = || Ipv4Addr::new(10, 214, 1, 2 + below(6));
+    let frontend = |_| {
+        let protocol = if below(2) == 0 { Protocol::Tcp } else { Protocol::Udp };
+        let endpoints: BTreeSet<_> = (0..below(4)).map(|_| SocketAddrV4::new(pod(), 8080)).collect();
+        let affinity = (below(3) == 0).then(|| Affinity { seconds: 1 + u32::from(below(2)), is_hashed: below(2) == 0 });
+        let source_ranges = (below(3) == 0).then(|| (0..below(3)).map(|_| pod().into()).collect());
+        let address = SocketAddrV4::new(Ipv4Addr::new(10, 213, 1, below(3)), 80);
+        (
+            ListenAddr { protocol, address },
+            Frontend { endpoints: endpoints.into_iter().collect(), affinity, source_ranges },
+        )
+    };
+    let rule = |_| {
+        let first = pod();
+        let peers =
+            Arc::new(Peers { id: format!("rule \"{}\"; drop", below(3)), ranges: vec![first..=first.max(pod())] });
+        Rule { peers, ports: (below(2) == 0).then(|| (Transport::Sctp, 80..=80 + u16::from(below(2)))) }
+    };
+    let isolation =
+        |direction| ((pod(), direction), Isolation { policies: Vec::new(), rules: (0..below(3)).map(rule).collect() });
+    let range = |text: &str| text.parse().unwrap();
+    let network = PodNetwork {
+        range: range("10.214.0.0/16"),
+        node_range: range("10.214.1.0/24"),
+        services: range("10.213.0.0/16"),
+        bridge: "quorate0".to_owned(),
+        redirect_address: Ipv4Addr::new(10, 213, 0, 10),
+    };
+    ruleset::build(&Inputs {
+        network: &network,
+        nodes: &[],
+        local_pods: &[pod(), pod()].into(),
+        frontends: &(0..5).map(frontend).collect(),
+        relayed: &BTreeSet::new(),
+        redirect: SocketAddrV4::new(network.redirect_address, 1),
+        builtin: &[],
+        policies: &PolicyTable([Direction::Ingress, Direction::Egress, Direction::Ingress].map(isolation).into()),
+    })
+}
+
+/// Lists the table's objects, with the elements of each in order.
+fn installed() -> BTreeSet<String> {
+    let normalize = |object: &str| {
+        let (head, elements) = object.split_once("elements = {").unwrap_or((object, ""));
+        let elements: BTreeSet<_> = elements.split([',', '}']).map(str::trim).collect();
+        format!("{} {elements:?}", head.trim().trim_end_matches(['}', '\n', '\t']))
+    };
+    run("nft", "list table ip quorate").trim_start_matches("table ip quorate {").split("\n\n").map(normalize).collect()
+}
+
+#[test]
+fn root_incremental_scripts_equal_a_full_replacement() {
+    run_in_netns("data_plane::tests::in_a_namespace_of_its_own");
+}
+
+#[tokio::test]
+#[ignore = "modifies nftables: the test above runs it in its own network namespace"]
+async fn in_a_namespace_of_its_own() {
+    assert_eq!(run("ip", "-4 route"), "", "not in an isolated network namespace");
+    assert!(!nft::is_installed().await);
+    let (random, mut previous) = (SeededRandom::new(1), None);
+    for _ in 0..40 {
+        let next = generate(&random);
+        assert_eq!(next.script(Some(&next)), "");
+        let script = next.script(previous.as_ref());
+        nft::apply(&script).await.unwrap_or_else(|error| panic!("{error}\n{script}"));
+        let incremental = installed();
+        nft::apply(&next.script(None)).await.unwrap();
+        assert_eq!(incremental, installed(), "{script}");
+        previous = Some(next);
+    }
+    assert!(nft::is_installed().await);
+    run("nft", "flush table ip quorate");
+    assert!(!nft::is_installed().await);
+}

@@ -1,0 +1,104 @@
+//! Removal of stale UDP flows from the kernel's connection tracking table.
+//!
+//! The kernel translates a flow once, at its first packet. A UDP client that keeps sending would
+//! therefore stay pinned to an endpoint that no longer exists.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+};
+
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+    conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple},
+};
+use rtnetlink::{
+    packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload},
+    sys::{Socket, protocols::NETLINK_NETFILTER},
+};
+
+/// Removes the UDP flows for which `is_stale` holds. It receives the address that the client sent
+/// to, and the address that the kernel delivers to. Blocks.
+pub(crate) fn remove_udp_flows(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    socket.bind_auto()?;
+    let mut stale = Vec::new();
+    request(&socket, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
+        let (mut original, mut reply) = (None, None);
+        for attribute in attributes {
+            match attribute {
+                ConntrackAttribute::CtaTupleOrig(tuple) => original = Some(tuple),
+                ConntrackAttribute::CtaTupleReply(tuple) => reply = udp_addresses(&tuple),
+                _ => {}
+            }
+        }
+        stale.extend(original.filter(|tuple| {
+            udp_addresses(tuple).zip(reply).is_some_and(|([_, frontend], [backend, _])| is_stale(frontend, backend))
+        }));
+    })?;
+    for tuple in stale {
+        let delete = ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(tuple)]);
+        match request(&socket, delete, NLM_F_ACK, drop) {
+            // The flow has expired in the meantime.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            deleted => deleted?,
+        }
+    }
+    Ok(())
+}
+
+/// Sends a request, and passes each flow in the response to `on_flow`.
+fn request(
+    socket: &Socket,
+    message: ConntrackMessage,
+    flags: u16,
+    mut on_flow: impl FnMut(Vec<ConntrackAttribute>),
+) -> io::Result<()> {
+    let header = NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0);
+    let mut message = NetlinkMessage::from(NetfilterMessage::new(header, message));
+    message.header.flags = NLM_F_REQUEST | flags;
+    message.finalize();
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
+    socket.send(&bytes, 0)?;
+    loop {
+        let (datagram, _) = socket.recv_from_full()?;
+        let mut rest = &datagram[..];
+        while !rest.is_empty() {
+            let length = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?.length() as usize;
+            match NetlinkMessage::<NetfilterMessage>::deserialize(rest).map(|message| message.payload) {
+                Ok(NetlinkPayload::Done(_)) => return Ok(()),
+                Ok(NetlinkPayload::Error(error)) => return error.code.map_or(Ok(()), |_| Err(error.to_io())),
+                Ok(NetlinkPayload::InnerMessage(NetfilterMessage {
+                    inner: NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)),
+                    ..
+                })) => on_flow(attributes),
+                Ok(_) => {}
+                Err(error) => tracing::debug!(%error, "skipped a conntrack entry that cannot be parsed"),
+            }
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+/// Returns the source and the destination of a UDP tuple.
+fn udp_addresses(tuple: &[Tuple]) -> Option<[SocketAddrV4; 2]> {
+    let ([mut source, mut destination], mut is_udp) = ([SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0); 2], false);
+    for part in tuple {
+        match part {
+            Tuple::Ip(fields) => fields.iter().for_each(|field| match field {
+                IPTuple::SourceAddress(IpAddr::V4(address)) => source.set_ip(*address),
+                IPTuple::DestinationAddress(IpAddr::V4(address)) => destination.set_ip(*address),
+                _ => {}
+            }),
+            Tuple::Proto(fields) => fields.iter().for_each(|field| match field {
+                ProtoTuple::Protocol(protocol) => is_udp = *protocol == Protocol::Udp,
+                ProtoTuple::SourcePort(port) => source.set_port(*port),
+                ProtoTuple::DestinationPort(port) => destination.set_port(*port),
+                _ => {}
+            }),
+            _ => {}
+        }
+    }
+    is_udp.then_some([source, destination])
+}

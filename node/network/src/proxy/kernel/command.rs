@@ -1,0 +1,39 @@
+//! Runs the programs that manage firewall rules.
+
+use std::{env, io, process::Stdio, time::Duration};
+
+use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
+
+use super::redirect::RedirectError;
+
+/// Directories that contain the programs. Debian's `su` omits them from `PATH`.
+const SBIN_PATH: &str = "/usr/sbin:/sbin";
+
+/// Timeout for each command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum length of the error output that is reported, in characters. `nft` repeats its input.
+const MAX_ERROR_OUTPUT: usize = 500;
+
+/// Runs a program with `input` on stdin, and returns its stdout.
+pub(crate) async fn run((program, words): (&'static str, &[&str]), input: &str) -> Result<String, RedirectError> {
+    let mut command = Command::new(program);
+    command.env("PATH", env::var("PATH").map_or_else(|_| SBIN_PATH.to_owned(), |path| format!("{path}:{SBIN_PATH}")));
+    command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let execute = async {
+        let mut child = command.spawn()?;
+        if let Some(mut stdin) = child.stdin.take() {
+            // A failing command may not read its input. Its stderr gives the reason.
+            stdin.write_all(input.as_bytes()).await.unwrap_or_default();
+        }
+        child.wait_with_output().await
+    };
+    let output = timeout(COMMAND_TIMEOUT, execute).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let output = output.map_err(|source| RedirectError::Program { program, source })?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let stderr = stderr.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("; ");
+    Err(RedirectError::CommandFailed { program, output: stderr.chars().take(MAX_ERROR_OUTPUT).collect() })
+}

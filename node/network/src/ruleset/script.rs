@@ -1,0 +1,122 @@
+//! The contents of an nftables table, and the script that turns one state of it into another (pure).
+//!
+//! Invariant: a script touches only what differs, so the kernel's work follows the size of the
+//! change, and dynamic sets keep their elements.
+
+use std::collections::BTreeMap;
+
+/// The name of Quorate's table, in the `ip` family.
+pub(crate) const TABLE: &str = "quorate";
+
+/// The sets, maps and chains of the table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Ruleset {
+    sets: BTreeMap<String, Set>,
+    chains: BTreeMap<String, Chain>,
+}
+
+/// A set or a map. Its declaration never changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Set {
+    declaration: &'static str,
+    /// The keys, each with its value if this is a map.
+    elements: BTreeMap<String, Option<String>>,
+}
+
+/// A chain. Its hook never changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Chain {
+    hook: Option<&'static str>,
+    rules: Vec<String>,
+}
+
+impl Ruleset {
+    /// Adds a set whose `declaration` is, for example, `type ipv4_addr`.
+    pub(super) fn add_set(&mut self, name: &str, declaration: &'static str, keys: impl IntoIterator<Item = String>) {
+        let elements = keys.into_iter().map(|key| (key, None)).collect();
+        self.sets.insert(name.to_owned(), Set { declaration, elements });
+    }
+
+    /// Adds a map whose `declaration` is, for example, `type ipv4_addr : verdict`.
+    pub(super) fn add_map(&mut self, name: &str, declaration: &'static str, entries: Vec<(String, String)>) {
+        let elements = entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        self.sets.insert(name.to_owned(), Set { declaration, elements });
+    }
+
+    pub(super) fn has_set(&self, name: &str) -> bool {
+        self.sets.contains_key(name)
+    }
+
+    /// Adds a regular chain, unless it exists. Returns the name.
+    pub(super) fn add_chain(&mut self, name: String, rules: impl FnOnce() -> Vec<String>) -> String {
+        if !self.chains.contains_key(&name) {
+            self.chains.insert(name.clone(), Chain { hook: None, rules: rules() });
+        }
+        name
+    }
+
+    /// Adds a base chain whose `hook` is, for example, `type filter hook input priority 0`.
+    pub(super) fn add_base_chain(&mut self, name: &str, hook: &'static str, rules: Vec<String>) {
+        self.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
+    }
+
+    /// Returns the script that changes `installed` into this ruleset. Without `installed`, the
+    /// script replaces the table, whatever it contains.
+    pub(crate) fn script(&self, installed: Option<&Self>) -> String {
+        let nothing = Self::default();
+        let old = installed.unwrap_or(&nothing);
+        let mut lines = Vec::new();
+        if installed.is_none() {
+            lines.extend(["add", "delete", "add"].map(|verb| format!("{verb} table ip {TABLE}")));
+        }
+        // Objects are created before anything refers to them, and deleted once nothing does.
+        for (name, set) in self.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name)) {
+            lines.push(format!("add {} ip {TABLE} {name} {{ {}; }}", set.keyword(), set.declaration));
+        }
+        for (name, chain) in self.chains.iter().filter(|(name, _)| !old.chains.contains_key(*name)) {
+            let hook = chain.hook.map(|hook| format!(" {{ {hook}; }}")).unwrap_or_default();
+            lines.push(format!("add chain ip {TABLE} {name}{hook}"));
+        }
+        let outdated = old.chains.iter().filter(|(name, chain)| self.chains.get(*name) != Some(chain));
+        lines.extend(outdated.map(|(name, _)| format!("flush chain ip {TABLE} {name}")));
+        for (name, chain) in self.chains.iter().filter(|(name, chain)| old.chains.get(*name) != Some(chain)) {
+            lines.extend(chain.rules.iter().map(|rule| format!("add rule ip {TABLE} {name} {rule}")));
+        }
+        for (name, set) in &self.sets {
+            set.update(name, old.sets.get(name), &mut lines);
+        }
+        let unused = old.chains.keys().filter(|name| !self.chains.contains_key(*name));
+        lines.extend(unused.map(|name| format!("delete chain ip {TABLE} {name}")));
+        let unused = old.sets.iter().filter(|(name, _)| !self.sets.contains_key(*name));
+        lines.extend(unused.map(|(name, set)| format!("delete {} ip {TABLE} {name}", set.keyword())));
+        lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
+    }
+}
+
+impl Set {
+    fn keyword(&self) -> &'static str {
+        if self.declaration.contains(" : ") { "map" } else { "set" }
+    }
+
+    /// Appends the commands that change the elements of `old` into those of this set.
+    fn update(&self, name: &str, mut old: Option<&Self>, lines: &mut Vec<String>) {
+        if old == Some(self) {
+            return;
+        }
+        // Older kernels cannot replace an interval by an overlapping one in a single transaction.
+        if self.declaration.contains("interval") && old.take().is_some() {
+            lines.push(format!("flush set ip {TABLE} {name}"));
+        }
+        let removed = old.into_iter().flat_map(|old| &old.elements);
+        let removed = removed.filter(|(key, value)| self.elements.get(*key) != Some(value)).map(|(key, _)| key.clone());
+        let added =
+            self.elements.iter().filter(|(key, value)| old.and_then(|old| old.elements.get(*key)) != Some(value));
+        let added =
+            added.map(|(key, value)| value.as_ref().map_or_else(|| key.clone(), |value| format!("{key} : {value}")));
+        for (verb, elements) in [("delete", removed.collect::<Vec<_>>()), ("add", added.collect())] {
+            if !elements.is_empty() {
+                lines.push(format!("{verb} element ip {TABLE} {name} {{ {} }}", elements.join(", ")));
+            }
+        }
+    }
+}

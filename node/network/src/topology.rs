@@ -1,0 +1,44 @@
+//! The nodes of the cluster, as the data plane sees them (pure).
+
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use quorate_proto::ids::NodeId;
+
+/// The way in which a node exchanges pod traffic with other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Mode {
+    /// IP packets travel encrypted, in QUIC datagrams.
+    #[default]
+    Tunnel,
+    /// IP packets travel unencrypted to nodes on the same LAN that also use this mode, and through
+    /// the tunnel to all others.
+    Direct,
+    /// The userspace proxy relays connections, as in release 0.1.
+    Relay,
+}
+
+/// A node of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeInfo {
+    /// The node's ID.
+    pub id: NodeId,
+    /// The node's name.
+    pub name: String,
+    /// The node's pod CIDR.
+    pub pod_range: Ipv4Net,
+    /// The node's first IPv4 address.
+    pub address: Option<Ipv4Addr>,
+    /// The mode that the node has reported. A node that has reported none relays.
+    pub mode: Mode,
+    /// The node's `topology.kubernetes.io/zone`.
+    pub zone: Option<String>,
+    /// Whether the node may announce floating addresses.
+    pub announces: bool,
+}
+
+/// Returns a node's own address in its pod CIDR. It is the gateway of the node's pods, and the
+/// source of the connections that the node's processes open to pods.
+pub(crate) fn gateway(pod_range: Ipv4Net) -> Ipv4Addr {
+    Ipv4Addr::from_bits(pod_range.network().to_bits() + 1)
+}
