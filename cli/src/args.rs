@@ -9,8 +9,10 @@ mod create;
 mod dev;
 mod drain;
 mod edit;
+mod explain;
 mod image;
 mod kv;
+mod network;
 mod parse;
 #[cfg(test)]
 mod reference;
@@ -39,10 +41,12 @@ pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, New
 pub(crate) use self::dev::{Dev, DevInit, DevTarget, DevUp};
 pub(crate) use self::drain::{Drain, Label, Rebalance, Taint};
 pub(crate) use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};
+pub(crate) use self::explain::{ClientPod, Explain, ExplainCommand};
 pub(crate) use self::image::{Image, Load};
 pub(crate) use self::kv::{
     KeySelection, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvWatch, TxnLine, WatchOutput,
 };
+pub(crate) use self::network::PodNetwork;
 
 pub(crate) use self::parse::parse;
 pub(crate) use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
@@ -257,6 +261,9 @@ pub(crate) struct Node {
     /// Connect to the Docker Engine at this socket
     #[arg(long, value_name = "URL", default_value = "unix:///var/run/docker.sock")]
     pub(crate) docker: String,
+    /// Select how pod traffic reaches other nodes
+    #[arg(long, value_name = "MODE", default_value = "tunnel")]
+    pub(crate) pod_network: PodNetwork,
     /// Simulate pods instead of running them; requires neither Docker nor root
     #[arg(long)]
     pub(crate) simulated: bool,
@@ -463,26 +470,6 @@ pub(crate) struct Describe {
     pub(crate) what: Vec<String>,
     #[command(flatten)]
     pub(crate) selectors: Selectors,
-}
-
-#[derive(Debug, Args)]
-#[command(subcommand_negates_reqs = true)]
-pub(crate) struct Explain {
-    #[command(subcommand)]
-    pub(crate) story: Option<ExplainCommand>,
-    /// Kind or field to document: pods; deploy.spec.strategy
-    #[arg(value_name = "FIELD", required = true)]
-    pub(crate) field: Option<String>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum ExplainCommand {
-    /// Explain why an object is waiting, restarting or unreachable, down to the root cause
-    Why {
-        /// Object to diagnose: pod web-1; deploy/web; svc/web; node/n1
-        #[arg(required = true, value_name = "WHAT")]
-        what: Vec<String>,
-    },
 }
 
 /// Propagation policy for the dependents of a deleted object.

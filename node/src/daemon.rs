@@ -48,11 +48,14 @@ use crate::{
     peer::local_addresses,
 };
 
+pub use quorate_network::Mode as PodNetworkMode;
+
 mod cert_renewal;
 mod degraded;
 mod initial_state;
 mod join;
 pub mod maintenance;
+mod network;
 mod node_shutdown;
 mod oom_score;
 pub mod rlimit;
@@ -72,6 +75,9 @@ const NOT_BOOTSTRAPPED: &str = "failed to bootstrap the cluster";
 /// Names of the Docker network for pods and of its bridge.
 const NETWORK: &str = "quorate";
 const BRIDGE: &str = "quorate0";
+
+/// The MTU of Ethernet.
+const DEFAULT_MTU: u16 = 1500;
 
 /// Memory capacity that a simulated node reports, in bytes.
 const SIMULATED_MEMORY: u64 = 16 << 30;
@@ -102,6 +108,8 @@ pub struct Settings {
     pub name: Option<String>,
     /// The container runtime.
     pub engine: Engine,
+    /// The way in which the node exchanges pod traffic, if its kernel supports it.
+    pub pod_network: PodNetworkMode,
     /// The service CIDR, used at bootstrap. Default `10.213.0.0/16`.
     pub service_range: Ipv4Net,
     /// The pod CIDR, used at bootstrap. Default `10.214.0.0/16`.
@@ -276,7 +284,7 @@ impl Daemon {
     /// Checks that the container runtime responds, which is required before a machine becomes a
     /// member.
     async fn check_engine(&self) -> Result<(), ApiError> {
-        let probe = self.runtime(ClusterId(0), "", self.settings.pod_range);
+        let probe = self.runtime(ClusterId(0), "", self.settings.pod_range, None);
         probe.info().await.map(drop).map_err(|error| {
             let ApiError { because, hint, .. } = error.into_api_error(NOT_STARTED);
             let hint = hint.map_or_else(String::new, |hint| format!("{hint}; "));
@@ -296,7 +304,8 @@ impl Daemon {
         }
     }
 
-    fn runtime(&self, cluster: ClusterId, name: &str, pod_range: Ipv4Net) -> Arc<dyn Runtime> {
+    /// Creates the container runtime. `mtu` matters only if it starts real pods.
+    fn runtime(&self, cluster: ClusterId, name: &str, pod_range: Ipv4Net, mtu: Option<u16>) -> Arc<dyn Runtime> {
         let node = name.to_owned();
         match &self.settings.engine {
             Engine::Docker(socket) => {
@@ -308,6 +317,7 @@ impl Daemon {
                     network: NETWORK.to_owned(),
                     bridge: BRIDGE.to_owned(),
                     pod_range,
+                    mtu: mtu.unwrap_or(DEFAULT_MTU),
                     devices: docker::Config::CDI_DIRS.map(PathBuf::from).into(),
                     seccomp: self.data_dir.seccomp(),
                     logs: docker::Config::LOG_DIR.into(),

@@ -8,7 +8,9 @@
 
 mod api_services;
 mod autoscaler_metrics;
+mod certificate_signer;
 pub(crate) mod heartbeats;
+mod ingress_certificates;
 pub(crate) mod pending_reasons;
 mod pod_admission;
 mod rebalance;
@@ -23,7 +25,7 @@ use quorate_control::{
     ClusterState, ControllerManager, Decision, HeldProposal, ReadinessTracker, Recommendations, ReconcileContext,
     Scheduler, Settings,
 };
-use quorate_objects::{kinds::CERTIFICATESIGNINGREQUESTS, snapshot::Snapshot};
+use quorate_objects::{kinds::Kind, snapshot::Snapshot};
 use quorate_offload::offload_if;
 use quorate_proto::{
     clock::{Clock, Instant},
@@ -97,6 +99,19 @@ pub(crate) struct LeaderTasks {
     pub random: Arc<dyn Random>,
 }
 
+/// Runs `find_work` if an object of one of `kinds` differs between two snapshots.
+fn if_changed<Work>(
+    seen: &Snapshot,
+    snapshot: &Snapshot,
+    kinds: &[&Kind],
+    find_work: impl FnOnce() -> Vec<Work>,
+) -> Vec<Work> {
+    offload_if(snapshot.differs_widely_from(seen), || {
+        let is_due = snapshot.changes_since(seen).any(|change| kinds.iter().any(|kind| kind.matches_key(change.key)));
+        if is_due { find_work() } else { Vec::new() }
+    })
+}
+
 impl LeaderTasks {
     /// Runs the leader tasks whenever this node is the leader, until `shutdown` is cancelled.
     pub(crate) async fn run(self, shutdown: CancellationToken) {
@@ -112,9 +127,10 @@ impl LeaderTasks {
             let admission = PodAdmission::new(tasks.clone(), end.clone());
             task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, admission, end.clone()));
             task::spawn(&tasks, "api_services", api_services::run(self.clone(), end.clone()));
-            task::spawn(&tasks, "certificate_signer", self.clone().run_certificate_signer(end.clone()));
+            task::spawn(&tasks, "certificate_signer", certificate_signer::run(self.clone(), end.clone()));
             task::spawn(&tasks, "scheduler", self.clone().run_scheduler(end.clone()));
             task::spawn(&tasks, "rebalance", rebalance::run(self.clone(), end.clone()));
+            task::spawn(&tasks, "ingress_certificates", ingress_certificates::run(self.clone(), end.clone()));
             task::spawn(&tasks, "token_secrets", token_secrets::run(self.clone(), end.clone()));
             task::spawn(&tasks, "voters", self.planner.clone().run(end.clone()));
             tasks.close();
@@ -191,22 +207,6 @@ impl LeaderTasks {
                 // could appear free.
                 leading.catch_up(&end).await.ok().and(wake_at)
             }
-        };
-        reconcile_loop::run(snapshots, idle_trigger.subscribe(), clock, end, pass).await;
-    }
-
-    async fn run_certificate_signer(self, end: CancellationToken) {
-        let (snapshots, clock, idle_trigger) = (self.snapshots.clone(), Arc::clone(&self.clock), Trigger::new());
-        let (leading, mut seen) = (&self, Arc::<Snapshot>::default());
-        let pass = move |snapshot: Arc<Snapshot>| {
-            let signed = offload_if(snapshot.differs_widely_from(&seen), || {
-                let is_due =
-                    snapshot.changes_since(&seen).any(|change| CERTIFICATESIGNINGREQUESTS.matches_key(change.key));
-                if is_due { leading.api.sign_approved_requests(&snapshot) } else { Vec::new() }
-            });
-            // After a proposal, the next pass looks at all requests again.
-            seen = if signed.is_empty() { snapshot } else { Arc::default() };
-            async move { (!leading.commit(signed).await).then(|| leading.clock.now() + RETRY_DELAY) }
         };
         reconcile_loop::run(snapshots, idle_trigger.subscribe(), clock, end, pass).await;
     }

@@ -2,6 +2,8 @@
 
 pub(crate) mod endpoint_drain;
 pub(crate) mod heartbeat;
+pub(crate) mod ingress;
+pub mod network;
 pub(crate) mod node_status;
 pub(crate) mod probe_tls;
 pub(crate) mod resolv_conf;

@@ -5,16 +5,12 @@
 //! with its current ID. An empty store, or one that is still catching up and shows old state, is
 //! therefore never read as an instruction to stop all pods.
 
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::Arc,
-};
+use std::{io, net::Ipv4Addr, sync::Arc};
 
-use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, Reporter, Runtime};
+use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, Reporter, Runtime};
 use quorate_apiserver::{Api, ApiSettings, Caller};
 use quorate_dns::{Responder, Settings as DnsSettings};
-use quorate_network::proxy::{Proxy, kernel::redirect::PodNetwork};
-use quorate_objects::{identity::api_service_address, snapshot::Snapshot};
+use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::Clock, error::chain, ids::NodeId, kv::txn::Revision, random::Random, rpc::cluster_status::MemberState,
 };
@@ -36,13 +32,15 @@ use crate::{
     local::{
         LocalNode,
         endpoint_drain::{DrainCoordinator, RouteProgress},
-        heartbeat, revocation,
+        heartbeat,
+        network::{NetworkSetup, NetworkStatus, PolicyGate, first_ipv4},
+        revocation,
         service_sync::ServiceSync,
         status_reporter::{self, ApiReporter},
     },
     membership::{cluster_secrets::SecretSealer, member_state, registration, token_key::ClusterTokenKey},
     metrics::MetricsReader,
-    peer::{PeerTransport, local_addresses},
+    peer::{PeerTransport, proxy_tunnel::LinkTunnel},
     reconcile_loop::Trigger,
     server::{Services, memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter},
     task::{self, OnChange},
@@ -71,8 +69,8 @@ pub struct NodeDeps {
     pub verify_incremental: bool,
     /// The DNS responder and its settings. `None` in a single-process simulated cluster.
     pub dns: Option<(Responder, Arc<DnsSettings>)>,
-    /// The pod network that connections are proxied to. `None` for simulated pods.
-    pub pod_network: Option<PodNetwork>,
+    /// The pod network. `None` for simulated pods.
+    pub pod_network: Option<NetworkSetup>,
     /// Time source.
     pub clock: Arc<dyn Clock>,
     /// Source of IDs, names and secrets.
@@ -85,6 +83,9 @@ pub enum StartError {
     /// The store's contents cannot be loaded.
     #[error("failed to load this node's store")]
     Replica(#[from] cache::CacheError),
+    /// The proxy cannot listen.
+    #[error("failed to start the service proxy")]
+    Proxy(#[source] io::Error),
 }
 
 /// A running node. Cheap to clone.
@@ -111,7 +112,7 @@ impl Node {
     /// `tasks` drains.
     ///
     /// # Errors
-    /// Fails if the store's contents cannot be loaded.
+    /// Fails if the store's contents cannot be loaded, or the proxy cannot listen.
     pub fn start(deps: NodeDeps, tasks: &TaskTracker, shutdown: &CancellationToken) -> Result<Self, StartError> {
         let NodeDeps { local, settings, sealer, store, links, runtime, .. } = &deps;
         let first = cache::load(store)?;
@@ -225,7 +226,18 @@ impl Node {
         };
         task::spawn(tasks, "leader", leader_tasks.run(shutdown.clone()));
 
-        let (proxy, capture_error) = deps.start_proxy(&snapshots, tasks, shutdown).unzip();
+        let (data_plane, proxy, network) = match &deps.pod_network {
+            Some(setup) => {
+                let streams = LinkTunnel::new(Arc::clone(links), snapshots.clone());
+                let started = setup.start(local, streams, Arc::clone(&deps.random), tasks, shutdown);
+                let (data_plane, proxy, status) = started.map_err(StartError::Proxy)?;
+                (Some(data_plane), Some(proxy), Some(status))
+            }
+            None => (None, None, None),
+        };
+        let (enforced, enforced_rx) = watch::channel(Default::default());
+        let gate = |status| Arc::new(PolicyGate { snapshots: snapshots.clone(), enforced: enforced_rx, status }) as _;
+        let network_gate = network.clone().map(gate);
         let (route, revision) = watch::channel(Revision(0));
         let routed = RouteProgress { revision, proxy: proxy.clone() };
         let pods = PodStreams {
@@ -240,7 +252,7 @@ impl Node {
             links: Arc::clone(links),
             pods,
             store: store.clone(),
-            proxy: proxy.clone(),
+            proxy,
             snapshots: snapshots.clone(),
             route_progress: routed.clone(),
             images: images.clone(),
@@ -273,7 +285,9 @@ impl Node {
         match deps.dns.clone() {
             Some((responder, settings)) => {
                 let (node, clock) = (local.name.clone(), Arc::clone(&deps.clock));
-                let service_sync = ServiceSync { node, responder, settings, proxy, routed: route, clock };
+                let dns_address = deps.settings.dns_address();
+                let service_sync =
+                    ServiceSync { node, responder, settings, dns_address, data_plane, routed: route, enforced, clock };
                 let registered = wait_until_registered(local.node, snapshots.clone());
                 task::spawn(tasks, "service_sync", service_sync.run(overlay.clone(), registered, shutdown.clone()));
             }
@@ -299,7 +313,8 @@ impl Node {
             agent: Arc::clone(&agent),
             agent_snapshots,
             presence,
-            capture_error,
+            network,
+            network_gate,
             tasks: tasks.clone(),
         };
         task::spawn(tasks, "node_status", agent_task.run(deps, snapshots.clone(), shutdown.clone()));
@@ -308,42 +323,11 @@ impl Node {
 }
 
 impl NodeDeps {
-    /// Starts the proxy. Also returns a channel with the reason, if any, why connections to remote
-    /// pods are not captured.
-    fn start_proxy(
-        &self,
-        snapshots: &Snapshots,
-        tasks: &TaskTracker,
-        shutdown: &CancellationToken,
-    ) -> Option<(Proxy, watch::Receiver<Option<String>>)> {
-        let network = self.pod_network.clone()?;
-        let config = quorate_network::proxy::Config {
-            node: self.local.name.clone(),
-            service_range: self.settings.service_range,
-            reserved: vec![
-                std::net::SocketAddrV4::new(self.settings.dns_address(), 53),
-                api_service_address(self.settings.service_range.network()),
-            ],
-            limits: quorate_network::proxy::Limits::default(),
-        };
-        let tunnel = crate::peer::proxy_tunnel::LinkTunnel::new(Arc::clone(&self.links), snapshots.clone());
-        let proxy = Proxy::start(config, Arc::new(tunnel), Arc::clone(&self.random), tasks, shutdown);
-        let listening = proxy.clone();
-        let publish = move |addresses| listening.publish_addresses(addresses);
-        task::spawn(
-            tasks,
-            "local_addresses",
-            local_addresses::watch_local(local_addresses::local, publish, shutdown.clone()),
-        );
-        let capture_error = proxy.start_redirect(network, tasks);
-        Some((proxy, capture_error))
-    }
-
     fn agent_config(&self) -> quorate_agent::Config {
         quorate_agent::Config {
             cluster: self.settings.cluster_id,
             node: self.local.name.clone(),
-            host_address: self.local.addresses.iter().find_map(ipv4).unwrap_or(Ipv4Addr::LOCALHOST),
+            host_address: first_ipv4(&self.local.addresses).unwrap_or(Ipv4Addr::LOCALHOST),
             dns: self.settings.dns_address(),
             zone: self.settings.zone.clone(),
             drain: quorate_agent::Config::DRAIN_TIMEOUT,
@@ -363,8 +347,8 @@ struct AgentTask {
     agent_snapshots: Snapshots,
     /// Channel on which the agent publishes the state of its pods.
     presence: watch::Sender<Vec<LocalEndpoint>>,
-    /// The reason, if any, why pods on other nodes are unreachable by pod IP from this node.
-    capture_error: Option<watch::Receiver<Option<String>>>,
+    network: Option<NetworkStatus>,
+    network_gate: Option<Arc<dyn NetworkGate>>,
     tasks: TaskTracker,
 }
 
@@ -381,6 +365,7 @@ impl AgentTask {
             snapshots: self.agent_snapshots,
             reporter: Arc::clone(&self.reporter),
             withdrawal: self.withdrawal,
+            network_gate: self.network_gate,
             peers: self.peers,
             token_key: Arc::new(ClusterTokenKey::new(deps.sealer.clone(), snapshots.clone())),
             presence: self.presence,
@@ -391,7 +376,7 @@ impl AgentTask {
         let agent = Agent::start(for_agent, &self.tasks, &shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
         let (own, reporter, clock) = (&deps.local, &*self.reporter, &*deps.clock);
-        status_reporter::sync_node_status(own, snapshots, agent, self.capture_error, reporter, clock, &shutdown).await;
+        status_reporter::sync_node_status(own, snapshots, agent, self.network, reporter, clock, &shutdown).await;
     }
 }
 
@@ -409,13 +394,6 @@ async fn publish_revisions(mut snapshots: Snapshots, revision: watch::Sender<Rev
 async fn wait_until_registered(own: NodeId, mut snapshots: Snapshots) -> bool {
     let has_own = |snapshot: &Arc<Snapshot>| registration::name_of(snapshot, own).is_some();
     snapshots.wait_for(has_own).await.is_ok()
-}
-
-const fn ipv4(address: &SocketAddr) -> Option<Ipv4Addr> {
-    match address.ip() {
-        IpAddr::V4(address) => Some(address),
-        IpAddr::V6(_) => None,
-    }
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ pub(crate) fn start_mesh(
         segmentation_offload: true,
     };
     let (peer, data) = (Arc::clone(&handler), Arc::clone(&handler));
-    let handlers = Handlers { peer, data, client: handler, doq: None, admission: gate };
+    let handlers = Handlers { peer, data, client: handler, doq: None, packets: None, admission: gate };
     let (members, random) = (Arc::new(|_: NodeId| true), Arc::new(SystemRandom));
     Mesh::start(config, handlers, members, clock, random, TaskTracker::new(), stop.clone()).unwrap()
 }

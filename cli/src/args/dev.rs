@@ -56,6 +56,9 @@ pub(crate) struct DevUp {
     /// current range]
     #[arg(long, value_name = "CIDR", conflicts_with = "simulated")]
     pub(crate) range: Option<Ipv4Net>,
+    /// Pass this `--pod-network` to the daemons that start from now on [default: the current mode]
+    #[arg(long, value_name = "MODE", value_parser = ["tunnel", "direct", "relay"], conflicts_with = "simulated")]
+    pub(crate) pod_network: Option<String>,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -24,7 +24,7 @@ use nix::{
     unistd::geteuid,
 };
 use quorate_node::daemon::{
-    Engine, Settings, maintenance,
+    Engine, PodNetworkMode, Settings, maintenance,
     setup::{self, StoredNode},
 };
 use quorate_proto::rpc::{Request, Response, cluster_status::ClusterHealth};
@@ -102,8 +102,15 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
         let [unified, legacy] = ["/sys/fs/cgroup/cgroup.controllers", "/proc/cgroups"].map(fs::read_to_string);
         findings.push(checks::cgroups(unified.ok().as_deref(), &legacy.unwrap_or_default()));
         findings.extend(check_ranges(settings, node.as_ref()).await);
-        let tables = ["/proc/net/udp", "/proc/net/tcp"].map(|path| fs::read_to_string(path).unwrap_or_default());
-        findings.extend(checks::dns_port(&tables.concat()));
+        let has_nft = stdout("nft", &["--version"]).await.is_ok();
+        if !has_nft {
+            let message = "cannot run nft, so the node relays pod traffic and enforces no network policies";
+            findings.push(Finding::warning("firewall", message, "install nftables"));
+        }
+        if !has_nft || settings.pod_network == PodNetworkMode::Relay {
+            let tables = ["/proc/net/udp", "/proc/net/tcp"].map(|path| fs::read_to_string(path).unwrap_or_default());
+            findings.extend(checks::dns_port(&tables.concat()));
+        }
     }
     findings.push(match is_running {
         true => Finding::ok("ports", "the node is running and holds its port"),

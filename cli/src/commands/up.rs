@@ -112,6 +112,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         peers: node.peer,
         name: node.name,
         engine,
+        pod_network: node.pod_network.into(),
         service_range: crate::args::SERVICES,
         pod_range: crate::args::PODS,
         zone: CLUSTER_DOMAIN.to_owned(),

@@ -61,6 +61,9 @@ pub(crate) struct Topology {
     pub(crate) range: Ipv4Net,
     /// Whether pods are simulated and hosts are plain processes on loopback.
     pub(crate) simulated: bool,
+    /// The `--pod-network` of the daemons.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pod_network: Option<String>,
 }
 
 /// One host of the dev cluster.
@@ -97,7 +100,7 @@ impl Topology {
                 .hint("use a range such as 10.99.0.0/24"));
         }
         let Some(existing) = existing else {
-            return Ok(Self { nodes: nodes.unwrap_or(DEFAULT_NODES), range, simulated });
+            return Ok(Self { nodes: nodes.unwrap_or(DEFAULT_NODES), range, simulated, pod_network: None });
         };
         if existing.range != range {
             return Err(ApiError::new(
@@ -113,7 +116,7 @@ impl Topology {
             return Err(ApiError::new(Reason::Conflict, what, because)
                 .hint("`quorate dev kill n3` powers a host off; `quorate dev down` removes the cluster"));
         }
-        Ok(Self { nodes, range, simulated })
+        Ok(Self { nodes, range, simulated, pod_network: existing.pod_network.clone() })
     }
 
     /// Returns all hosts. The first one bootstraps the cluster.
@@ -201,6 +204,7 @@ impl Host {
         .into_iter()
         .flat_map(|(flag, value)| [flag.to_owned(), value])
         .collect();
+        arguments.extend(topology.pod_network.iter().flat_map(|mode| ["--pod-network".to_owned(), mode.clone()]));
         if topology.simulated {
             arguments.push("--simulated".to_owned());
         } else {

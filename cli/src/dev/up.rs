@@ -42,7 +42,8 @@ pub(crate) async fn run(arguments: &DevUp, contexts: &Path, console: &mut Consol
         check_tools(std::env::var_os("PATH").unwrap_or_default().as_os_str())?;
     }
     let existing = state_dir.read_topology(UP_FAILED)?;
-    let topology = Topology::new(arguments.nodes, arguments.range, state_dir.simulated, existing.as_ref())?;
+    let mut topology = Topology::new(arguments.nodes, arguments.range, state_dir.simulated, existing.as_ref())?;
+    topology.pod_network = arguments.pod_network.clone().or(topology.pod_network);
     if !state_dir.simulated {
         topology.check_routes(&shell::ip(UP_FAILED, "-4 route").await?)?;
     }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use quorate_agent::LocalEndpoint;
 use quorate_objects::{
-    kinds::{NODES, PODS, SERVICES},
+    kinds::{CONFIGMAPS, ENDPOINTSLICES, NAMESPACES, NETWORKPOLICIES, NODES, PODS, SERVICES},
+    network_settings,
     snapshot::Snapshot,
 };
 use quorate_proto::kv::txn::{Change, Versioned};
@@ -43,7 +44,7 @@ impl LocalOverlay {
         apply_overlay(&self.seen, &self.own.borrow_and_update())
     }
 
-    /// Waits until a pod, Service or node differs from the last state returned. Returns false if a
+    /// Waits until an input of DNS or the data plane differs from the last state returned. Returns false if a
     /// source has closed.
     pub async fn changed(&mut self) -> bool {
         loop {
@@ -61,7 +62,9 @@ impl LocalOverlay {
 }
 
 fn affects_routes(snapshot: &Snapshot, older: &Snapshot) -> bool {
-    let is_input = |key| [&PODS, &SERVICES, &NODES].iter().any(|kind| kind.matches_key(key));
+    let kinds = [&PODS, &SERVICES, &NODES, &ENDPOINTSLICES, &NETWORKPOLICIES, &NAMESPACES];
+    let settings = CONFIGMAPS.key(Some(network_settings::NAMESPACE), network_settings::NAME).ok();
+    let is_input = |key| kinds.iter().any(|kind| kind.matches_key(key)) || settings.as_ref() == Some(key);
     snapshot.differs_widely_from(older) || snapshot.changes_since(older).any(|change| is_input(change.key))
 }
 

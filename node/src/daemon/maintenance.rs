@@ -12,16 +12,13 @@ use std::{
 use ipnet::Ipv4Net;
 pub use quorate_agent::runtime::docker::maintenance::EngineSettings;
 use quorate_agent::runtime::docker::{self, Docker, maintenance};
-use quorate_network::proxy::kernel::{
-    local_route,
-    redirect::{self, RedirectError},
-};
+use quorate_network::proxy::kernel::local_route;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::ClusterId,
 };
 
-use super::{BRIDGE, Engine, NETWORK, Settings, contains_node};
+use super::{BRIDGE, DEFAULT_MTU, Engine, NETWORK, Settings, contains_node, network};
 use crate::{clock::SystemClock, data_dir::DataDir, local::probe_tls::ProbeTls, peer::local_addresses};
 
 /// The summary line of reset errors.
@@ -88,6 +85,7 @@ fn engine(socket: &Path, settings: &Settings) -> Docker {
         network: NETWORK.to_owned(),
         bridge: BRIDGE.to_owned(),
         pod_range: settings.pod_range,
+        mtu: DEFAULT_MTU,
         devices: Vec::new(),
         seccomp: PathBuf::new(),
         logs: docker::Config::LOG_DIR.into(),
@@ -143,23 +141,14 @@ pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -
                 )
             })?;
         }
-        remove_network_state(settings).await?;
+        let released = network::release(settings.pod_range, settings.service_range).await;
+        released.map_err(|error| ApiError::new(Reason::Internal, RESET_FAILED, chain(&*error)))?;
     }
     ignore_missing(&settings.socket, fs::remove_file(&settings.socket))?;
     let Some(data_dir) = data_dir else { return Ok(()) };
     maintenance::remove_volumes(&data_dir.pods(), volumes).map_err(|error| error.into_api_error(RESET_FAILED))?;
     data_dir.remove_node().map_err(|error| error.to_api_error(RESET_FAILED))?;
     remove_remaining_files(data)
-}
-
-async fn remove_network_state(settings: &Settings) -> Result<(), ApiError> {
-    let failed = |error: &dyn std::error::Error| ApiError::new(Reason::Internal, RESET_FAILED, chain(error));
-    match redirect::release(settings.pod_range).await {
-        // Without iptables, the node has installed neither rules nor the route to other nodes' pods.
-        Err(RedirectError::Program { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
-        released => released.map_err(|error| failed(&error))?,
-    }
-    local_route::remove(settings.service_range).await.map_err(|error| failed(&error))
 }
 
 /// Removes the files that are not part of the node's identity, and then the empty directories.

@@ -6,7 +6,10 @@
 use std::{error::Error, sync::Arc, time::Duration};
 
 use quorate_mesh::Https;
-use quorate_objects::identity::{self, API_SERVICE};
+use quorate_objects::{
+    identity::{self, API_SERVICE},
+    network_settings::NetworkSettings,
+};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     error::chain,
@@ -68,6 +71,9 @@ impl ServingCertificate {
         while passes.next_pass().await {
             let mut names = self.names.clone();
             names.extend(local_addresses::local().iter().map(ToString::to_string));
+            names.extend(
+                NetworkSettings::read(&self.snapshots.borrow()).cluster_address.map(|address| address.to_string()),
+            );
             names.sort();
             names.dedup();
             let wall = self.clock.wall();

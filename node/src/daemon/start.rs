@@ -5,8 +5,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use quorate_dns::{Responder, Settings as DnsSettings};
-use quorate_mesh::{Handlers, Identity, LinkClass, Mesh, NewerIncarnation, WeakMesh};
-use quorate_network::proxy::kernel::redirect::PodNetwork;
+use quorate_mesh::{Handlers, Identity, LinkClass, Mesh, NewerIncarnation, PacketSink, WeakMesh};
 use quorate_objects::{identity::api_service_address, kinds::NODES};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -21,11 +20,12 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    BRIDGE, Daemon, Engine, NOT_STARTED,
+    Daemon, Engine, NOT_STARTED,
     cert_renewal::CertRenewal,
     degraded::stale_epoch::EpochMonitor,
     fatal_error,
     initial_state::{bootstrap_store, clean_up_former_members},
+    network::{self, HostNetwork},
     serving_certificate::ServingCertificate,
     shutdown::ShutdownHandles,
     startup_error,
@@ -33,7 +33,7 @@ use super::{
 use crate::{
     cache::Snapshots,
     data_dir::NodeRecord,
-    local::{LocalNode, resolv_conf},
+    local::{LocalNode, ingress, resolv_conf},
     membership::{
         cluster_secrets::SecretSealer,
         join_approval::{DeferredJoinApprover, JoinApprover},
@@ -181,8 +181,16 @@ pub(super) async fn start(
     }
     let (node, deferred) = (identity.node, DeferredComponents::default());
     let listener = bind(daemon)?;
-    let (responder, dns_settings) = start_dns(daemon, record, simulated, tasks, stop).await?;
-    let mesh = start_mesh(daemon, record, identity.clone(), &deferred, responder.clone(), handles)?;
+    let host = match simulated {
+        true => None,
+        false => Some(Box::pin(HostNetwork::prepare(daemon, record, Arc::clone(&deferred.mesh))).await?),
+    };
+    let (responder, dns_settings) =
+        start_dns(daemon, record, host.as_ref().map(HostNetwork::dns_listen_address), tasks, stop)?;
+    let (packets, mtu) = host.as_ref().map(|host| (host.packet_sink(), host.mtu)).unzip();
+    let mesh = start_mesh(daemon, record, identity.clone(), &deferred, (responder.clone(), packets), handles)?;
+    let dns_port = responder.addresses().first().map_or(0, SocketAddr::port);
+    let (pod_network, api_listener) = host.map(|host| host.finish(&mesh, dns_port)).transpose()?.unzip();
     // Bind before the cluster's services, one of which may use the same port. Early clients wait,
     // as they do over QUIC.
     let tcp = https::bind(mesh.local_address());
@@ -222,7 +230,7 @@ pub(super) async fn start(
         sealer: sealer.clone(),
         store: store.clone(),
         links: Arc::clone(&links) as _,
-        runtime: daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range),
+        runtime: daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range, mtu),
         simulated,
         parallel_starts: if simulated {
             SIMULATED_PARALLEL_STARTS
@@ -231,7 +239,7 @@ pub(super) async fn start(
         },
         verify_incremental: false,
         dns: Some((responder, dns_settings)),
-        pod_network: (!simulated).then(|| pod_network(record)),
+        pod_network,
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };
@@ -255,6 +263,11 @@ pub(super) async fn start(
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };
+    if !simulated {
+        let (name, snapshots) = (record.name.clone(), running.snapshots.clone());
+        let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
+        task::spawn(tasks, "ingress", ingress::run(name, snapshots, clock, random, stop.clone()));
+    }
     task::spawn(tasks, "cert_renewal", renewal.run(stop.clone()));
     task::spawn(tasks, "peer_rejections", mesh::watch_rejections(mesh.clone(), running.rejected.clone(), stop.clone()));
     task::spawn(
@@ -283,7 +296,9 @@ pub(super) async fn start(
         let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
         HttpsServer::new(tls.clone(), running.services.pods.clone(), services, clock, random)
     };
-    if !simulated {
+    if let Some(listener) = api_listener.flatten() {
+        task::spawn(tasks, "api_service", https_server().serve(listener, tasks.clone(), stop.clone()));
+    } else if !simulated {
         let address = api_service_address(services.network());
         task::spawn(tasks, "api_service", api_service::run(address, https_server(), tasks.clone(), stop.clone()));
     }
@@ -313,20 +328,11 @@ pub(super) async fn start(
     Ok(StartedNode { store, snapshots, member_state, later_start, epoch_monitor })
 }
 
-/// Returns the pod network of this node. Connections to pods of other nodes are intercepted at the
-/// DNS server's address.
-fn pod_network(record: &NodeRecord) -> PodNetwork {
-    let cluster = &record.cluster;
-    let (range, node_range, redirect_address) = (cluster.pod_range, record.pod_range, cluster.dns_address());
-    PodNetwork { range, node_range, services: cluster.service_range, bridge: BRIDGE.to_owned(), redirect_address }
-}
-
-/// Routes the service range to this machine and starts the DNS server on one of its addresses. A
-/// simulated node serves DNS only over QUIC.
-async fn start_dns(
+/// Starts the DNS server. Without an address to `listen` on, it serves only DNS over QUIC.
+fn start_dns(
     daemon: &Daemon,
     record: &NodeRecord,
-    simulated: bool,
+    listen: Option<SocketAddr>,
     tasks: &TaskTracker,
     stop: &CancellationToken,
 ) -> Result<(Responder, Arc<DnsSettings>), ApiError> {
@@ -336,17 +342,11 @@ async fn start_dns(
     let settings =
         DnsSettings::new(&cluster.zone, service, pods, server, &record.name).map_err(|error| startup_error(&error))?;
     let settings = Arc::new(settings);
-    let listen = if simulated {
-        Vec::new()
-    } else {
-        quorate_network::proxy::kernel::local_route::add(service).await.map_err(|error| error.to_api_error())?;
-        vec![SocketAddr::new(server.into(), 53)]
-    };
     let file = Path::new(resolv_conf::RESOLV_CONF);
     let upstreams = resolv_conf::read_nameservers(file);
     let config = quorate_dns::Config {
         settings: Arc::clone(&settings),
-        listen,
+        listen: listen.into_iter().collect(),
         upstreams: upstreams.clone(),
         clients: Vec::new(),
         limits: quorate_dns::Limits::default(),
@@ -366,11 +366,8 @@ pub(super) async fn clean_up_network(daemon: &Daemon, record: &NodeRecord) {
     if daemon.settings.engine == Engine::Simulated {
         return;
     }
-    if let Err(error) = quorate_network::proxy::kernel::redirect::release(record.cluster.pod_range).await {
-        tracing::warn!(error = %chain(&error), "failed to remove the capture rules for pods of other nodes");
-    }
-    if let Err(error) = quorate_network::proxy::kernel::local_route::remove(record.cluster.service_range).await {
-        tracing::warn!(error = %chain(&error), "failed to remove the local route for the service range");
+    if let Err(error) = network::release(record.cluster.pod_range, record.cluster.service_range).await {
+        tracing::warn!(error = %chain(&*error), "failed to remove the rules and routes of the pod network");
     }
 }
 
@@ -379,7 +376,7 @@ fn start_mesh(
     record: &NodeRecord,
     identity: Identity,
     deferred: &DeferredComponents,
-    responder: Responder,
+    (responder, packets): (Responder, Option<Arc<dyn PacketSink>>),
     handles: &ShutdownHandles,
 ) -> Result<Mesh, ApiError> {
     let ShutdownHandles { tasks, stop, port, .. } = handles;
@@ -389,6 +386,7 @@ fn start_mesh(
         data: Arc::clone(&acceptor) as _,
         client: acceptor,
         doq: Some(Arc::new(DoqHandler(responder))),
+        packets,
         admission: Some(Arc::new(DeferredJoinApprover(Arc::clone(&deferred.approver)))),
     };
     let config = quorate_mesh::Config {

@@ -42,6 +42,7 @@ pub(super) fn settings(data: &Path) -> Settings {
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: Vec::new(),
         tls_names: Vec::new(),
+        pod_network: PodNetworkMode::default(),
         peers: Vec::new(),
         name: Some("n1".to_owned()),
         engine: Engine::Simulated,

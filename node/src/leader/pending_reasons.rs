@@ -23,6 +23,10 @@ pub(crate) enum DecisionSource {
     Controllers,
     /// The scheduler.
     Scheduler,
+    /// The controller of certificates from ACME.
+    AcmeCertificates,
+    /// The controller of certificates from the cluster's Ingress CA.
+    CaCertificates,
 }
 
 /// The pending reasons from the latest decisions.

@@ -16,12 +16,11 @@ use quorate_objects::{
     object::Object,
     snapshot::{Snapshot, Stored},
 };
-use quorate_offload::offload_if;
 use quorate_proto::{error::ApiError, kv::txn::Txn};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::{LeaderTasks, RETRY_DELAY};
+use super::{LeaderTasks, RETRY_DELAY, if_changed};
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
@@ -35,13 +34,9 @@ pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
     let passes = async {
         loop {
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            let pending = offload_if(snapshot.differs_widely_from(&reconciled), || {
-                // An upgraded node may enable tokens.
-                let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES];
-                let mut changes = snapshot.changes_since(&reconciled);
-                let is_due = changes.any(|change| inputs.iter().any(|kind| kind.matches_key(change.key)));
-                if is_due { secrets_without_token(&snapshot) } else { Vec::new() }
-            });
+            // An upgraded node may enable tokens.
+            let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES];
+            let pending = if_changed(&reconciled, &snapshot, &inputs, || secrets_without_token(&snapshot));
             let mut has_failed = false;
             for (secret, account) in pending {
                 if let Err(error) = fill(&leader, secret, account, &snapshot).await {

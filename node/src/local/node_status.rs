@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 
 use quorate_agent::{Allocatable, NodePressure, RuntimeInfo, StoredImage, kind_of_device};
+use quorate_network::Mode;
 use quorate_objects::{
     meta::quantity::Quantity,
     object::Object,
@@ -14,6 +15,7 @@ use quorate_objects::{
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
+use super::network::{POD_NETWORK_RELAYED, describe_mode};
 use crate::membership::registration;
 
 /// Maximum number of pods per node, as in Kubernetes.
@@ -26,7 +28,7 @@ const MAX_IMAGES: usize = 50;
 /// Condition set when the machine has devices that cannot be allocated to containers.
 const DEVICES_WITHHELD: &str = "DevicesWithheld";
 
-/// Condition set when pods on other nodes are unreachable by pod IP. Services still work.
+/// Condition set when the node's rules or routes for pod traffic are missing or out of date.
 const PODS_UNREACHABLE: &str = "PodsUnreachable";
 
 /// Resource pressure conditions. The leader keeps new pods off a node under pressure.
@@ -48,7 +50,9 @@ pub(crate) struct LocalStatus<'a> {
     pub images: Option<&'a [StoredImage]>,
     /// Resource pressure, or `None` if not yet known.
     pub pressure: Option<&'a NodePressure>,
-    /// The reason, if any, why pods on other nodes are unreachable by pod IP from this node.
+    /// The mode of the pod network, or the reason why the node relays. `None` for simulated pods.
+    pub network: Option<&'a Result<Mode, String>>,
+    /// The reason, if any, why the rules or routes for pod traffic are missing or out of date.
     pub capture_error: Option<&'a str>,
     /// The reason, if any, why the node cannot run pods.
     pub runtime_error: Option<&'a str>,
@@ -126,9 +130,15 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
         condition(node, [DEVICES_WITHHELD, "True", "RuntimeLacksSupport", &why.join("; ")], wall)
     });
     let unreachable = own.capture_error.map(|why| {
-        let why = format!("pods on other nodes are reachable from this node only through services: {why}");
+        let why = match own.network {
+            Some(Ok(_)) => format!("the pod network of this node is out of date: {why}"),
+            _ => format!("pods on other nodes are reachable from this node only through services: {why}"),
+        };
         condition(node, [PODS_UNREACHABLE, "True", "ConnectionsNotCaptured", &why], wall)
     });
+    let relayed = own.network.map(describe_mode);
+    let relayed =
+        relayed.map(|[status, reason, why]| condition(node, [POD_NETWORK_RELAYED, status, reason, why], wall));
     let pressures = own.pressure.into_iter().flat_map(|pressure| {
         let memory = match pressure.memory.as_deref() {
             Some(why) => [MEMORY_PRESSURE, "True", "KubeletHasInsufficientMemory", why],
@@ -143,6 +153,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
     let is_replaced = |kind: &str| {
         kind == "Ready"
             || kind == PODS_UNREACHABLE
+            || kind == POD_NETWORK_RELAYED
             || kind == DEVICES_WITHHELD && own.info.is_some()
             || (kind == MEMORY_PRESSURE || kind == DISK_PRESSURE) && own.pressure.is_some()
     };
@@ -151,6 +162,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
         .map(|condition| condition.as_json().clone())
         .chain(withheld)
         .chain(unreachable)
+        .chain(relayed)
         .chain(pressures)
         .chain([ready])
         .collect()

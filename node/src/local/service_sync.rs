@@ -1,18 +1,18 @@
-//! Service sync: publishes endpoints and DNS records to this node's service proxy and DNS server.
+//! Service sync: derives endpoints, policies and DNS records from the cluster's state, and passes
+//! them to this node's data plane and DNS server.
 //!
-//! It runs on every node, whenever a pod, a Service or a node changes.
-//!
-//! Invariant: the DNS server and the proxy see states in store order, and unchanged data is not
-//! published again.
+//! Invariant: both see states in store order, and unchanged data is not published again.
 
-use std::{collections::BTreeMap, mem, net::Ipv4Addr, sync::Arc};
+use std::{collections::BTreeMap, mem, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use quorate_dns::{Responder, Settings, Sources, Zone};
-use quorate_network::proxy::{PodAddresses, Proxy};
+use quorate_network::{DataPlane, Desired};
 use quorate_objects::{
-    endpoints::{self, Endpoints, HostPort, ServiceEndpoints},
+    endpoints::{self, Endpoints},
     kinds::{NODES, PODS},
-    snapshot::{Difference, Snapshot},
+    network_policy::PolicyTable,
+    network_settings::NetworkSettings,
+    snapshot::{DependencyTracker, Difference, Snapshot},
 };
 use quorate_offload::offload;
 use quorate_proto::{
@@ -23,7 +23,12 @@ use quorate_proto::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{cache::local_overlay::LocalOverlay, membership::registration, reconcile_loop::sleep_until};
+use super::network::{Enforced, node_info};
+use crate::{cache::local_overlay::LocalOverlay, peer::local_addresses, reconcile_loop::sleep_until};
+
+/// Interval between checks of the host's addresses, listeners and firewall. It is short because
+/// clients wait for an address that a tool such as `keepalived` moves here.
+const HOST_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The sync task and its consumers.
 pub(crate) struct ServiceSync {
@@ -33,10 +38,14 @@ pub(crate) struct ServiceSync {
     pub responder: Responder,
     /// The DNS zone settings.
     pub settings: Arc<Settings>,
-    /// The service proxy. `None` on a node with simulated pods.
-    pub proxy: Option<Proxy>,
+    /// The address of cluster DNS.
+    pub dns_address: Ipv4Addr,
+    /// The data plane. `None` on a node with simulated pods.
+    pub data_plane: Option<DataPlane>,
     /// Reports the revision through which everything has been published.
     pub routed: watch::Sender<Revision>,
+    /// Reports the state whose policies are enforced.
+    pub enforced: watch::Sender<Enforced>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
 }
@@ -46,12 +55,13 @@ pub(crate) struct ServiceSync {
 struct DerivedState {
     snapshot: Arc<Snapshot>,
     endpoints: Endpoints,
-    services: Arc<[ServiceEndpoints]>,
     /// The namespace and address of every pod that has one.
     pods: BTreeMap<Key, (String, Ipv4Addr)>,
-    nodes: Vec<(String, Ipv4Addr)>,
-    host_ports: Vec<HostPort>,
-    addresses: PodAddresses,
+    /// The address of each local pod, by UID.
+    local_pods: BTreeMap<String, Ipv4Addr>,
+    /// Tracks the reads of the policy table, which is its only task.
+    policy_tracker: Option<DependencyTracker<()>>,
+    desired: Desired,
 }
 
 impl ServiceSync {
@@ -59,50 +69,87 @@ impl ServiceSync {
     /// only once `known` reports that the cluster knows this node, because earlier negative
     /// responses could be wrong.
     pub(crate) async fn run(
-        self,
-        mut state: LocalOverlay,
+        mut self,
+        state: LocalOverlay,
         known: impl Future<Output = bool>,
         shutdown: CancellationToken,
     ) {
-        if shutdown.run_until_cancelled(known).await != Some(true) {
-            return;
-        }
-        let (mut derived, mut duty, mut is_first) = (DerivedState::default(), DutyCycle::default(), true);
+        let sync = async {
+            if known.await {
+                self.sync(state).await;
+            }
+        };
+        shutdown.run_until_cancelled(sync).await;
+    }
+
+    async fn sync(&mut self, mut state: LocalOverlay) {
+        let (mut derived, mut duty) = (DerivedState::default(), DutyCycle::default());
+        let (mut is_first, mut is_applied, mut poll_at) = (true, false, self.clock.now());
         loop {
+            let mut has_drifted = false;
+            if let Some(data_plane) = self.data_plane.as_mut().filter(|_| self.clock.now() >= poll_at) {
+                has_drifted = data_plane.detect_drift().await | refresh_addresses(&mut derived.desired.addresses);
+                poll_at = self.clock.now() + HOST_POLL_INTERVAL;
+            }
             let begun = self.clock.now();
-            offload(|| {
-                if derived.update(state.latest(), &self.node) | mem::take(&mut is_first) {
-                    self.publish(&derived);
+            let plan = offload(|| {
+                let has_changed =
+                    derived.update(state.latest(), &self.node, self.dns_address) | mem::take(&mut is_first);
+                self.responder.configure(&NetworkSettings::read(&derived.snapshot));
+                if has_changed {
+                    self.publish_zone(&derived);
                 }
+                self.data_plane
+                    .as_mut()
+                    .filter(|_| has_changed || has_drifted)
+                    .map(|plane| plane.plan(&derived.desired))
             });
-            self.routed.send_replace(derived.snapshot.revision());
-            let resume_at = duty.record_work(begun, self.clock.now());
-            let changed = async {
-                sleep_until(&*self.clock, Some(resume_at)).await;
-                state.changed().await
-            };
-            if shutdown.run_until_cancelled(changed).await != Some(true) {
-                return;
+            let (resume_at, revision) = (duty.record_work(begun, self.clock.now()), derived.snapshot.revision());
+            if let Some((data_plane, plan)) = self.data_plane.as_mut().zip(plan) {
+                is_applied = data_plane.apply(&derived.desired, plan).await;
+            }
+            if is_applied {
+                self.enforced.send_replace(Enforced { revision, pods: derived.local_pods.clone() });
+            }
+            self.routed.send_replace(revision);
+            sleep_until(&*self.clock, Some(resume_at)).await;
+            tokio::select! {
+                is_open = state.changed() => if !is_open { return },
+                () = sleep_until(&*self.clock, self.data_plane.as_ref().map(|_| poll_at)) => {}
             }
         }
     }
 
-    fn publish(&self, derived: &DerivedState) {
-        if let Some(proxy) = &self.proxy {
-            proxy.publish(Arc::clone(&derived.services), derived.host_ports.clone());
-            proxy.publish_pods(derived.addresses.clone());
-        }
+    fn publish_zone(&self, derived: &DerivedState) {
         let pods: Vec<_> = derived.pods.values().cloned().collect();
-        let sources = Sources { services: &derived.services, pods: &pods, nodes: &derived.nodes };
+        let nodes: Vec<_> =
+            derived.desired.nodes.iter().filter_map(|node| Some((node.name.clone(), node.address?))).collect();
+        let sources = Sources { services: &derived.desired.services, pods: &pods, nodes: &nodes };
         self.responder.publish(Arc::new(Zone::build(&self.settings, &sources, derived.snapshot.revision().0)));
     }
 }
 
+/// Updates the list of this machine's addresses, and returns whether it has changed.
+fn refresh_addresses(addresses: &mut Vec<Ipv4Addr>) -> bool {
+    let current = Vec::from_iter(local_addresses::local());
+    // Loopback always exists, so an empty list means that the query failed, for example at the open
+    // file limit.
+    !current.is_empty() && replace(addresses, current)
+}
+
+/// Stores a value, and returns whether it differs from the previous one.
+fn replace<T: PartialEq>(slot: &mut T, value: T) -> bool {
+    mem::replace(slot, value) != *slot
+}
+
 impl DerivedState {
     /// Updates to a newer snapshot, and returns whether anything that is published has changed.
-    fn update(&mut self, snapshot: Arc<Snapshot>, node: &str) -> bool {
+    fn update(&mut self, snapshot: Arc<Snapshot>, node: &str, dns: Ipv4Addr) -> bool {
+        if Arc::ptr_eq(&snapshot, &self.snapshot) {
+            return false;
+        }
         let services = self.endpoints.apply_changes(&snapshot);
-        let mut changed = !Arc::ptr_eq(&services, &self.services);
+        let mut changed = !Arc::ptr_eq(&services, &self.desired.services);
         for Difference { key, after, .. } in snapshot.changes_since(&self.snapshot) {
             let pod = after.map(|pod| &pod.object).filter(|pod| PODS.matches_key(key) && !pod.as_pod().is_finished());
             changed |= match pod.and_then(|pod| Some((pod.namespace()?.to_owned(), pod.as_pod().ip()?))) {
@@ -110,49 +157,61 @@ impl DerivedState {
                 None => self.pods.remove(key).is_some(),
             };
         }
-        let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
-        let nodes = nodes.filter_map(|node| Some((node.name().to_owned(), registration::ipv4(node)?))).collect();
-        changed |= mem::replace(&mut self.nodes, nodes) != self.nodes;
-        changed |= mem::replace(&mut self.host_ports, endpoints::host_ports(&snapshot, node)) != self.host_ports;
-        changed |= mem::replace(&mut self.addresses, pod_addresses(&snapshot, node)) != self.addresses;
-        (self.services, self.snapshot) = (services, snapshot);
+        let running =
+            snapshot.pods_on_node(node).map(|stored| &stored.object).filter(|pod| !pod.as_pod().is_finished());
+        self.local_pods = running.filter_map(|pod| Some((pod.uid().to_owned(), pod.as_pod().ip()?))).collect();
+        changed |= self.update_policies(&snapshot, node, dns);
+        let desired = &mut self.desired;
+        changed |= replace(&mut desired.local_pods, self.local_pods.values().copied().collect());
+        changed |=
+            replace(&mut desired.nodes, snapshot.list(&NODES).filter_map(|stored| node_info(&stored.object)).collect());
+        changed |= replace(&mut desired.host_ports, endpoints::host_ports(&snapshot, node));
+        changed |= replace(&mut desired.cluster_address, NetworkSettings::read(&snapshot).cluster_address);
+        (desired.services, self.snapshot) = (services, snapshot);
         changed
     }
-}
 
-/// Returns the data for routing by pod IP: each node's pod range, and the addresses of this node's
-/// pods.
-fn pod_addresses(snapshot: &Snapshot, node: &str) -> PodAddresses {
-    let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
-    let nodes = nodes.filter_map(|node| Some((node.name().to_owned(), registration::pod_range(node)?)));
-    let pods = snapshot.pods_on_node(node).map(|stored| stored.object.as_pod());
-    let own = pods.filter(|pod| !pod.is_finished()).filter_map(|pod| pod.ip());
-    PodAddresses { nodes: nodes.collect(), local: own.collect() }
+    /// Evaluates the policies of local pods again if anything that they read has changed. Returns
+    /// whether the result differs.
+    fn update_policies(&mut self, snapshot: &Snapshot, node: &str, dns: Ipv4Addr) -> bool {
+        let is_first = self.policy_tracker.is_none();
+        let tracker = self.policy_tracker.get_or_insert_default();
+        if tracker.advance(snapshot, |_| {}).is_empty() && !is_first {
+            return false;
+        }
+        let table = tracker
+            .run(&(), |objects| PolicyTable::build(objects, objects.pods_on_node(node).map(|pod| &pod.object), dns));
+        replace(&mut self.desired.policies, Arc::new(table))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use ipnet::Ipv4Net;
+    use quorate_network::Mode;
     use quorate_objects::{kinds::Kind, object::Object};
-    use quorate_proto::kv::txn::Txn;
+    use quorate_proto::{ids::{ClusterId, NodeId}, kv::txn::Txn};
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::{local::network::POD_NETWORK_RELAYED, membership::registration::provider_id};
 
     #[test]
-    fn pod_addresses_list_node_ranges_and_local_running_pods() {
+    fn desired_state_has_node_modes_and_local_running_pods() {
         let mut snapshot = Snapshot::default();
         let mut create = |kind: &Kind, object: Value| {
             let object = Object::from_value(object).unwrap();
             let key = kind.key(object.namespace(), object.name()).unwrap();
             snapshot.commit(&Txn::new().create(key, object.to_document())).unwrap();
         };
-        for (name, part) in [("n1", "10.214.1.0/24"), ("n2", "10.214.2.0/24")] {
-            let metadata = json!({"name": name});
-            let spec = json!({"podCIDR": part});
-            create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec}));
+        for (number, version) in [(1, "v0.1.0"), (2, "v0.2.0")] {
+            let provider = provider_id(ClusterId(1), NodeId(number));
+            let spec = json!({"podCIDR": format!("10.214.{number}.0/24"), "providerID": provider});
+            let condition = json!({"type": POD_NETWORK_RELAYED, "status": "False", "reason": "Tunnel"});
+            let status = json!({"nodeInfo": {"kubeletVersion": version}, "conditions": [condition]});
+            let metadata = json!({"name": format!("n{number}")});
+            create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec, "status": status}));
         }
         let pods = [
             ("db-0", "n2", "Running", "10.214.2.2"),
@@ -160,14 +219,15 @@ mod tests {
             ("db-1", "n1", "Running", "10.214.1.2"),
         ];
         for (name, node, phase, address) in pods {
-            let metadata = json!({"name": name, "namespace": "shop"});
+            let metadata = json!({"name": name, "namespace": "shop", "uid": name});
             let (spec, status) = (json!({"nodeName": node}), json!({"phase": phase, "podIP": address}));
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status});
             create(&PODS, pod);
         }
-        let known = pod_addresses(&snapshot, "n2");
-        let parts = [("n1", "10.214.1.0/24"), ("n2", "10.214.2.0/24")];
-        assert_eq!(known.nodes, parts.map(|(name, part)| (name.to_owned(), part.parse::<Ipv4Net>().unwrap())));
-        assert_eq!(known.local, BTreeSet::from([Ipv4Addr::new(10, 214, 2, 2)]));
+        let mut derived = DerivedState::default();
+        assert!(derived.update(Arc::new(snapshot.clone()), "n2", Ipv4Addr::LOCALHOST));
+        assert!(derived.desired.nodes.iter().map(|node| node.mode).eq([Mode::Relay, Mode::Tunnel]));
+        assert_eq!(derived.desired.local_pods, BTreeSet::from([Ipv4Addr::new(10, 214, 2, 2)]));
+        assert!(!derived.update(Arc::new(snapshot), "n2", Ipv4Addr::LOCALHOST));
     }
 }

@@ -25,6 +25,7 @@ use crate::{
     cache::Snapshots,
     local::{
         LocalNode,
+        network::NetworkStatus,
         node_status::{self, LocalStatus},
     },
 };
@@ -60,19 +61,19 @@ impl Reporter for ApiReporter {
 }
 
 /// Reports the node's status whenever it differs from the Node object, until `shutdown` is
-/// cancelled. `capture_error` carries the reason, if any, why remote pods are unreachable by pod IP.
-/// It is `None` on a simulated node.
+/// cancelled. `network` is `None` on a simulated node.
 pub(crate) async fn sync_node_status(
     own: &LocalNode,
     mut snapshots: Snapshots,
     agent: &Agent,
-    capture_error: Option<watch::Receiver<Option<String>>>,
+    network: Option<NetworkStatus>,
     reporter: &dyn Reporter,
     clock: &dyn Clock,
     shutdown: &CancellationToken,
 ) {
     let hostname = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default();
     let (mut health, mut info, mut inventory) = (agent.health(), agent.info(), agent.inventory());
+    let (mode, capture_error) = network.map(|network| (network.mode, network.failure)).unzip();
     let (mut pressure, mut capture_error) = (agent.pressure(), capture_error.unwrap_or_else(|| watch::channel(None).1));
     let mut node_shutdown = agent.node_shutdown();
     let mut retry = None;
@@ -111,6 +112,7 @@ pub(crate) async fn sync_node_status(
             info,
             images,
             pressure,
+            network: mode.as_ref(),
             capture_error,
             runtime_error,
             containers_ended,

@@ -13,19 +13,12 @@ use nix::{
     net::if_::InterfaceFlags,
 };
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
-
-use crate::task::Periodic;
 
 /// Name prefixes of interfaces that lead to containers instead of other machines.
 const CONTAINER_INTERFACES: [&str; 5] = ["docker", "br-", "veth", "quorate", "cni"];
 
 /// Interval between checks for a change of the advertised address.
 const ADVERTISED_POLL_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Interval between checks of the local addresses. It is short because clients wait for a floating
-/// IP that moves here from a failed machine.
-const LOCAL_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Returns the addresses to advertise: `advertise` if it is set, otherwise those derived from
 /// `listen`.
@@ -53,26 +46,6 @@ pub(crate) async fn wait_for_address_change(
             return now;
         }
         before = now;
-    }
-}
-
-/// Publishes this machine's addresses at startup and after each change, until `shutdown` is
-/// cancelled.
-pub(crate) async fn watch_local(
-    mut poll: impl FnMut() -> BTreeSet<Ipv4Addr>,
-    mut publish: impl FnMut(Vec<Ipv4Addr>),
-    shutdown: CancellationToken,
-) {
-    let mut before = BTreeSet::new();
-    let mut passes = Periodic::immediate(LOCAL_POLL_INTERVAL, &shutdown);
-    while passes.next_pass().await {
-        let now = poll();
-        // Loopback always exists, so an empty set means that the query failed, for example at the
-        // open file limit.
-        if !now.is_empty() && now != before {
-            publish(now.iter().copied().collect());
-            before = now;
-        }
     }
 }
 
@@ -174,24 +147,6 @@ mod tests {
         assert_eq!(detected_change(ethernet, &[ethernet, "192.168.1.77"]).await.as_deref(), Some("192.168.1.77"));
         assert_eq!(detected_change(ethernet, &["192.168.1.5 10.8.0.2", ethernet, loopback, ethernet]).await, None);
         assert_eq!(detected_change("192.168.1.5 10.8.0.2", &[tunnel, ethernet]).await, None);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn local_addresses_are_published_only_on_change() {
-        let (own, floating) = (Ipv4Addr::new(192, 168, 1, 5), Ipv4Addr::new(192, 168, 1, 100));
-        let both = vec![own, floating];
-        let mut polls = [vec![own], vec![own], both, vec![], vec![floating, own], vec![own]].into_iter();
-        let (shutdown, mut published) = (CancellationToken::new(), Vec::new());
-        let stop = shutdown.clone();
-        let poll = || {
-            let now = polls.next().unwrap();
-            if polls.len() == 0 {
-                stop.cancel();
-            }
-            now.into_iter().collect()
-        };
-        watch_local(poll, |now| published.push(now), shutdown).await;
-        assert_eq!(published, [vec![own], vec![own, floating], vec![own]]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Serves the address of the Service `default/kubernetes`, so that pods reach the API on their own
-//! node.
+//! node, if that node has no nftables rules.
 //!
 //! The listener has a free port, to which iptables redirects the Service's port. Without iptables,
 //! the node listens on the Service's port itself.

@@ -84,7 +84,7 @@ pub(crate) fn bind(listen: SocketAddr) -> Option<TcpListener> {
 
 /// Binds with `SO_REUSEPORT`, so that services can use the same port on their own addresses, which
 /// are also local to this machine.
-pub(super) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
+pub(crate) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;
     socket.bind(listen)?;

@@ -1,0 +1,151 @@
+//! Prepares this machine's network before the node starts, and cleans it up after the node has left.
+
+use std::{
+    collections::BTreeMap,
+    net::{SocketAddr, SocketAddrV4},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use quorate_mesh::{Mesh, PacketSink, WeakMesh};
+use quorate_network::{
+    Mode, PacketTransport, Tunnel,
+    proxy::{
+        ListenAddr,
+        kernel::{
+            local_route,
+            redirect::{self, PodNetwork},
+        },
+    },
+};
+use quorate_objects::{endpoints::Protocol, identity::api_service_address};
+use quorate_proto::{
+    error::{ApiError, Reason, chain},
+    ids::NodeId,
+};
+use tokio::{net::TcpListener, sync::SetOnce};
+
+use super::{BRIDGE, Daemon, NOT_STARTED};
+use crate::{
+    data_dir::NodeRecord,
+    local::network::{KernelSetup, NetworkSetup, first_ipv4},
+    server::https,
+};
+
+/// The standard port of DNS.
+const DNS_PORT: u16 = 53;
+
+/// The network of a machine that runs real pods.
+pub(super) struct HostNetwork {
+    network: PodNetwork,
+    mode: Mode,
+    /// The MTU of new pods.
+    pub(super) mtu: u16,
+    /// The tunnel, or the reason why the node relays.
+    tunnel: Result<Arc<Tunnel>, String>,
+}
+
+impl HostNetwork {
+    /// Routes the service range to this machine, and selects the kernel data plane if it is available.
+    pub(super) async fn prepare(
+        daemon: &Daemon,
+        record: &NodeRecord,
+        mesh: Arc<SetOnce<WeakMesh>>,
+    ) -> Result<Self, ApiError> {
+        let cluster = &record.cluster;
+        let (range, node_range, services) = (cluster.pod_range, record.pod_range, cluster.service_range);
+        let network = PodNetwork {
+            range,
+            node_range,
+            services,
+            bridge: BRIDGE.to_owned(),
+            redirect_address: cluster.dns_address(),
+        };
+        local_route::add(services).await.map_err(|error| error.to_api_error())?;
+        let device = match daemon.settings.pod_network {
+            Mode::Relay => Err("the daemon runs with `--pod-network relay`".to_owned()),
+            Mode::Tunnel | Mode::Direct => quorate_network::probe(&network).await.map_err(|error| chain(&error)),
+        };
+        if let Err(because) = &device {
+            tracing::warn!(because, "relaying pod traffic in userspace; pods with network policies cannot run here");
+            if let Err(error) = quorate_network::release().await {
+                tracing::debug!(error = %chain(&error), "failed to remove the rules of the kernel data plane");
+            }
+        }
+        let mode = if device.is_ok() { daemon.settings.pod_network } else { Mode::Relay };
+        let tunnel = device.map(|device| Tunnel::new(device, node_range, Box::new(MeshPackets(mesh))));
+        Ok(Self { network, mode, mtu: quorate_network::pod_mtu(mode, first_ipv4(&daemon.addresses)).await, tunnel })
+    }
+
+    /// Returns the address for the DNS server. With nftables it takes a free port, which leaves port 53
+    /// to the host.
+    pub(super) fn dns_listen_address(&self) -> SocketAddr {
+        (self.network.redirect_address, if self.tunnel.is_ok() { 0 } else { DNS_PORT }).into()
+    }
+
+    /// Returns the receiver of other nodes' packets.
+    pub(super) fn packet_sink(&self) -> Arc<dyn PacketSink> {
+        Arc::new(TunnelSink(self.tunnel.clone().ok()))
+    }
+
+    /// Completes the setup for a DNS server that listens on `dns_port`. With nftables, also returns
+    /// the listener to which the API server's Service leads.
+    pub(super) fn finish(self, mesh: &Mesh, dns_port: u16) -> Result<(NetworkSetup, Option<TcpListener>), ApiError> {
+        let Self { network, mode, mtu, tunnel } = self;
+        let (tunnel, runtime) = match (tunnel, mesh.packet_runtime()) {
+            (Ok(tunnel), Some(runtime)) => (tunnel, runtime),
+            (tunnel, _) => return Ok((NetworkSetup { network, kernel: Err(tunnel.err().unwrap_or_default()) }, None)),
+        };
+        let (api, dns) = (api_service_address(network.services.network()), network.redirect_address);
+        let opened =
+            https::open((*api.ip(), 0).into()).and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
+        let (api_port, listener) = opened.map_err(|error| {
+            ApiError::new(Reason::Internal, NOT_STARTED, format!("failed to listen on {}: {error}", api.ip()))
+        })?;
+        let dns_entry = |protocol| (protocol, SocketAddrV4::new(dns, DNS_PORT), dns_port);
+        let builtin = [(Protocol::Tcp, api, api_port), dns_entry(Protocol::Tcp), dns_entry(Protocol::Udp)];
+        let builtin = builtin.map(|(protocol, address, port)| {
+            (ListenAddr { protocol, address }, SocketAddrV4::new(*address.ip(), port))
+        });
+        let kernel = KernelSetup { mode, mtu, tunnel, runtime, builtin: BTreeMap::from(builtin) };
+        Ok((NetworkSetup { network, kernel: Ok(kernel) }, Some(listener)))
+    }
+}
+
+/// Removes a former node's rules, routes and devices. Idempotent.
+pub(super) async fn release(
+    pods: ipnet::Ipv4Net,
+    services: ipnet::Ipv4Net,
+) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let kernel = quorate_network::release().await;
+    let redirects = redirect::release(pods).await;
+    local_route::remove(services).await?;
+    kernel?;
+    match redirects {
+        // Without iptables, the node has installed neither its rules nor their route.
+        Err(error) if error.is_program_missing() => Ok(()),
+        released => Ok(released?),
+    }
+}
+
+/// Sends the tunnel's packets over the mesh. The reference is weak because the mesh owns the tunnel.
+struct MeshPackets(Arc<SetOnce<WeakMesh>>);
+
+impl PacketTransport for MeshPackets {
+    fn send(&self, to: NodeId, packets: &mut dyn Iterator<Item = &[u8]>) {
+        if let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) {
+            mesh.send_packets(to, packets);
+        }
+    }
+}
+
+/// Passes packets to the tunnel. A node without one drops them, but still relays connections.
+struct TunnelSink(Option<Arc<Tunnel>>);
+
+impl PacketSink for TunnelSink {
+    fn deliver(&self, from: NodeId, packets: &[Bytes]) {
+        if let Some(tunnel) = &self.0 {
+            tunnel.deliver(from, packets);
+        }
+    }
+}

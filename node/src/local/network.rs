@@ -1,0 +1,184 @@
+//! Starts this node's data plane, and connects it to the node's status and to the agent.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{Ipv4Addr, SocketAddrV4},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use quorate_agent::{
+    NetworkGate,
+    runtime::{PodRef, RuntimeError},
+};
+use quorate_network::{
+    DataPlane, KernelBackend, Mode, NodeInfo, Tunnel,
+    proxy::{self, ListenAddr, Proxy, kernel::redirect::PodNetwork},
+};
+use quorate_objects::{
+    endpoints::is_excluded_from_load_balancers,
+    identity::api_service_address,
+    kinds::{NETWORKPOLICIES, PODS},
+    network_policy::selecting_policies,
+    object::Object,
+};
+use quorate_proto::{kv::txn::Revision, random::Random};
+use tokio::{runtime::Handle, sync::watch, time::timeout};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::LocalNode;
+use crate::{cache::Snapshots, membership::registration, peer::proxy_tunnel::LinkTunnel};
+
+/// The node condition that publishes a node's [`Mode`]. It is false if the kernel forwards.
+pub(crate) const POD_NETWORK_RELAYED: &str = "PodNetworkRelayed";
+
+/// Time that a container waits for its pod's policies, before the agent reports it and retries.
+const POLICY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The network of a node that runs real pods.
+#[derive(Clone)]
+pub struct NetworkSetup {
+    pub(crate) network: PodNetwork,
+    /// The kernel data plane, or the reason why the node relays.
+    pub(crate) kernel: Result<KernelSetup, String>,
+}
+
+/// The parts of the kernel data plane that the daemon creates before the node starts.
+#[derive(Clone)]
+pub(crate) struct KernelSetup {
+    pub(crate) mode: Mode,
+    pub(crate) mtu: u16,
+    pub(crate) tunnel: Arc<Tunnel>,
+    /// The runtime on which the mesh encrypts packets.
+    pub(crate) runtime: Handle,
+    /// The Service addresses of DNS and the API server, each with its listener.
+    pub(crate) builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+}
+
+/// The state of the network, as the node reports it.
+#[derive(Clone)]
+pub(crate) struct NetworkStatus {
+    /// The mode of the kernel data plane, or the reason why the node relays.
+    pub(crate) mode: Result<Mode, String>,
+    /// The reason, if any, why the node's rules or routes are missing or out of date.
+    pub(crate) failure: watch::Receiver<Option<String>>,
+}
+
+impl NetworkSetup {
+    /// Starts the proxy, and the tunnel or the redirection to the proxy.
+    pub(crate) fn start(
+        &self,
+        local: &LocalNode,
+        streams: LinkTunnel,
+        random: Arc<dyn Random>,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) -> io::Result<(DataPlane, Proxy, NetworkStatus)> {
+        let network = self.network.clone();
+        let config = proxy::Config {
+            node: local.name.clone(),
+            service_range: network.services,
+            reserved: vec![
+                SocketAddrV4::new(network.redirect_address, 53),
+                api_service_address(network.services.network()),
+            ],
+            limits: proxy::Limits::default(),
+        };
+        let proxy = Proxy::start(config, Arc::new(streams), random, tasks, shutdown);
+        match self.kernel.clone() {
+            Ok(KernelSetup { mode, mtu, tunnel, runtime, builtin }) => {
+                let redirect = proxy.listen_for_redirects(&network, tasks)?;
+                let backend = KernelBackend::new(local.node, network, mtu, tunnel, redirect, builtin);
+                backend.spawn(first_ipv4(&local.addresses), &runtime, tasks, shutdown);
+                let data_plane = DataPlane::new(proxy.clone(), Some(backend));
+                let status = NetworkStatus { mode: Ok(mode), failure: data_plane.failure() };
+                Ok((data_plane, proxy, status))
+            }
+            Err(because) => {
+                let status = NetworkStatus { mode: Err(because), failure: proxy.start_redirect(network, tasks) };
+                Ok((DataPlane::new(proxy.clone(), None), proxy, status))
+            }
+        }
+    }
+}
+
+/// Returns the first IPv4 address in a list.
+pub(crate) fn first_ipv4(addresses: &[std::net::SocketAddr]) -> Option<Ipv4Addr> {
+    addresses.iter().find_map(|address| match address.ip() {
+        std::net::IpAddr::V4(address) => Some(address),
+        std::net::IpAddr::V6(_) => None,
+    })
+}
+
+/// Returns the status, reason and message of the condition [`POD_NETWORK_RELAYED`].
+pub(crate) fn describe_mode(mode: &Result<Mode, String>) -> [&str; 3] {
+    match mode {
+        Ok(Mode::Direct) => ["False", "Direct", "the kernel routes pod traffic, unencrypted on the local network"],
+        Ok(_) => ["False", "Tunnel", "the kernel routes pod traffic through an encrypted tunnel"],
+        Err(because) => ["True", "Relay", because],
+    }
+}
+
+/// Converts a Node for the data plane.
+pub(crate) fn node_info(node: &Object) -> Option<NodeInfo> {
+    // Release 0.1 would keep the condition after a downgrade.
+    let version = node.text(&["status", "nodeInfo", "kubeletVersion"]);
+    let condition =
+        node.condition(POD_NETWORK_RELAYED).filter(|_| version.is_none_or(|version| !version.starts_with("v0.1.")));
+    let mode = match condition.and_then(|condition| condition["reason"].as_str()) {
+        Some("Tunnel") => Mode::Tunnel,
+        Some("Direct") => Mode::Direct,
+        _ => Mode::Relay,
+    };
+    Some(NodeInfo {
+        id: registration::node_id(node)?,
+        name: node.name().to_owned(),
+        pod_range: registration::pod_range(node)?,
+        address: registration::ipv4(node),
+        mode,
+        zone: node.label("topology.kubernetes.io/zone").map(str::to_owned),
+        announces: !is_excluded_from_load_balancers(node),
+    })
+}
+
+/// The state whose network policies the kernel enforces.
+#[derive(Debug, Default)]
+pub(crate) struct Enforced {
+    pub(crate) revision: Revision,
+    /// The address of each local pod, by UID.
+    pub(crate) pods: BTreeMap<String, Ipv4Addr>,
+}
+
+/// Holds containers back until the policies of their pod are enforced.
+pub(crate) struct PolicyGate {
+    pub(crate) snapshots: Snapshots,
+    pub(crate) enforced: watch::Receiver<Enforced>,
+    pub(crate) status: NetworkStatus,
+}
+
+#[async_trait]
+impl NetworkGate for PolicyGate {
+    async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError> {
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let Some(stored) = snapshot.find(&PODS, Some(&pod.namespace), &pod.name) else { return Ok(()) };
+        let Some(policy) = selecting_policies(&snapshot, &stored.object).next() else { return Ok(()) };
+        let what = format!("this node cannot enforce the network policy {}", policy.name());
+        if let Err(because) = &self.status.mode {
+            return Err(RuntimeError::Host { what, because: because.clone() });
+        }
+        let policies = snapshot.list_in(&NETWORKPOLICIES, &pod.namespace);
+        let revision = policies.map(|policy| policy.modified).fold(stored.modified, Revision::max);
+        let mut enforced = self.enforced.clone();
+        let is_enforced = |state: &Enforced| state.revision >= revision && state.pods.get(&pod.uid) == Some(&address);
+        if timeout(POLICY_TIMEOUT, enforced.wait_for(is_enforced)).await.is_ok_and(|result| result.is_ok()) {
+            return Ok(());
+        }
+        let because = self.status.failure.borrow().clone();
+        Err(RuntimeError::Host {
+            what,
+            because: because.unwrap_or_else(|| "its rules are not installed yet".to_owned()),
+        })
+    }
+}
