@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long test-vm test-upgrade nextest build-tests sim mutants fuzz chaos conformance bench-api bench-store bench-control bench-schedule bench-deploy build package install fmt lint clean help
+.PHONY: demo check test test-long test-vm test-upgrade nextest build-tests sim mutants fuzz chaos conformance bench-api bench-store bench-control bench-schedule bench-deploy bench-network build package install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -92,6 +92,10 @@ bench-schedule: install ## Benchmark the scheduler on 100, 1,000 and 5,000 simul
 
 bench-deploy: install ## Benchmark deployments against Docker Swarm: up to 40 minutes, or 5 with QUICK=1
 	@tools/bench-deploy $(if $(QUICK),--quick)
+
+bench-network: install ## Benchmark the pod network, Services, Ingress and DNS, or ONLY=local,dns: 5 minutes; needs root
+	@tools/install network
+	tools/bench-network
 
 build: install ## Build the release binary
 	@. tools/env

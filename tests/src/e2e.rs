@@ -11,6 +11,7 @@ pub mod dns;
 pub mod engines;
 pub mod images;
 pub mod machine;
+pub mod netns;
 pub mod output;
 pub mod pods;
 pub mod port_forward;

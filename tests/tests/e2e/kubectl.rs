@@ -166,3 +166,35 @@ fn check_rollout_undo(kubectl: &Kubectl<'_>) {
         assert_eq!(jsonpath(r".metadata.annotations.quorate\.dev/restart-on-config-change"), "true");
     }
 }
+
+#[test]
+fn approved_signing_request_becomes_a_user() {
+    let cluster = DevCluster::without_hosts();
+    let _ = cluster.run_ok("dev up --nodes 1");
+    let (home, kubectl) = (cluster.directory(), Kubectl(&cluster));
+    fs::write(home.join(CONFIG), cluster.run_ok("kubeconfig")).unwrap();
+    let shell = |script: &str| {
+        CommandOutput::capture(Command::new("sh").args(["-ec", script]).current_dir(home), b"").expect_success()
+    };
+    let submit = |name: &str, subject: &str| {
+        let request =
+            shell(&format!("openssl req -new -newkey rsa:2048 -nodes -keyout {name}.key -subj {subject} | base64 -w0"));
+        let spec = serde_json::json!({"request": request, "signerName": "kubernetes.io/kube-apiserver-client", "usages": ["client auth"]});
+        let kind = "CertificateSigningRequest";
+        cluster.apply(&serde_json::json!({"apiVersion": "certificates.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}).to_string());
+        kubectl.run_ok(&format!("certificate approve {name}"));
+    };
+    submit("eve", "/CN=eve/O=system:masters");
+    let _ = cluster.run_ok("wait csr/eve --for condition=Failed");
+
+    submit("ada", "/CN=ada/O=readers");
+    let certificate = wait_for("a certificate", WAIT_TIMEOUT, || {
+        let encoded = kubectl.run_ok("get csr ada -o jsonpath={.status.certificate}");
+        ensure(!encoded.is_empty(), "none").map(|()| encoded)
+    });
+    shell(&format!("echo {certificate} | base64 -d > ada.crt"));
+    kubectl.run_ok("create clusterrolebinding readers --clusterrole view --group readers");
+    kubectl.run_ok("config set-credentials ada --client-certificate ada.crt --client-key ada.key");
+    assert!(kubectl.run_ok("--user ada get configmaps").contains("kube-root-ca.crt"));
+    kubectl.assert_error("--user ada get secrets", "", "User \"ada\" cannot list");
+}

@@ -29,6 +29,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/offload", &[]),
     ("node/agent", &["proto", "proto/objects", "node/offload"]),
     ("node/network", &["proto", "proto/objects"]),
+    ("node/ingress", &["proto", "proto/objects"]),
     ("node/apiserver", &["proto", "proto/objects", "node/offload"]),
     (
         "node",
@@ -41,6 +42,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node/agent",
             "node/mesh",
             "node/network",
+            "node/ingress",
             "node/apiserver",
             "node/offload",
         ],
