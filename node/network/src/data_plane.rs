@@ -27,7 +27,7 @@ use quorate_proto::error::chain;
 use tokio::sync::watch;
 
 pub use self::{
-    backend::KernelBackend,
+    backend::{DaemonListeners, KernelBackend},
     setup::{pod_mtu, probe, release},
 };
 use crate::{

@@ -18,7 +18,7 @@ mod ruleset;
 mod topology;
 mod tunnel;
 
-pub use data_plane::{DataPlane, Desired, KernelBackend, Plan, pod_mtu, probe, release};
+pub use data_plane::{DaemonListeners, DataPlane, Desired, KernelBackend, Plan, pod_mtu, probe, release};
 pub use error::NetworkError;
 pub use kernel::tun::TunDevice;
 pub use topology::{Mode, NodeInfo};

@@ -1,7 +1,6 @@
 //! Prepares this machine's network before the node starts, and cleans it up after the node has left.
 
 use std::{
-    collections::BTreeMap,
     net::{SocketAddr, SocketAddrV4},
     sync::Arc,
 };
@@ -9,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use quorate_mesh::{Mesh, PacketSink, WeakMesh};
 use quorate_network::{
-    Mode, PacketTransport, Tunnel,
+    DaemonListeners, Mode, PacketTransport, Tunnel,
     proxy::{
         ListenAddr,
         kernel::{
@@ -107,7 +106,11 @@ impl HostNetwork {
         let builtin = builtin.map(|(protocol, address, port)| {
             (ListenAddr { protocol, address }, SocketAddrV4::new(*address.ip(), port))
         });
-        let kernel = KernelSetup { mode, mtu, tunnel, runtime, builtin: BTreeMap::from(builtin) };
+        let listen = mesh.local_address();
+        let api = first_ipv4(&[listen]).filter(|ip| !ip.is_unspecified() && !ip.is_loopback());
+        let listeners =
+            DaemonListeners { builtin: builtin.into(), api: api.map(|ip| SocketAddrV4::new(ip, listen.port())) };
+        let kernel = KernelSetup { mode, mtu, tunnel, runtime, listeners };
         Ok((NetworkSetup { network, kernel: Ok(kernel) }, Some(listener)))
     }
 }

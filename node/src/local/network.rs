@@ -14,8 +14,8 @@ use quorate_agent::{
     runtime::{PodRef, RuntimeError},
 };
 use quorate_network::{
-    DataPlane, KernelBackend, Mode, NodeInfo, Tunnel,
-    proxy::{self, ListenAddr, Proxy, kernel::redirect::PodNetwork},
+    DaemonListeners, DataPlane, KernelBackend, Mode, NodeInfo, Tunnel,
+    proxy::{self, Proxy, kernel::redirect::PodNetwork},
 };
 use quorate_objects::{
     endpoints::is_excluded_from_load_balancers,
@@ -53,8 +53,7 @@ pub(crate) struct KernelSetup {
     pub(crate) tunnel: Arc<Tunnel>,
     /// The runtime on which the mesh encrypts packets.
     pub(crate) runtime: Handle,
-    /// The Service addresses of DNS and the API server, each with its listener.
-    pub(crate) builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+    pub(crate) listeners: DaemonListeners,
 }
 
 /// The state of the network, as the node reports it.
@@ -88,9 +87,9 @@ impl NetworkSetup {
         };
         let proxy = Proxy::start(config, Arc::new(streams), random, tasks, shutdown);
         match self.kernel.clone() {
-            Ok(KernelSetup { mode, mtu, tunnel, runtime, builtin }) => {
+            Ok(KernelSetup { mode, mtu, tunnel, runtime, listeners }) => {
                 let redirect = proxy.listen_for_redirects(&network, tasks)?;
-                let backend = KernelBackend::new(local.node, network, mtu, tunnel, redirect, builtin);
+                let backend = KernelBackend::new(local.node, network, mtu, tunnel, redirect, listeners);
                 backend.spawn(first_ipv4(&local.addresses), &runtime, tasks, shutdown);
                 let data_plane = DataPlane::new(proxy.clone(), Some(backend));
                 let status = NetworkStatus { mode: Ok(mode), failure: data_plane.failure() };

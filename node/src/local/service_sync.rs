@@ -191,7 +191,10 @@ mod tests {
 
     use quorate_network::Mode;
     use quorate_objects::{kinds::Kind, object::Object};
-    use quorate_proto::{ids::{ClusterId, NodeId}, kv::txn::Txn};
+    use quorate_proto::{
+        ids::{ClusterId, NodeId},
+        kv::txn::Txn,
+    };
     use serde_json::{Value, json};
 
     use super::*;
@@ -211,7 +214,10 @@ mod tests {
             let condition = json!({"type": POD_NETWORK_RELAYED, "status": "False", "reason": "Tunnel"});
             let status = json!({"nodeInfo": {"kubeletVersion": version}, "conditions": [condition]});
             let metadata = json!({"name": format!("n{number}")});
-            create(&NODES, json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec, "status": status}));
+            create(
+                &NODES,
+                json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec, "status": status}),
+            );
         }
         let pods = [
             ("db-0", "n2", "Running", "10.214.2.2"),

@@ -220,7 +220,7 @@ fn policy_applies_before_the_first_packet_of_a_pod() {
     });
     cluster.apply(&json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "only-dns"}, "spec": spec}).to_string());
     let script = format!(
-        "for to in '{} 7000' '10.213.0.1 443' '10.99.0.1 7443'; do nc -w 1 $to </dev/null >/dev/null && echo reached $to; done
+        "for to in '{} 7000' '10.213.0.1 443' '10.99.0.1 7443'; do nc -w 1 $to </dev/null >/dev/null 2>&1 && echo reached $to; done
          nslookup -type=a kubernetes.default.svc.cluster.local >/dev/null && echo resolved; echo end; sleep 600",
         server.address
     );

@@ -53,7 +53,8 @@ pub(super) fn explain(objects: &Snapshot, server: &Object, client: Option<&Objec
         for (pod, port) in backends {
             let Some(destination) = pod.as_pod().ip() else { continue };
             let blocker = table.blocker(Connection { source, destination, transport, port });
-            let verdict = blocker.filter(|_| !is_host_of(client, pod)).map_or_else(
+            // Policies admit the processes of every node.
+            let verdict = blocker.filter(|_| !client.as_pod().spec().host_network()).map_or_else(
                 || "allowed".to_owned(),
                 |(direction, isolation)| format!("blocked on {}", describe(direction, &isolation.policies)),
             );
@@ -100,12 +101,6 @@ const fn name_of(transport: Transport) -> &'static str {
         Transport::Udp => "UDP",
         Transport::Sctp => "SCTP",
     }
-}
-
-/// Returns whether `client` is in the host network of the node of `pod`. Policies do not block a
-/// pod's own node.
-fn is_host_of(client: &Object, pod: &Object) -> bool {
-    client.as_pod().spec().host_network() && client.as_pod().node_name() == pod.as_pod().node_name()
 }
 
 fn pod_ports(pod: &Object) -> Ports<'_> {

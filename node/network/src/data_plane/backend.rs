@@ -41,6 +41,15 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
 /// The addresses to which each UDP port may deliver.
 type UdpTargets = BTreeMap<SocketAddrV4, BTreeSet<SocketAddrV4>>;
 
+/// The daemon's own listeners, to which the kernel translates well-known addresses.
+#[derive(Debug, Clone)]
+pub struct DaemonListeners {
+    /// The Service addresses of DNS and the API server, each with its listener.
+    pub builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+    /// The daemon's listen address, unless it is a wildcard, which covers a floating address anyway.
+    pub api: Option<SocketAddrV4>,
+}
+
 /// The settings and the tunnel of a node that uses the kernel data plane.
 pub struct KernelBackend {
     node: NodeId,
@@ -49,8 +58,7 @@ pub struct KernelBackend {
     tunnel: Arc<Tunnel>,
     /// The proxy's listener for connections to the pods of relaying nodes.
     redirect: SocketAddrV4,
-    /// The Service addresses that the daemon serves itself, each with its listener.
-    builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+    listeners: DaemonListeners,
     floating: watch::Sender<Candidates>,
     host_listeners: HostListeners,
     installed: Installed,
@@ -80,8 +88,7 @@ pub(super) struct KernelPlan {
 
 impl KernelBackend {
     /// Creates the backend. `redirect` is the result of
-    /// [`Proxy::listen_for_redirects`](crate::proxy::Proxy::listen_for_redirects), and `builtin` maps
-    /// the Service addresses of DNS and the API server to their listeners.
+    /// [`Proxy::listen_for_redirects`](crate::proxy::Proxy::listen_for_redirects).
     #[must_use]
     pub fn new(
         node: NodeId,
@@ -89,11 +96,11 @@ impl KernelBackend {
         mtu: u16,
         tunnel: Arc<Tunnel>,
         redirect: SocketAddrV4,
-        builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+        listeners: DaemonListeners,
     ) -> Self {
         let (floating, host_listeners, installed) = Default::default();
         let next_repair = Instant::now() + REPAIR_INTERVAL;
-        Self { node, network, mtu, tunnel, redirect, builtin, floating, host_listeners, installed, next_repair }
+        Self { node, network, mtu, tunnel, redirect, listeners, floating, host_listeners, installed, next_repair }
     }
 
     /// Starts forwarding packets and announcing floating addresses, on a runtime that nothing else
@@ -131,7 +138,9 @@ impl KernelBackend {
         for taken in self.host_listeners.taken(on_host, |listen| self.installed.relayed.contains(listen)) {
             ports.remove(&taken);
         }
-        ports.append(&mut table.virtual_ports);
+        // Another node serves its own address. Translating it here could divert the daemons' traffic.
+        let node_addresses: BTreeSet<_> = desired.nodes.iter().filter_map(|node| node.address).collect();
+        ports.extend(table.virtual_ports.extract_if(.., |listen, _| !node_addresses.contains(listen.address.ip())));
         self.installed.relayed = table.ports.keys().copied().collect();
 
         let (mut frontends, mut udp_targets) = (BTreeMap::new(), UdpTargets::new());
@@ -145,9 +154,14 @@ impl KernelBackend {
             let (affinity, source_ranges) = (port.affinity, port.source_ranges.clone());
             frontends.insert(*listen, Frontend { endpoints: endpoints.into_iter().collect(), affinity, source_ranges });
         }
-        for (listen, listener) in &self.builtin {
-            frontends.insert(*listen, Frontend { endpoints: vec![*listener], ..Frontend::default() });
-            udp_targets.extend((listen.protocol == Protocol::Udp).then(|| (listen.address, [*listener].into())));
+        let floating_api =
+            desired.cluster_address.zip(self.listeners.api).into_iter().flat_map(|(floating, listener)| {
+                let address = SocketAddrV4::new(floating, listener.port());
+                [Protocol::Tcp, Protocol::Udp].map(|protocol| (ListenAddr { protocol, address }, listener))
+            });
+        for (listen, listener) in self.listeners.builtin.clone().into_iter().chain(floating_api) {
+            frontends.insert(listen, Frontend { endpoints: vec![listener], ..Frontend::default() });
+            udp_targets.extend((listen.protocol == Protocol::Udp).then(|| (listen.address, [listener].into())));
         }
         let ruleset = ruleset::build(&Inputs {
             network: &self.network,
@@ -156,7 +170,7 @@ impl KernelBackend {
             frontends: &frontends,
             relayed: &self.installed.relayed,
             redirect: self.redirect,
-            builtin: &self.builtin.keys().copied().collect::<Vec<_>>(),
+            builtin: &self.listeners.builtin.keys().copied().collect::<Vec<_>>(),
             policies: &desired.policies,
         });
         KernelPlan { script: ruleset.script(self.installed.ruleset.as_ref()), ruleset, udp_targets }

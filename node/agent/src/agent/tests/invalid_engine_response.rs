@@ -76,7 +76,7 @@ async fn invalid_responses_count_as_engine_unavailable() {
             network: "quorate".into(),
             bridge: "quorate0".into(),
             mtu: 1500,
-        pod_range: "10.214.0.0/24".parse().unwrap(),
+            pod_range: "10.214.0.0/24".parse().unwrap(),
             devices: vec![],
             seccomp: dir.path().join("seccomp"),
             logs: dir.path().join("log"),
