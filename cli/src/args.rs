@@ -31,7 +31,7 @@ use std::{
 };
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ipnet::Ipv4Net;
+use ipnet::{Ipv4Net, Ipv6Net};
 use quorate_node::cluster_config::MAX_VOTERS;
 use quorate_objects::meta::jsonpath::JsonPath;
 use quorate_proto::clock::Timestamp;
@@ -289,6 +289,12 @@ pub(crate) struct Up {
     /// Allocate pod IPs from this range, one /24 per node; applies only at cluster bootstrap
     #[arg(long, value_name = "CIDR", default_value_t = PODS)]
     pub(crate) pod_range: Ipv4Net,
+    /// Also give Services IPv6 addresses, from this range; applies only at cluster bootstrap
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) ipv6_service_range: Option<Ipv6Net>,
+    /// Also give pods IPv6 addresses, from this range; applies only at cluster bootstrap
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) ipv6_pod_range: Option<Ipv6Net>,
     /// Limit the number of voters to 1, 3, 5 or 7; applies only at cluster bootstrap
     #[arg(long, value_name = "NUMBER", default_value_t = MAX_VOTERS, value_parser = voters)]
     pub(crate) max_voters: usize,

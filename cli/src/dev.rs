@@ -88,7 +88,7 @@ async fn start(which: &DevTarget, name: &str, console: &mut Console<'_>) -> Resu
             .into());
     }
     if !topology.simulated {
-        network::connect(&host).await?;
+        network::connect(&host, &topology).await?;
         host::power_on(&host).await?;
         host::start_engine(&host).await?;
     }

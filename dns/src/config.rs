@@ -16,7 +16,8 @@ use hickory_proto::{
     ProtoError,
     rr::{LowerName, Name},
 };
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+use quorate_objects::dual_stack::DualStack;
 use thiserror::Error;
 
 /// Configuration of the DNS server.
@@ -63,6 +64,7 @@ pub struct Settings {
     pub(crate) apex: LowerName,
     pub(crate) service_range: Ipv4Net,
     pub(crate) pod_range: Ipv4Net,
+    pub(crate) dual_stack: DualStack,
     pub(crate) server: Ipv4Addr,
     pub(crate) node: String,
 }
@@ -111,7 +113,14 @@ impl Settings {
                 return Err(SettingsError::Range(range));
             }
         }
-        Ok(Self { apex: LowerName::new(&origin), origin, service_range, pod_range, server, node: node.to_owned() })
+        let (apex, dual_stack) = (LowerName::new(&origin), DualStack::default());
+        Ok(Self { apex, origin, service_range, pod_range, dual_stack, server, node: node.to_owned() })
+    }
+
+    /// Adds the cluster's IPv6 ranges.
+    #[must_use]
+    pub fn with_dual_stack(self, dual_stack: DualStack) -> Self {
+        Self { dual_stack, ..self }
     }
 
     /// Returns the apex of the authoritative zone that contains `name`, or `None` for an external
@@ -122,10 +131,14 @@ impl Settings {
             return Some(self.apex.clone());
         }
         let network = name.parse_arpa_name().ok()?;
-        let std::net::IpAddr::V4(address) = network.addr() else { return None };
+        let address = self.dual_stack.to_ipv4(network.addr())?;
         let range = [self.service_range, self.pod_range].into_iter().find(|range| range.contains(&address))?;
-        // Reverse zones are delegated at octet boundaries.
-        let octets = range.prefix_len().div_ceil(8);
-        (network.prefix_len() >= octets * 8).then(|| LowerName::new(&name.trim_to(2 + usize::from(octets))))
+        // Reverse zones are delegated at labels, which stand for 8 bits in IPv4 and for 4 in IPv6.
+        let (length, bits) = match network {
+            IpNet::V4(_) => (range.prefix_len(), 8),
+            IpNet::V6(_) => (self.dual_stack.to_ipv6_network(range)?.prefix_len(), 4),
+        };
+        let labels = length.div_ceil(bits);
+        (network.prefix_len() >= labels * bits).then(|| LowerName::new(&name.trim_to(2 + usize::from(labels))))
     }
 }

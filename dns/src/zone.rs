@@ -4,13 +4,22 @@
 //! Invariant: a zone is immutable and is replaced atomically. It contains all ancestors of each
 //! name, so an empty non-terminal never gets NXDOMAIN (RFC 8020).
 
-use std::{collections::HashMap, net::Ipv4Addr, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    mem,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use hickory_proto::rr::{
     LowerName, Name, RData,
     rdata::{CNAME, PTR, SOA, SRV, TXT},
 };
-use quorate_objects::endpoints::{Endpoint, Protocol, ServiceAddress, ServiceEndpoints};
+use quorate_objects::{
+    dual_stack::Family,
+    endpoints::{Endpoint, Protocol, ServiceAddress, ServiceEndpoints},
+};
 
 use crate::{config::Settings, hosts::HostTable};
 
@@ -31,8 +40,8 @@ pub struct Sources<'a> {
     pub services: &'a [ServiceEndpoints],
     /// Namespace and address of each pod. Pods that are service endpoints may be omitted.
     pub pods: &'a [(String, Ipv4Addr)],
-    /// Name and address of all nodes.
-    pub nodes: &'a [(String, Ipv4Addr)],
+    /// Name and address of all nodes. A node is listed once for each address family.
+    pub nodes: &'a [(String, IpAddr)],
 }
 
 /// All DNS records of the cluster at one revision.
@@ -40,10 +49,15 @@ pub struct Sources<'a> {
 pub struct Zone {
     settings: Arc<Settings>,
     serial: u32,
-    names: HashMap<LowerName, Vec<DnsRecord>>,
+    names: Names,
+    /// The records of cluster IPs, with a hash of their inputs. Successive zones share them, because
+    /// they do not change with the pods.
+    cluster_ips: (u64, Arc<Names>),
     /// The nodes by their bare names, which are outside the cluster domain.
     pub(crate) nodes: HostTable,
 }
+
+type Names = HashMap<LowerName, Vec<DnsRecord>>;
 
 /// One resource record, stored under its owner name.
 #[derive(Debug, Clone, PartialEq)]
@@ -63,8 +77,27 @@ impl Zone {
     /// come from a newer version.
     #[must_use]
     pub fn build(settings: &Arc<Settings>, sources: &Sources<'_>, revision: u64) -> Self {
-        let nodes = HostTable::new(sources.nodes.iter().map(|(name, address)| (name.as_str(), (*address).into())));
-        let mut zone = Self { settings: Arc::clone(settings), serial: revision as u32, names: HashMap::new(), nodes };
+        Self::build_after(None, settings, sources, revision)
+    }
+
+    /// Builds the zone for a later revision, and reuses the records that cannot have changed.
+    #[must_use]
+    pub fn rebuild(&self, sources: &Sources<'_>, revision: u64) -> Self {
+        Self::build_after(Some(self), &self.settings, sources, revision)
+    }
+
+    fn build_after(previous: Option<&Self>, settings: &Arc<Settings>, sources: &Sources<'_>, revision: u64) -> Self {
+        let nodes = HostTable::new(sources.nodes.iter().map(|(name, address)| (name.as_str(), *address)));
+        let (names, cluster_ips) = Default::default();
+        let mut zone = Self { settings: Arc::clone(settings), serial: revision as u32, names, cluster_ips, nodes };
+        let hash = hash_cluster_ips(sources.services);
+        zone.cluster_ips = match previous.filter(|previous| previous.cluster_ips.0 == hash) {
+            Some(previous) => previous.cluster_ips.clone(),
+            None => {
+                sources.services.iter().for_each(|service| zone.add_cluster_ip(service));
+                (hash, Arc::new(mem::take(&mut zone.names)))
+            }
+        };
         let server = RData::A(settings.server.into());
         zone.add(zone.name_server(), server, SERVICE_TTL, false);
         // The conversion fails only for a text of more than 255 bytes.
@@ -73,16 +106,15 @@ impl Zone {
         }
         for (node, address) in sources.nodes {
             let labels: Vec<&str> = node.split('.').chain(["node"]).collect();
-            zone.add(zone.cluster_name(&labels), RData::A((*address).into()), SERVICE_TTL, false);
+            zone.add(zone.cluster_name(&labels), (*address).into(), SERVICE_TTL, false);
         }
-        for (namespace, address) in sources.pods {
-            zone.add_pod(namespace, *address);
-        }
+        let mut pods: BTreeSet<_> = sources.pods.iter().map(|(namespace, address)| (*address, namespace)).collect();
         for service in sources.services {
             zone.add_service(service);
-            for pod in &service.pods {
-                zone.add_pod(&service.namespace, pod.address);
-            }
+            pods.extend(service.pods.iter().map(|pod| (pod.address, &service.namespace)));
+        }
+        for (address, namespace) in pods {
+            zone.add_pod(namespace, address);
         }
         // Many charts configure nginx with this name as its resolver, and nginx does not start
         // without it.
@@ -106,7 +138,11 @@ impl Zone {
 
     /// Returns the records of a name, or `None` if the name does not exist.
     pub(crate) fn find(&self, name: &LowerName) -> Option<&[DnsRecord]> {
-        self.names.get(name).map(Vec::as_slice)
+        // At most one table has records for a name. The other may have it as an ancestor.
+        match self.cluster_ips.1.get(name) {
+            Some(records) if !records.is_empty() => Some(records),
+            ancestor => self.names.get(name).or(ancestor).map(Vec::as_slice),
+        }
     }
 
     /// Returns the host name of the zones' name server.
@@ -122,55 +158,77 @@ impl Zone {
         RData::SOA(SOA::new(server, mailbox, self.serial, 7200, 1800, 86400, POD_TTL))
     }
 
+    /// Adds the records of a Service's cluster IP. They depend only on what [`hash_cluster_ips`] reads.
+    fn add_cluster_ip(&mut self, service: &ServiceEndpoints) {
+        let (ServiceAddress::Cluster(address), Some(own)) = (&service.address, self.service_name(service)) else {
+            return;
+        };
+        let dual_stack = self.settings.dual_stack;
+        for address in service.families.iter().filter_map(|family| dual_stack.in_family(*family, *address)) {
+            self.add(Some(own.clone()), address.into(), SERVICE_TTL, false);
+            self.add(Some(address.into()), RData::PTR(PTR(own.clone())), SERVICE_TTL, false);
+        }
+        for port in &service.ports {
+            let target = RData::SRV(SRV::new(0, 100, port.port, own.clone()));
+            self.add(port_name(&own, port.name.as_deref(), port.protocol), target, SERVICE_TTL, false);
+        }
+    }
+
+    fn service_name(&self, service: &ServiceEndpoints) -> Option<Name> {
+        self.cluster_name(&[&service.name, &service.namespace, "svc"])
+    }
+
+    /// Adds all other records of a Service.
     fn add_service(&mut self, service: &ServiceEndpoints) {
-        let Some(own) = self.cluster_name(&[&service.name, &service.namespace, "svc"]) else { return };
         match &service.address {
-            ServiceAddress::Cluster(address) => {
-                self.add(Some(own.clone()), RData::A((*address).into()), SERVICE_TTL, false);
-                self.add(reverse(*address), RData::PTR(PTR(own.clone())), SERVICE_TTL, false);
-                for port in &service.ports {
-                    let target = RData::SRV(SRV::new(0, 100, port.port, own.clone()));
-                    self.add(port_name(&own, port.name.as_deref(), port.protocol), target, SERVICE_TTL, false);
-                }
+            ServiceAddress::Cluster(_) => {
                 // A StatefulSet's pods have names even if its Service is not headless.
                 for pod in service.pods.iter().filter(|pod| pod.ready || service.publish_not_ready) {
-                    if let Some(hostname) = &pod.hostname {
-                        self.add(subdomain(&own, hostname), RData::A(pod.address.into()), POD_TTL, false);
+                    let Some(hostname) = &pod.hostname else { continue };
+                    for address in addresses(service, pod) {
+                        self.add(
+                            self.service_name(service).and_then(|own| subdomain(&own, hostname)),
+                            address.into(),
+                            POD_TTL,
+                            false,
+                        );
                     }
                 }
             }
-            ServiceAddress::Headless => self.add_headless(service, &own),
+            ServiceAddress::Headless => self.add_headless(service),
             ServiceAddress::Name(target) => {
                 // No top-level domain is numeric (RFC 3696), so an IP address cannot be mistaken
                 // for a name.
-                if let Ok(address) = target.trim_end_matches('.').parse::<Ipv4Addr>() {
-                    return self.add(Some(own), RData::A(address.into()), SERVICE_TTL, false);
+                if let Ok(address) = target.trim_end_matches('.').parse::<IpAddr>() {
+                    return self.add(self.service_name(service), address.into(), SERVICE_TTL, false);
                 }
                 let mut target = Name::from_ascii(target).ok();
                 if let Some(target) = &mut target {
                     target.set_fqdn(true);
                 }
                 if let Some(target) = target.filter(|target| !target.is_root()) {
-                    self.add(Some(own), RData::CNAME(CNAME(target)), SERVICE_TTL, false);
+                    self.add(self.service_name(service), RData::CNAME(CNAME(target)), SERVICE_TTL, false);
                 }
             }
             ServiceAddress::Pending => {}
         }
     }
 
-    fn add_headless(&mut self, service: &ServiceEndpoints, own: &Name) {
+    fn add_headless(&mut self, service: &ServiceEndpoints) {
+        let Some(own) = &self.service_name(service) else { return };
         let named = |endpoint: &&Endpoint| endpoint.ready || service.publish_not_ready;
         for endpoint in service.pods.iter().filter(named) {
             let is_local = endpoint.node == self.settings.node;
             let Some(pod) = pod_name(own, endpoint) else { continue };
-            let address = RData::A(endpoint.address.into());
-            self.add(Some(own.clone()), address.clone(), POD_TTL, is_local);
-            self.add(Some(pod.clone()), address, POD_TTL, is_local);
+            for address in addresses(service, endpoint) {
+                self.add(Some(own.clone()), address.into(), POD_TTL, is_local);
+                self.add(Some(pod.clone()), address.into(), POD_TTL, is_local);
+                self.add(Some(address.into()), RData::PTR(PTR(pod.clone())), POD_TTL, false);
+            }
             // Peer discovery needs only the targets, so a Service without ports lists them with port 0.
             if service.ports.is_empty() {
-                self.add(Some(own.clone()), RData::SRV(SRV::new(0, 100, 0, pod.clone())), POD_TTL, is_local);
+                self.add(Some(own.clone()), RData::SRV(SRV::new(0, 100, 0, pod)), POD_TTL, is_local);
             }
-            self.add(reverse(endpoint.address), RData::PTR(PTR(pod)), POD_TTL, false);
         }
         for port in &service.ports {
             for target in port.endpoints.iter().filter(|target| named(&&target.endpoint)) {
@@ -184,7 +242,9 @@ impl Zone {
     }
 
     fn add_pod(&mut self, namespace: &str, address: Ipv4Addr) {
-        self.add(self.cluster_name(&[&dashed(address), namespace, "pod"]), RData::A(address.into()), POD_TTL, false);
+        for address in self.settings.dual_stack.addresses(address) {
+            self.add(self.cluster_name(&[&dashed(address), namespace, "pod"]), address.into(), POD_TTL, false);
+        }
     }
 
     /// Builds a name in the cluster zone from labels in written order.
@@ -211,6 +271,17 @@ impl Zone {
     }
 }
 
+fn hash_cluster_ips(services: &[ServiceEndpoints]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for ServiceEndpoints { namespace, name, address, families, ports, .. } in services {
+        if let ServiceAddress::Cluster(address) = address {
+            (namespace, name, address, families, ports.len()).hash(&mut hasher);
+            ports.iter().for_each(|port| (&port.name, port.port, port.protocol == Protocol::Tcp).hash(&mut hasher));
+        }
+    }
+    hasher.finish()
+}
+
 fn subdomain(name: &Name, label: &str) -> Option<Name> {
     name.prepend_label(label.to_ascii_lowercase().as_bytes()).ok()
 }
@@ -226,14 +297,16 @@ fn port_name(service: &Name, port: Option<&str>, protocol: Protocol) -> Option<N
 fn pod_name(service: &Name, endpoint: &Endpoint) -> Option<Name> {
     match &endpoint.hostname {
         Some(hostname) => subdomain(service, hostname),
-        None => subdomain(service, &dashed(endpoint.address)),
+        None => subdomain(service, &dashed(endpoint.address.into())),
     }
 }
 
-fn dashed(address: Ipv4Addr) -> String {
-    address.to_string().replace('.', "-")
+fn dashed(address: IpAddr) -> String {
+    address.to_string().replace(['.', ':'], "-")
 }
 
-fn reverse(address: Ipv4Addr) -> Option<Name> {
-    Some(Name::from(address))
+/// Returns an endpoint's addresses in the families of its Service.
+fn addresses(service: &ServiceEndpoints, endpoint: &Endpoint) -> impl Iterator<Item = IpAddr> + use<> {
+    let ipv4 = service.families.contains(&Family::Ipv4).then_some(endpoint.address.into());
+    ipv4.into_iter().chain(endpoint.ipv6.map(IpAddr::V6))
 }

@@ -8,8 +8,14 @@
 
 use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
-use quorate_objects::{kinds::CLUSTERS, object::Object, snapshot::Snapshot};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use quorate_objects::{
+    dual_stack::{DualStack, EXTRA_BITS, Ipv6Ranges},
+    kinds::CLUSTERS,
+    network_settings::is_routable,
+    object::Object,
+    snapshot::Snapshot,
+};
 use quorate_proto::ids::ClusterId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -34,6 +40,9 @@ pub struct ClusterSettings {
     pub service_range: Ipv4Net,
     /// Range of pod addresses. Each node gets a /24.
     pub pod_range: Ipv4Net,
+    /// The IPv6 ranges of a dual-stack cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ipv6: Option<Ipv6Ranges>,
     /// DNS suffix of cluster names.
     pub zone: String,
     /// Maximum number of voters: 1, 3, 5 or 7.
@@ -53,9 +62,9 @@ pub enum SettingsError {
     #[error("the service range {service} and the pod range {pods} overlap")]
     Overlap {
         /// The service range.
-        service: Ipv4Net,
+        service: IpNet,
         /// The pod range.
-        pods: Ipv4Net,
+        pods: IpNet,
     },
     /// A range is too small or too large.
     #[error("the {name} range {range} is a /{}: it must be between /{smallest} and /{largest}", range.prefix_len())]
@@ -68,6 +77,16 @@ pub enum SettingsError {
         smallest: u8,
         /// The shortest allowed prefix.
         largest: u8,
+    },
+    /// An IPv6 range is smaller than its IPv4 range, or is reserved for another purpose.
+    #[error("the IPv6 {name} range {range} must be a /{smallest} or larger, of unique local or global addresses")]
+    Ipv6 {
+        /// `service` or `pod`.
+        name: &'static str,
+        /// The range.
+        range: Ipv6Net,
+        /// The longest allowed prefix.
+        smallest: u8,
     },
     /// The voter limit is invalid. An even number tolerates no more failures than the odd number
     /// below it.
@@ -83,15 +102,26 @@ impl ClusterSettings {
     pub fn check(&self) -> Result<(), SettingsError> {
         check_voters(self.max_voters)?;
         let (service, pods) = (self.service_range, self.pod_range);
-        if service.contains(&pods) || pods.contains(&service) {
-            return Err(SettingsError::Overlap { service, pods });
-        }
+        check_disjoint(service.into(), pods.into())?;
         for (name, range, smallest, largest) in [("service", service, 24, 12), ("pod", pods, NODE_PREFIX - 2, 8)] {
             if range.prefix_len() > smallest || range.prefix_len() < largest {
                 return Err(SettingsError::Size { name, range, smallest, largest });
             }
         }
-        Ok(())
+        let Some(ipv6) = self.ipv6 else { return Ok(()) };
+        for (name, range, ipv4) in [("service", ipv6.services, service), ("pod", ipv6.pods, pods)] {
+            let smallest = ipv4.prefix_len() + EXTRA_BITS;
+            if range.prefix_len() > smallest || !is_routable(range.network().into()) {
+                return Err(SettingsError::Ipv6 { name, range, smallest });
+            }
+        }
+        check_disjoint(ipv6.services.into(), ipv6.pods.into())
+    }
+
+    /// Returns the conversion between the IPv4 and IPv6 addresses of pods and Services.
+    #[must_use]
+    pub fn dual_stack(&self) -> DualStack {
+        DualStack::new(self.service_range, self.pod_range, self.ipv6)
     }
 
     /// Returns the cluster DNS address, which is at offset 10 of the service range.
@@ -125,6 +155,14 @@ impl ClusterSettings {
     }
 }
 
+fn check_disjoint(service: IpNet, pods: IpNet) -> Result<(), SettingsError> {
+    if service.contains(&pods) || pods.contains(&service) {
+        Err(SettingsError::Overlap { service, pods })
+    } else {
+        Ok(())
+    }
+}
+
 /// Validates the maximum number of voters.
 ///
 /// # Errors
@@ -145,6 +183,7 @@ mod tests {
             cluster_id: ClusterId(7),
             service_range: service.parse().unwrap(),
             pod_range: pods.parse().unwrap(),
+            ipv6: None,
             zone: "cluster.local".to_owned(),
             max_voters: MAX_VOTERS,
         }
@@ -162,6 +201,15 @@ mod tests {
             error_for("10.213.0.0/28", "10.214.0.0/16"),
             "the service range 10.213.0.0/28 is a /28: it must be between /24 and /12"
         );
+        let dual = |services: &str, pods: &str| {
+            let ipv6 = Some(Ipv6Ranges { services: services.parse().unwrap(), pods: pods.parse().unwrap() });
+            ClusterSettings { ipv6, ..settings("10.213.0.0/16", "10.214.0.0/16") }
+                .check()
+                .map_err(|error| error.to_string())
+        };
+        assert_eq!(dual("fd00:1::/112", "fd00:2::/56"), Ok(()));
+        assert!(dual("fd00:1::/113", "fd00:2::/56").unwrap_err().contains("must be a /112 or larger"));
+        assert!(dual("fd00:1::/112", "fe80::/64").is_err() && dual("fd00:2::/112", "fd00:2::/56").is_err());
         let even = ClusterSettings { max_voters: 4, ..settings("10.213.0.0/16", "10.214.0.0/16") };
         assert_eq!(even.check().unwrap_err().to_string(), "the maximum number of voters must be 1, 3, 5 or 7, not 4");
     }

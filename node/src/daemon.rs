@@ -24,6 +24,7 @@ use quorate_agent::{
     },
 };
 use quorate_mesh::{ClusterKey, Identity, UserIdentity};
+use quorate_objects::dual_stack::{DualStack, Ipv6Ranges};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason, chain},
@@ -40,6 +41,7 @@ use crate::{
     clock::{SystemClock, SystemRandom},
     cluster_config::ClusterSettings,
     data_dir::{self, DataDir, NodeRecord},
+    local::network::NetworkSetup,
     local::probe_tls::ProbeTls,
     membership::{
         bootstrap::{self, BootstrapCredentials},
@@ -114,6 +116,8 @@ pub struct Settings {
     pub service_range: Ipv4Net,
     /// The pod CIDR, used at bootstrap. Default `10.214.0.0/16`.
     pub pod_range: Ipv4Net,
+    /// The IPv6 ranges, if a new cluster is to be dual-stack.
+    pub ipv6: Option<Ipv6Ranges>,
     /// The cluster's DNS domain, used at bootstrap. Default `cluster.local`.
     pub zone: String,
     /// The maximum number of voters, used at bootstrap: 1, 3, 5 or 7. Default 5.
@@ -304,8 +308,14 @@ impl Daemon {
         }
     }
 
-    /// Creates the container runtime. `mtu` matters only if it starts real pods.
-    fn runtime(&self, cluster: ClusterId, name: &str, pod_range: Ipv4Net, mtu: Option<u16>) -> Arc<dyn Runtime> {
+    /// Creates the container runtime. `network` matters only if it starts real pods.
+    fn runtime(
+        &self,
+        cluster: ClusterId,
+        name: &str,
+        pod_range: Ipv4Net,
+        network: Option<&NetworkSetup>,
+    ) -> Arc<dyn Runtime> {
         let node = name.to_owned();
         match &self.settings.engine {
             Engine::Docker(socket) => {
@@ -317,7 +327,8 @@ impl Daemon {
                     network: NETWORK.to_owned(),
                     bridge: BRIDGE.to_owned(),
                     pod_range,
-                    mtu: mtu.unwrap_or(DEFAULT_MTU),
+                    dual_stack: network.map_or_else(DualStack::default, |setup| setup.network.dual_stack),
+                    mtu: network.map_or(DEFAULT_MTU, |setup| setup.mtu),
                     devices: docker::Config::CDI_DIRS.map(PathBuf::from).into(),
                     seccomp: self.data_dir.seccomp(),
                     logs: docker::Config::LOG_DIR.into(),
@@ -341,6 +352,7 @@ impl Daemon {
             cluster_id: ClusterId(self.random.id()),
             service_range: self.settings.service_range,
             pod_range: self.settings.pod_range,
+            ipv6: self.settings.ipv6,
             zone: self.settings.zone.clone(),
             max_voters: self.settings.max_voters,
         };

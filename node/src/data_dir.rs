@@ -487,6 +487,7 @@ mod tests {
                 cluster_id: ClusterId(7),
                 service_range: "10.213.0.0/16".parse().unwrap(),
                 pod_range: "10.214.0.0/16".parse().unwrap(),
+                ipv6: None,
                 zone: "cluster.local".to_owned(),
                 max_voters: crate::cluster_config::MAX_VOTERS,
             },

@@ -5,7 +5,11 @@
 //! with its current ID. An empty store, or one that is still catching up and shows old state, is
 //! therefore never read as an instruction to stop all pods.
 
-use std::{io, net::Ipv4Addr, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, Reporter, Runtime};
 use quorate_apiserver::{Api, ApiSettings, Caller};
@@ -33,7 +37,7 @@ use crate::{
         LocalNode,
         endpoint_drain::{DrainCoordinator, RouteProgress},
         heartbeat,
-        network::{NetworkSetup, NetworkStatus, PolicyGate, first_ipv4},
+        network::{NetworkSetup, NetworkStatus, PolicyGate, first_of_each_family},
         revocation,
         service_sync::ServiceSync,
         status_reporter::{self, ApiReporter},
@@ -324,10 +328,18 @@ impl Node {
 
 impl NodeDeps {
     fn agent_config(&self) -> quorate_agent::Config {
+        let dual_stack = self.pod_network.as_ref().map(|setup| setup.network.dual_stack).unwrap_or_default();
+        let (host_address, host) = match first_of_each_family(&self.local.addresses)[..] {
+            [IpAddr::V4(ipv4), IpAddr::V6(ipv6)] if dual_stack.is_enabled() => (ipv4, Some(ipv6)),
+            [IpAddr::V4(ipv4), ..] => (ipv4, None),
+            [IpAddr::V6(ipv6), ..] => (Ipv4Addr::LOCALHOST, Some(ipv6)),
+            [] => (Ipv4Addr::LOCALHOST, None),
+        };
         quorate_agent::Config {
             cluster: self.settings.cluster_id,
             node: self.local.name.clone(),
-            host_address: first_ipv4(&self.local.addresses).unwrap_or(Ipv4Addr::LOCALHOST),
+            host_address,
+            ipv6: quorate_agent::Ipv6Config { host, dual_stack },
             dns: self.settings.dns_address(),
             zone: self.settings.zone.clone(),
             drain: quorate_agent::Config::DRAIN_TIMEOUT,

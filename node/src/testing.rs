@@ -82,6 +82,7 @@ impl SingleNode {
                 cluster_id: CLUSTER,
                 service_range: "10.213.0.0/16".parse().unwrap(),
                 pod_range: "10.214.0.0/16".parse().unwrap(),
+                ipv6: None,
                 zone: "cluster.local".to_owned(),
                 max_voters: MAX_VOTERS,
             },

@@ -121,6 +121,7 @@ impl Sim {
                 cluster_id: ClusterId(random.id()),
                 service_range: "10.213.0.0/16".parse().expect("valid CIDR"),
                 pod_range: "10.214.0.0/16".parse().expect("valid CIDR"),
+                ipv6: None,
                 zone: "cluster.local".to_owned(),
                 max_voters: MAX_VOTERS,
             },

@@ -59,6 +59,9 @@ pub(crate) struct DevUp {
     /// Pass this `--pod-network` to the daemons that start from now on [default: the current mode]
     #[arg(long, value_name = "MODE", value_parser = ["tunnel", "direct", "relay"], conflicts_with = "simulated")]
     pub(crate) pod_network: Option<String>,
+    /// Also give the hosts, pods and Services of a new cluster IPv6 addresses
+    #[arg(long, conflicts_with = "simulated")]
+    pub(crate) dual_stack: bool,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -10,7 +10,8 @@ use quorate_node::{
     daemon::{self, Engine, Settings, rlimit, tokio_runtime},
     membership::bootstrap::BootstrapCredentials,
 };
-use quorate_proto::error::ApiError;
+use quorate_objects::dual_stack::Ipv6Ranges;
+use quorate_proto::error::{ApiError, Reason};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_subscriber::{EnvFilter, filter::ParseError};
@@ -85,6 +86,14 @@ pub(super) fn bootstrap_settings(arguments: Up) -> Result<Settings, CliError> {
     let mut settings = settings(arguments.node)?;
     settings.service_range = arguments.service_range;
     settings.pod_range = arguments.pod_range;
+    settings.ipv6 = match (arguments.ipv6_service_range, arguments.ipv6_pod_range) {
+        (Some(services), Some(pods)) => Some(Ipv6Ranges { services, pods }),
+        (None, None) => None,
+        _ => {
+            let error = ApiError::new(Reason::Invalid, "failed to configure dual stack", "only one IPv6 range is set");
+            return Err(error.hint("set both --ipv6-service-range and --ipv6-pod-range, or neither").into());
+        }
+    };
     settings.max_voters = arguments.max_voters;
     Ok(settings)
 }
@@ -115,6 +124,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         pod_network: node.pod_network.into(),
         service_range: crate::args::SERVICES,
         pod_range: crate::args::PODS,
+        ipv6: None,
         zone: CLUSTER_DOMAIN.to_owned(),
         max_voters: MAX_VOTERS,
         socket,

@@ -152,6 +152,9 @@ pub(crate) fn start_daemon(host: &Host, topology: &Topology, mode: DaemonMode<'_
     words.push(program()?.display().to_string());
     words.push(if matches!(mode, DaemonMode::Up) { "up" } else { "join" }.to_owned());
     words.extend(host.daemon_args(topology));
+    if matches!(mode, DaemonMode::Up) {
+        words.extend(topology.bootstrap_args().iter().map(|word| (*word).to_owned()));
+    }
     // Pass the token in the environment, because any local user can read a command line.
     let environment: &[(&str, &str)] = match &mode {
         DaemonMode::Up => &[],

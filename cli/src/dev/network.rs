@@ -24,6 +24,9 @@ const COMMENT: [&str; 2] = ["--comment", "quorate dev"];
 /// Time to wait for a link that cannot be deleted to disappear by itself.
 const LINK_REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The programs that add the rule for IPv4 and for IPv6.
+const FIREWALLS: [&str; 2] = ["iptables", "ip6tables"];
+
 fn rule(verb: &str) -> Vec<&str> {
     let mut words = vec!["-w", verb];
     words.extend(RULE);
@@ -47,14 +50,19 @@ pub(crate) async fn create(topology: &Topology) -> Result<(), ApiError> {
     }
     ip(NETWORK_FAILED, &format!("addr replace {}/24 dev {BRIDGE}", topology.gateway())).await?;
     ip(NETWORK_FAILED, &format!("link set {BRIDGE} up")).await?;
-    if run(NETWORK_FAILED, "iptables", &rule("-C")).await.is_err() {
-        run(NETWORK_FAILED, "iptables", &rule("-I")).await?;
+    if let Some(address) = topology.ipv6(topology.gateway()) {
+        ip(NETWORK_FAILED, &format!("addr replace {address} dev {BRIDGE} nodad")).await?;
+    }
+    for program in &FIREWALLS[..if topology.dual_stack { 2 } else { 1 }] {
+        if run(NETWORK_FAILED, program, &rule("-C")).await.is_err() {
+            run(NETWORK_FAILED, program, &rule("-I")).await?;
+        }
     }
     Ok(())
 }
 
 /// Creates a host's network namespace and veth pair.
-pub(crate) async fn connect(host: &Host) -> Result<(), ApiError> {
+pub(crate) async fn connect(host: &Host, topology: &Topology) -> Result<(), ApiError> {
     let Host { namespace, link, address, .. } = host;
     if processes::find(host, false).detached {
         // Processes in a namespace that has lost its name are unreachable, so restart the host.
@@ -73,6 +81,9 @@ pub(crate) async fn connect(host: &Host) -> Result<(), ApiError> {
     ip(NETWORK_FAILED, &format!("link set {link} master {BRIDGE} up")).await?;
     ip(NETWORK_FAILED, &format!("-n {namespace} addr replace {address}/24 dev eth0")).await?;
     ip(NETWORK_FAILED, &format!("-n {namespace} link set eth0 up")).await?;
+    if let Some(address) = topology.ipv6(*address) {
+        ip(NETWORK_FAILED, &format!("-n {namespace} addr replace {address} dev eth0 nodad")).await?;
+    }
     Ok(())
 }
 
@@ -89,8 +100,10 @@ pub(crate) async fn disconnect(namespace: &str, link: &str) -> Result<(), ApiErr
 /// Removes the bridge and the iptables rule.
 pub(crate) async fn remove() -> Result<(), ApiError> {
     const REMOVE_FAILED: &str = "failed to remove the host network";
-    while run(REMOVE_FAILED, "iptables", &rule("-C")).await.is_ok() {
-        run(REMOVE_FAILED, "iptables", &rule("-D")).await?;
+    for program in FIREWALLS {
+        while run(REMOVE_FAILED, program, &rule("-C")).await.is_ok() {
+            run(REMOVE_FAILED, program, &rule("-D")).await?;
+        }
     }
     remove_link(REMOVE_FAILED, BRIDGE).await
 }

@@ -64,6 +64,9 @@ pub(crate) struct Topology {
     /// The `--pod-network` of the daemons.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pod_network: Option<String>,
+    /// Whether hosts, pods and Services also have IPv6 addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dual_stack: bool,
 }
 
 /// One host of the dev cluster.
@@ -100,7 +103,13 @@ impl Topology {
                 .hint("use a range such as 10.99.0.0/24"));
         }
         let Some(existing) = existing else {
-            return Ok(Self { nodes: nodes.unwrap_or(DEFAULT_NODES), range, simulated, pod_network: None });
+            return Ok(Self {
+                nodes: nodes.unwrap_or(DEFAULT_NODES),
+                range,
+                simulated,
+                pod_network: None,
+                dual_stack: false,
+            });
         };
         if existing.range != range {
             return Err(ApiError::new(
@@ -116,7 +125,7 @@ impl Topology {
             return Err(ApiError::new(Reason::Conflict, what, because)
                 .hint("`quorate dev kill n3` powers a host off; `quorate dev down` removes the cluster"));
         }
-        Ok(Self { nodes, range, simulated, pod_network: existing.pod_network.clone() })
+        Ok(Self { nodes, simulated, ..existing.clone() })
     }
 
     /// Returns all hosts. The first one bootstraps the cluster.
@@ -138,6 +147,20 @@ impl Topology {
     /// Returns the bridge's address, at which the hosts reach this machine.
     pub(crate) fn gateway(&self) -> Ipv4Addr {
         Ipv4Addr::from_bits(self.range.network().to_bits() + 254)
+    }
+
+    /// Returns the IPv6 address, with its prefix length, that goes with an address of the host network.
+    pub(crate) fn ipv6(&self, address: Ipv4Addr) -> Option<String> {
+        self.dual_stack.then(|| format!("fd00:10:99::{}/64", address.octets()[3]))
+    }
+
+    /// Returns the further arguments of the daemon that founds the cluster.
+    pub(crate) const fn bootstrap_args(&self) -> &'static [&'static str] {
+        if self.dual_stack {
+            &["--ipv6-service-range=fd00:10:213::/112", "--ipv6-pod-range=fd00:10:214::/112"]
+        } else {
+            &[]
+        }
     }
 
     /// Returns the context name.
@@ -197,13 +220,17 @@ impl Host {
         let mut arguments: Vec<_> = [
             ("--context", topology.context().to_owned()),
             ("--data-dir", self.data().display().to_string()),
-            ("--listen", self.endpoint().to_string()),
-            ("--advertise", self.endpoint().to_string()),
             ("--name", self.name.clone()),
         ]
         .into_iter()
         .flat_map(|(flag, value)| [flag.to_owned(), value])
         .collect();
+        // By default, a daemon listens on all addresses and discovers one of each family.
+        if !topology.dual_stack {
+            arguments.extend(
+                ["--listen", "--advertise"].into_iter().flat_map(|flag| [flag.to_owned(), self.endpoint().to_string()]),
+            );
+        }
         arguments.extend(topology.pod_network.iter().flat_map(|mode| ["--pod-network".to_owned(), mode.clone()]));
         if topology.simulated {
             arguments.push("--simulated".to_owned());

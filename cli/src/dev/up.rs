@@ -44,6 +44,11 @@ pub(crate) async fn run(arguments: &DevUp, contexts: &Path, console: &mut Consol
     let existing = state_dir.read_topology(UP_FAILED)?;
     let mut topology = Topology::new(arguments.nodes, arguments.range, state_dir.simulated, existing.as_ref())?;
     topology.pod_network = arguments.pod_network.clone().or(topology.pod_network);
+    if arguments.dual_stack && existing.is_some_and(|existing| !existing.dual_stack) {
+        let error = ApiError::new(Reason::Conflict, UP_FAILED, "a cluster without IPv6 already exists");
+        return Err(error.hint("run `quorate dev down` to remove it").into());
+    }
+    topology.dual_stack |= arguments.dual_stack;
     if !state_dir.simulated {
         topology.check_routes(&shell::ip(UP_FAILED, "-4 route").await?)?;
     }
@@ -86,7 +91,7 @@ async fn create_hosts(topology: &Topology, hosts: &[Host], console: &mut Console
     writeln!(console.err, "Creating {} hosts in {} ...", topology.nodes, topology.range)?;
     network::create(topology).await?;
     for host in hosts {
-        network::connect(host).await?;
+        network::connect(host, topology).await?;
         host::power_on(host).await?;
     }
     let missing = hosts.iter().filter(|host| processes::find(host, false).engine.is_none());

@@ -18,6 +18,7 @@ pub(crate) fn settings() -> Arc<Settings> {
 pub(crate) fn pod(node: &str, address: [u8; 4], ready: bool, hostname: Option<&str>) -> Endpoint {
     let hostname = hostname.map(str::to_owned);
     Endpoint {
+        ipv6: None,
         pod: format!("{address:?}"),
         address: address.into(),
         node: node.into(),
@@ -42,6 +43,7 @@ pub(crate) fn service(name: &str, address: ServiceAddress, pods: &[Endpoint]) ->
         namespace: "shop".into(),
         name: name.into(),
         address,
+        families: vec![quorate_objects::dual_stack::Family::Ipv4],
         external_ips: Vec::new(),
         load_balancer: LoadBalancer::default(),
         ports: vec![
@@ -82,6 +84,22 @@ fn zone() -> Zone {
     let nodes = [("n1".to_owned(), [192, 168, 7, 1].into()), ("n2.rack".to_owned(), [192, 168, 7, 2].into())];
     let pods = [("other".to_owned(), [10, 214, 1, 99].into())];
     Zone::build(&settings(), &Sources { services: &services, pods: &pods, nodes: &nodes }, 42)
+}
+
+#[test]
+fn rebuilt_zone_equals_a_new_one() {
+    let web = |last: u8, pod_last: u8| {
+        let pods = [pod("n1", [10, 214, 1, pod_last], true, Some("web-0"))];
+        [service("web", ServiceAddress::Cluster([10, 213, 0, last].into()), &pods)]
+    };
+    let queries =
+        ["web.shop.svc.cluster.local.", "web-0.web.shop.svc.cluster.local."].map(|name| (name, RecordType::A));
+    let mut previous = zone();
+    for services in [&web(20, 5)[..], &web(20, 6), &web(21, 6), &[]] {
+        let sources = Sources { services, ..Sources::default() };
+        previous = previous.rebuild(&sources, 43);
+        assert_eq!(table(&previous, &queries), table(&Zone::build(&settings(), &sources, 43), &queries));
+    }
 }
 
 fn resolve(zone: Option<&Zone>, name: &str, kind: RecordType) -> Resolution {

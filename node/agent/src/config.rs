@@ -2,8 +2,12 @@
 //!
 //! These values are fixed while the agent runs. Anything that can change is read from the snapshot.
 
-use std::{net::Ipv4Addr, time::Duration};
+use std::{
+    net::{Ipv4Addr, Ipv6Addr},
+    time::Duration,
+};
 
+use quorate_objects::dual_stack::DualStack;
 use quorate_proto::ids::ClusterId;
 
 /// The node's identity and the cluster settings that its pods need.
@@ -15,6 +19,8 @@ pub struct Config {
     pub node: String,
     /// The node's own address: `status.hostIP`, and the address of pods with `hostNetwork`.
     pub host_address: Ipv4Addr,
+    /// The IPv6 addresses of the node and its pods.
+    pub ipv6: Ipv6Config,
     /// Address of the cluster DNS server, which is the pods' only nameserver.
     pub dns: Ipv4Addr,
     /// The cluster domain, for example `cluster.local`.
@@ -24,6 +30,26 @@ pub struct Config {
     pub drain: Duration,
     /// Maximum number of concurrent container starts.
     pub parallel_starts: usize,
+}
+
+/// The IPv6 addresses of a node and its pods. The default has none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct Ipv6Config {
+    /// The node's own address. It replaces a `host_address` that is a loopback address.
+    pub host: Option<Ipv6Addr>,
+    /// The ranges from which pods get their addresses.
+    pub dual_stack: DualStack,
+}
+
+impl Ipv6Config {
+    /// Returns all addresses of the node or the pod with an IPv4 `address`, the primary one first.
+    /// `host` is the node's IPv4 address.
+    pub(crate) fn addresses(&self, address: &str, host: &str) -> Vec<String> {
+        let Ok(ipv4) = address.parse::<Ipv4Addr>() else { return Vec::new() };
+        let ipv6 = if address == host { self.host } else { self.dual_stack.to_ipv6(ipv4) };
+        let ipv4 = (ipv6.is_none() || !ipv4.is_loopback()).then(|| address.to_owned());
+        ipv4.into_iter().chain(ipv6.map(|ipv6| ipv6.to_string())).collect()
+    }
 }
 
 impl Config {

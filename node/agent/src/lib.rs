@@ -27,7 +27,7 @@ mod testing;
 mod volume;
 
 pub use agent::{Agent, AgentDependencies};
-pub use config::Config;
+pub use config::{Config, Ipv6Config};
 pub use eviction::{allocatable::Allocatable, node_pressure::NodePressure};
 pub use image::inventory::StoredImage;
 pub use image::{ImageManager, ImagePeers};

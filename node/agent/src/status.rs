@@ -27,6 +27,7 @@ use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Map, Value, json};
 
 use crate::{
+    Ipv6Config,
     pod::{
         BoundPod, Stage,
         cgroup_limits::{self, MachineCapacity},
@@ -53,6 +54,7 @@ pub(crate) struct StatusInputs<'a> {
     pub(crate) termination: Option<&'a Termination>,
     /// The node's address.
     pub(crate) host: Ipv4Addr,
+    pub(crate) ipv6: Ipv6Config,
     pub(crate) machine: MachineCapacity,
     /// Scheme of the runtime's container IDs, such as `docker`.
     pub(crate) scheme: &'a str,
@@ -62,9 +64,9 @@ impl StatusInputs<'_> {
     /// Hashes the inputs, to detect whether the status must be recomputed.
     fn fingerprint(self) -> u64 {
         // Destructured without `..` so that a new field cannot be forgotten.
-        let Self { bound, observed, readiness, waiting, termination, host, machine, scheme } = self;
+        let Self { bound, observed, readiness, waiting, termination, host, ipv6, machine, scheme } = self;
         let mut hasher = DefaultHasher::new();
-        (bound.version(), observed, readiness, waiting, termination, host, machine, scheme).hash(&mut hasher);
+        (bound.version(), observed, readiness, waiting, termination, host, ipv6, machine, scheme).hash(&mut hasher);
         hasher.finish()
     }
 }
@@ -211,12 +213,13 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
     status.insert("reason".to_owned(), json!(termination.map(|termination| termination.reason)));
     status.insert("message".to_owned(), json!(termination.map(|termination| &termination.message)));
     status.insert("conditions".to_owned(), conditions(inputs, &summary, phase, before, wall));
-    status.insert("hostIP".to_owned(), json!(host));
-    status.insert("hostIPs".to_owned(), json!([{ "ip": host }]));
-    // A finished pod has released its address and keeps showing the last one.
-    if !address.is_empty() {
-        status.insert("podIPs".to_owned(), json!([{ "ip": address }]));
-        status.insert("podIP".to_owned(), json!(address));
+    for (field, address) in [("hostIP", &host), ("podIP", &address)] {
+        let addresses = inputs.ipv6.addresses(address, &host);
+        // A finished pod has released its address and keeps showing the last one.
+        if let Some(primary) = addresses.first() {
+            status.insert(field.to_owned(), json!(primary));
+            status.insert(format!("{field}s"), addresses.iter().map(|ip| json!({ "ip": ip })).collect());
+        }
     }
     let start = start_time(bound, before).map_or_else(|| rfc3339(wall), str::to_owned);
     status.insert("startTime".to_owned(), json!(start));

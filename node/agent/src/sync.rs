@@ -494,6 +494,7 @@ impl SyncLoop {
             waiting: &plan.waiting,
             termination: worker.completed_termination(observed),
             host: self.config.host_address,
+            ipv6: self.config.ipv6,
             machine: info.as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info),
             scheme: info.as_ref().and_then(|info| info.version.split("://").next()).unwrap_or_default(),
         };

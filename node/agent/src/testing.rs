@@ -286,6 +286,7 @@ impl RunningAgent {
             cluster: quorate_proto::ids::ClusterId(1),
             node: "n1".to_owned(),
             host_address: [192, 0, 2, 1].into(),
+            ipv6: crate::Ipv6Config::default(),
             dns: [10, 213, 0, 10].into(),
             zone: "cluster.local".to_owned(),
             drain: Duration::from_secs(60),

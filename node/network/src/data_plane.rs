@@ -2,20 +2,21 @@
 //! userspace proxy.
 //!
 //! The proxy serves a Service port only if this node, or a node of one of the port's endpoints,
-//! uses [`Mode::Relay`](crate::Mode::Relay).
+//! uses [`Mode::Relay`](crate::Mode::Relay), or if IPv6 clients need endpoints that have only IPv4.
 //!
 //! Invariant: once [`DataPlane::apply`] succeeds, no new connection goes to an endpoint that its
 //! plan lacks, and the plan's policies are enforced.
 
 mod backend;
 mod host_listeners;
+mod routes;
 mod setup;
 #[cfg(test)]
 mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
@@ -50,9 +51,9 @@ pub struct Desired {
     /// The policies that select this node's pods.
     pub policies: Arc<PolicyTable>,
     /// This machine's addresses, on which node ports are open.
-    pub addresses: Vec<Ipv4Addr>,
+    pub addresses: Vec<IpAddr>,
     /// The floating address of the API and the Ingress controller.
-    pub cluster_address: Option<Ipv4Addr>,
+    pub cluster_address: Option<IpAddr>,
 }
 
 /// The changes that implement one [`Desired`] state.

@@ -15,6 +15,9 @@ pub enum NetworkError {
     /// The kernel cannot filter packets between the pods of one node.
     #[error("the kernel lacks bridge netfilter; load it with `modprobe br_netfilter`")]
     BridgeNetfilterMissing,
+    /// The cluster has IPv6 ranges, but this machine has no IPv6.
+    #[error("the cluster is dual-stack, but IPv6 is disabled; set the sysctl net.ipv6.conf.default.disable_ipv6 to 0")]
+    Ipv6Disabled,
     /// The TUN device cannot be opened.
     #[error("failed to open a TUN device; load the driver with `modprobe tun`")]
     Tun(#[source] io::Error),

@@ -1,4 +1,4 @@
-//! Floating addresses: elects the node that holds each one, and announces it by ARP.
+//! Floating addresses: elects the node that holds each one, and announces it by ARP or NDP.
 //!
 //! The candidates exchange heartbeats through the tunnel, and each ranks the live ones by rendezvous
 //! hashing. The election therefore needs neither a leader nor a quorum, as in VRRP. An address has a
@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io, mem,
-    net::Ipv4Addr,
+    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
@@ -33,13 +33,13 @@ const LEASE_SECONDS: u32 = 3;
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The floating addresses, each with the nodes that may hold it.
-pub(crate) type Candidates = BTreeMap<Ipv4Addr, BTreeSet<NodeId>>;
+pub(crate) type Candidates = BTreeMap<IpAddr, BTreeSet<NodeId>>;
 
 /// Holds the addresses that this node wins.
 pub(crate) struct Announcer {
     pub(crate) node: NodeId,
     /// The node's own address. Its interface gets the floating addresses that are in no local subnet.
-    pub(crate) node_address: Option<Ipv4Addr>,
+    pub(crate) node_address: Option<IpAddr>,
     pub(crate) tunnel: Arc<Tunnel>,
 }
 
@@ -61,8 +61,8 @@ impl Announcer {
                 }
             });
             let is_won =
-                |address: &&Ipv4Addr| holder(**address, current[*address].intersection(&live)) == Some(self.node);
-            let won: BTreeSet<Ipv4Addr> = current.keys().filter(is_won).copied().collect();
+                |address: &&IpAddr| holder(**address, current[*address].intersection(&live)) == Some(self.node);
+            let won: BTreeSet<IpAddr> = current.keys().filter(is_won).copied().collect();
             // A node that returns may have announced the addresses while it was cut off.
             if election.replace((won.clone(), live)) != election {
                 announce_until = now + ANNOUNCE_PERIOD;
@@ -79,12 +79,7 @@ impl Announcer {
     }
 
     /// Renews the addresses in `won`, and releases the others. `held` maps each to its interface.
-    async fn hold(
-        &self,
-        won: &BTreeSet<Ipv4Addr>,
-        held: &mut BTreeMap<Ipv4Addr, u32>,
-        announce: bool,
-    ) -> io::Result<()> {
+    async fn hold(&self, won: &BTreeSet<IpAddr>, held: &mut BTreeMap<IpAddr, u32>, announce: bool) -> io::Result<()> {
         if won.is_empty() && held.is_empty() {
             return Ok(());
         }
@@ -112,7 +107,7 @@ impl Announcer {
 
 /// Elects the holder of an address. The result must not change between releases, because all nodes
 /// have to agree.
-fn holder<'a>(address: Ipv4Addr, live: impl Iterator<Item = &'a NodeId>) -> Option<NodeId> {
+fn holder<'a>(address: IpAddr, live: impl Iterator<Item = &'a NodeId>) -> Option<NodeId> {
     live.copied().max_by_key(|node| digest(&SHA256, format!("{address} {node}").as_bytes()).as_ref().to_vec())
 }
 
@@ -124,7 +119,7 @@ mod tests {
     fn lost_node_moves_only_its_own_addresses() {
         let nodes = [1, 2, 3].map(NodeId);
         let mut counts = BTreeMap::<_, u32>::new();
-        for address in (0..=255).map(|last| Ipv4Addr::new(192, 168, 1, last)) {
+        for address in (0..=255).map(|last| IpAddr::from([192, 168, 1, last])) {
             let (before, after) = (holder(address, nodes.iter()), holder(address, nodes[1..].iter()));
             assert!(before == after || before == Some(nodes[0]));
             *counts.entry(before).or_default() += 1;

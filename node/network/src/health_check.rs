@@ -1,7 +1,12 @@
 //! Serves `healthCheckNodePort`, from which an external load balancer learns whether this node has
 //! endpoints of a Service with `externalTrafficPolicy: Local`.
 
-use std::{collections::BTreeMap, io, net::Ipv4Addr, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
 
 use futures_util::StreamExt as _;
 use quorate_objects::endpoints::ServiceEndpoints;
@@ -56,9 +61,11 @@ fn response(service: &ServiceEndpoints, node: &str) -> String {
 }
 
 async fn serve(port: u16, response: watch::Receiver<String>) {
+    // The IPv6 wildcard serves both families.
+    let wildcards = [SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)), (Ipv4Addr::UNSPECIFIED, port).into()];
     let mut was_reported = false;
     let listener = loop {
-        match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+        match TcpListener::bind(&wildcards[..]).await {
             Ok(listener) => break listener,
             Err(error) if !was_reported => {
                 tracing::warn!(port, %error, "failed to listen on a health check port; will retry");

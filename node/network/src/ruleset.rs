@@ -1,4 +1,4 @@
-//! The desired nftables ruleset of a node (pure).
+//! The desired nftables ruleset of a node: one table per address family (pure).
 //!
 //! The base chains are the same for any number of Services and pods, and reach both through maps.
 //!
@@ -11,13 +11,14 @@ mod services;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
 };
 
-use quorate_objects::network_policy::PolicyTable;
+use ipnet::IpNet;
+use quorate_objects::{dual_stack::Family, network_policy::PolicyTable};
 
 pub(crate) use self::{
-    script::{Ruleset, TABLE},
+    script::{Ruleset, TABLE, keyword},
     services::Frontend,
 };
 use crate::{
@@ -48,88 +49,134 @@ pub(crate) struct Inputs<'a> {
     pub(crate) policies: &'a PolicyTable,
 }
 
-/// Builds the ruleset.
-pub(crate) fn build(inputs: &Inputs<'_>) -> Ruleset {
-    let mut ruleset = Ruleset::default();
-    let remote = inputs.nodes.iter().filter(|node| node.pod_range != inputs.network.node_range);
-    let relaying = remote.filter(|node| node.mode == Mode::Relay).map(|node| node.pod_range.trunc().to_string());
-    ruleset.add_set("relaying_nodes", "type ipv4_addr; flags interval", relaying);
-    ruleset.add_set("gateways", "type ipv4_addr", inputs.nodes.iter().map(|node| gateway(node.pod_range).to_string()));
-    let hairpin = inputs.local_pods.iter().map(|pod| format!("{pod} . {pod}"));
-    ruleset.add_set("hairpin", "type ipv4_addr . ipv4_addr", hairpin);
-    ruleset.add_set("relayed_ports", services::PORT_SET, inputs.relayed.iter().map(services::key));
-    ruleset.add_set("builtin_ports", services::PORT_SET, inputs.builtin.iter().map(services::key));
+/// The ranges of the pod network in one family.
+#[derive(Clone, Copy)]
+struct Ranges {
+    pods: IpNet,
+    own: IpNet,
+    services: IpNet,
+    gateway: IpAddr,
+}
+
+/// Builds the table of each family that the pod network has.
+pub(crate) fn build(inputs: &Inputs<'_>) -> Vec<Ruleset> {
+    Family::ALL.into_iter().filter_map(|family| build_table(inputs, family)).collect()
+}
+
+/// Returns the script that changes the `installed` tables into `tables`, in one transaction.
+pub(crate) fn script(tables: &[Ruleset], installed: Option<&[Ruleset]>) -> String {
+    tables.iter().enumerate().map(|(index, table)| table.script(installed.and_then(|old| old.get(index)))).collect()
+}
+
+fn build_table(inputs: &Inputs<'_>, family: Family) -> Option<Ruleset> {
+    let network = inputs.network;
+    let address = |address| network.dual_stack.in_family(family, address);
+    let range = |range| network.in_family(family, range);
+    let ranges = Ranges {
+        pods: range(network.range)?,
+        own: range(network.node_range)?,
+        services: range(network.services)?,
+        gateway: address(gateway(network.node_range))?,
+    };
+    let mut ruleset = Ruleset::new(family);
+    let remote = inputs.nodes.iter().filter(|node| node.pod_range != network.node_range);
+    let relaying = remote.filter(|node| node.mode == Mode::Relay).filter_map(|node| range(node.pod_range));
+    ruleset.add_set("relaying_nodes", "type ADDRESS; flags interval", relaying.map(|range| range.to_string()));
+    let gateways = inputs.nodes.iter().filter_map(|node| address(gateway(node.pod_range)));
+    ruleset.add_set("gateways", "type ADDRESS", gateways.map(|gateway| gateway.to_string()));
+    let hairpin = inputs.local_pods.iter().filter_map(|pod| address(*pod)).map(|pod| format!("{pod} . {pod}"));
+    ruleset.add_set("hairpin", "type ADDRESS . ADDRESS", hairpin);
+    let key = |listen: &ListenAddr| (listen.family() == family).then(|| services::key(listen));
+    ruleset.add_set("relayed_ports", services::PORT_SET, inputs.relayed.iter().filter_map(key));
+    ruleset.add_set("builtin_ports", services::PORT_SET, inputs.builtin.iter().filter_map(key));
     services::add(&mut ruleset, inputs.frontends);
     policies::add(&mut ruleset, inputs.policies);
-    add_nat_chains(&mut ruleset, inputs);
-    add_filter_chains(&mut ruleset, inputs.network);
-    ruleset
+    add_nat_chains(&mut ruleset, ranges, inputs.redirect);
+    add_filter_chains(&mut ruleset, ranges, &network.bridge);
+    Some(ruleset)
 }
 
 /// Adds the NAT chains. They run before Docker's, and the first translation of a connection is final.
-fn add_nat_chains(ruleset: &mut Ruleset, inputs: &Inputs<'_>) {
-    let PodNetwork { range: pods, node_range: own, services, .. } = inputs.network;
-    let (gateway, forwarder) = (gateway(*own), own.network());
-    let translate = ruleset.add_chain(TRANSLATE_CHAIN.to_owned(), || {
-        vec![
-            format!("{} vmap @services", services::PORT_KEY),
-            format!("ip daddr @relaying_nodes meta l4proto tcp dnat to {}", inputs.redirect),
-        ]
-    });
-    ruleset.add_base_chain(
-        "nat_prerouting",
-        "type nat hook prerouting priority -105",
-        vec![format!("jump {translate}")],
-    );
-    ruleset.add_base_chain("nat_output", "type nat hook output priority -105", vec![format!("jump {translate}")]);
-    let source_rules = vec![
+fn add_nat_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, gateway }: Ranges, redirect: SocketAddrV4) {
+    let (family, ip, forwarder) = (ruleset.family, keyword(ruleset.family), own.network());
+    let mut translate = vec![format!("{} vmap @services", services::port_key(family))];
+    let mut source = vec![
         "oif lo accept".to_owned(),
-        // A pod would not accept a packet from its own address, or respond to these two ranges.
-        format!("ip saddr . ip daddr @hairpin snat to {gateway}"),
-        format!("ip daddr {own} ip saddr {{ 127.0.0.0/8, {services} }} snat to {gateway}"),
-        format!("ip daddr {own} accept"),
+        // A pod would not accept a packet from its own address, or respond to the service range.
+        format!("{ip} saddr . {ip} daddr @hairpin snat to {gateway}"),
+        format!("{ip} daddr {own} {ip} saddr {services} snat to {gateway}"),
+    ];
+    if family == Family::Ipv4 {
+        translate.push(format!("ip daddr @relaying_nodes meta l4proto tcp dnat to {redirect}"));
+        source.push(format!("ip daddr {own} ip saddr 127.0.0.0/8 snat to {gateway}"));
+    }
+    source.extend([
+        format!("{ip} daddr {own} accept"),
         // A translation to the same address keeps Docker from masquerading traffic between pods.
-        format!("ip daddr {pods} ip saddr {own} snat to ip saddr"),
+        format!("{ip} daddr {pods} {ip} saddr {own} snat to {ip} saddr"),
         // Responses must return through this node. Policies admit the node's own processes, so the
         // clients that it forwards get another address.
-        format!("ip daddr {pods} fib saddr type local snat to {gateway}"),
-        format!("ip daddr {pods} snat to {forwarder}"),
+        format!("{ip} daddr {pods} fib saddr type local snat to {gateway}"),
+        format!("{ip} daddr {pods} snat to {forwarder}"),
         format!("ct mark & {SERVICE_MARK_MASK:#x} == {SERVICE_MARK:#x} masquerade"),
-    ];
-    ruleset.add_base_chain("nat_postrouting", "type nat hook postrouting priority 95", source_rules);
+    ]);
+    if family == Family::Ipv6 {
+        // Docker masquerades only the IPv4 traffic of pods.
+        source.push(format!("ip6 saddr {own} masquerade"));
+    }
+    let jump = vec![format!("jump {}", ruleset.add_chain(TRANSLATE_CHAIN.to_owned(), || translate))];
+    ruleset.add_base_chain("nat_prerouting", "type nat hook prerouting priority -105", jump.clone());
+    ruleset.add_base_chain("nat_output", "type nat hook output priority -105", jump);
+    ruleset.add_base_chain("nat_postrouting", "type nat hook postrouting priority 95", source);
 }
 
-fn add_filter_chains(ruleset: &mut Ruleset, network: &PodNetwork) {
-    let PodNetwork { range: pods, services, .. } = network;
-    let (port, tun) = (services::PORT_KEY, tun::NAME);
+fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: Ranges, bridge: &str) {
+    let (ip, port, tun) = (keyword(ruleset.family), services::port_key(ruleset.family), tun::NAME);
     let before_translation = vec![
-        format!("iif != lo ip saddr {pods} fib saddr . iif oif missing drop"),
+        format!("iif != lo {ip} saddr {pods} fib saddr . iif oif missing drop"),
         // Policies name the public ports of DNS and the API server, not the private ones.
-        format!("ct state new {port} @builtin_ports ip saddr vmap @egress_policies"),
+        format!("ct state new {port} @builtin_ports {ip} saddr vmap @egress_policies"),
     ];
     ruleset.add_base_chain("filter_prerouting", "type filter hook prerouting priority -110", before_translation);
-    let forward = vec![
+    let mut forward = vec![
         format!("oifname {tun} tcp flags & syn == syn tcp option maxseg size set rt mtu"),
         "ct state established,related accept".to_owned(),
-        // Such a packet is not translated, so its receiver would reset the connection.
-        format!("ct state invalid ip saddr {pods} drop"),
-        "ip daddr @relaying_nodes reject".to_owned(),
-        "ip saddr . ip daddr @hairpin accept".to_owned(),
-        "ip saddr @gateways accept".to_owned(),
-        "ip saddr vmap @egress_policies".to_owned(),
-        "ip daddr vmap @ingress_policies".to_owned(),
     ];
+    let mut input = vec!["ct state established,related accept".to_owned()];
+    let icmp = match ruleset.family {
+        Family::Ipv4 => {
+            input.push("iif != lo ip daddr 127.0.0.0/8 ct status & dnat == 0 drop".to_owned());
+            "icmp"
+        }
+        Family::Ipv6 => {
+            // Link-local addresses would bypass the policies, so they serve only neighbour discovery.
+            let from_pods = [
+                "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept".to_owned(),
+                format!("iifname {bridge} ip6 saddr != {own} drop"),
+            ];
+            input.extend(from_pods.clone());
+            forward.extend(from_pods.into_iter().chain([format!("oifname {bridge} ip6 daddr != {own} drop")]));
+            "ipv6-icmp"
+        }
+    };
+    forward.extend([
+        // Such a packet is not translated, so its receiver would reset the connection.
+        format!("ct state invalid {ip} saddr {pods} drop"),
+        format!("{ip} daddr @relaying_nodes reject"),
+        format!("{ip} saddr . {ip} daddr @hairpin accept"),
+        format!("{ip} saddr @gateways accept"),
+        format!("{ip} saddr vmap @egress_policies"),
+        format!("{ip} daddr vmap @ingress_policies"),
+    ]);
     ruleset.add_base_chain("filter_forward", "type filter hook forward priority -5", forward);
-    let input = vec![
-        "ct state established,related accept".to_owned(),
-        "iif != lo ip daddr 127.0.0.0/8 ct status & dnat == 0 drop".to_owned(),
+    input.extend([
         // The service range is local, so a port without endpoints would reach a host process that
         // listens on all addresses.
-        format!("ip daddr {services} ct status dnat accept"),
-        format!("ip daddr {services} {port} @relayed_ports accept"),
-        format!("ip daddr {services} meta l4proto tcp reject with tcp reset"),
-        format!("ip daddr {services} meta l4proto != icmp reject"),
-        "ip saddr vmap @egress_policies".to_owned(),
-    ];
+        format!("{ip} daddr {services} ct status dnat accept"),
+        format!("{ip} daddr {services} {port} @relayed_ports accept"),
+        format!("{ip} daddr {services} meta l4proto tcp reject with tcp reset"),
+        format!("{ip} daddr {services} meta l4proto != {icmp} reject"),
+        format!("{ip} saddr vmap @egress_policies"),
+    ]);
     ruleset.add_base_chain("filter_input", "type filter hook input priority -5", input);
 }

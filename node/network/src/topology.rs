@@ -1,6 +1,6 @@
 //! The nodes of the cluster, as the data plane sees them (pure).
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use quorate_proto::ids::NodeId;
@@ -27,8 +27,8 @@ pub struct NodeInfo {
     pub name: String,
     /// The node's pod CIDR.
     pub pod_range: Ipv4Net,
-    /// The node's first IPv4 address.
-    pub address: Option<Ipv4Addr>,
+    /// The node's first address of each family.
+    pub addresses: Vec<IpAddr>,
     /// The mode that the node has reported. A node that has reported none relays.
     pub mode: Mode,
     /// The node's `topology.kubernetes.io/zone`.

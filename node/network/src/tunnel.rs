@@ -17,6 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use ipnet::Ipv4Net;
+use quorate_objects::dual_stack::DualStack;
 use quorate_proto::ids::NodeId;
 use tokio::{
     io::{Interest, unix::AsyncFd},
@@ -48,7 +49,7 @@ const HEARTBEAT: &[u8] = &[0];
 /// Sends packets to other nodes, encrypted and without retransmission.
 pub trait PacketTransport: Send + Sync + 'static {
     /// Queues packets for a node. They are dropped if it is not connected.
-    fn send(&self, to: NodeId, packets: &mut dyn Iterator<Item = &[u8]>);
+    fn send(&self, to: NodeId, packets: &[&[u8]]);
 }
 
 /// The pod CIDRs of the nodes that use the tunnel, by their first address.
@@ -58,6 +59,7 @@ type Routes = BTreeMap<Ipv4Addr, (Ipv4Net, NodeId)>;
 pub struct Tunnel {
     device: TunDevice,
     own_range: Ipv4Net,
+    dual_stack: DualStack,
     transport: Box<dyn PacketTransport>,
     routes: watch::Sender<Routes>,
     writer: Mutex<Writer>,
@@ -75,9 +77,14 @@ struct Writer {
 impl Tunnel {
     /// Creates the tunnel of the node with the pod CIDR `own_range`.
     #[must_use]
-    pub fn new(device: TunDevice, own_range: Ipv4Net, transport: Box<dyn PacketTransport>) -> Arc<Self> {
+    pub fn new(
+        device: TunDevice,
+        own_range: Ipv4Net,
+        dual_stack: DualStack,
+        transport: Box<dyn PacketTransport>,
+    ) -> Arc<Self> {
         let (routes, writer, heartbeats) = Default::default();
-        Arc::new(Self { device, own_range, transport, routes, writer, heartbeats })
+        Arc::new(Self { device, own_range, dual_stack, transport, routes, writer, heartbeats })
     }
 
     pub(crate) fn set_nodes(&self, nodes: &[NodeInfo]) {
@@ -94,7 +101,7 @@ impl Tunnel {
         for packet in packets {
             if packet == HEARTBEAT {
                 lock(&self.heartbeats).insert(from, Instant::now());
-            } else if is_authorized(&routes, self.own_range, from, packet) {
+            } else if is_authorized(&routes, self.own_range, from, addresses(packet, &self.dual_stack)) {
                 if count == buffers.len() {
                     buffers.push(Vec::with_capacity(2 * VIRTIO_NET_HDR_LEN + MAX_PACKET));
                 }
@@ -124,12 +131,12 @@ impl Tunnel {
                 match self.device.0.recv_multiple(&mut unsegmented, &mut segments, &mut sizes, 0) {
                     Ok(count) => {
                         queued += count.max(1);
-                        let destination = addresses(&segments[0][..sizes[0]]).map(|[_, destination]| destination);
+                        let destination =
+                            addresses(&segments[0][..sizes[0]], &self.dual_stack).map(|[_, destination]| destination);
                         let node = destination.and_then(|address| node_of(&self.routes.borrow(), address));
-                        let mut packets =
-                            segments.iter().zip(sizes).take(count).map(|(segment, size)| &segment[..size]);
+                        let packets = segments.iter().zip(&sizes).take(count).map(|(segment, size)| &segment[..*size]);
                         if let Some(node) = node {
-                            self.transport.send(node, &mut packets);
+                            self.transport.send(node, &packets.collect::<Vec<_>>());
                         }
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -150,7 +157,7 @@ impl Tunnel {
     }
 
     pub(crate) fn send_heartbeat(&self, to: NodeId) {
-        self.transport.send(to, &mut [HEARTBEAT].into_iter());
+        self.transport.send(to, &[HEARTBEAT]);
     }
 
     pub(crate) fn last_heartbeat(&self, from: NodeId) -> Option<Instant> {
@@ -163,10 +170,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the source and the destination of an IPv4 packet.
-fn addresses(packet: &[u8]) -> Option<[Ipv4Addr; 2]> {
-    let header = packet.first_chunk::<20>().filter(|header| header[0] >> 4 == 4)?;
-    Some([12, 16].map(|at| Ipv4Addr::new(header[at], header[at + 1], header[at + 2], header[at + 3])))
+/// Returns the source and the destination of a packet. IPv6 addresses are converted to IPv4, so that
+/// one table routes both.
+fn addresses(packet: &[u8], dual_stack: &DualStack) -> Option<[Ipv4Addr; 2]> {
+    let ipv4 = |at: usize| Some(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?));
+    let ipv6 = |at: usize| dual_stack.to_ipv4((*packet.get(at..)?.first_chunk::<16>()?).into());
+    match packet.first()? >> 4 {
+        4 => Some([ipv4(12)?, ipv4(16)?]),
+        6 => Some([ipv6(8)?, ipv6(24)?]),
+        _ => None,
+    }
 }
 
 fn node_of(routes: &Routes, address: Ipv4Addr) -> Option<NodeId> {
@@ -174,8 +187,8 @@ fn node_of(routes: &Routes, address: Ipv4Addr) -> Option<NodeId> {
     range.contains(&address).then_some(*node)
 }
 
-fn is_authorized(routes: &Routes, own_range: Ipv4Net, from: NodeId, packet: &[u8]) -> bool {
-    addresses(packet)
+fn is_authorized(routes: &Routes, own_range: Ipv4Net, from: NodeId, addresses: Option<[Ipv4Addr; 2]>) -> bool {
+    addresses
         .is_some_and(|[source, destination]| node_of(routes, source) == Some(from) && own_range.contains(&destination))
 }
 
@@ -189,8 +202,8 @@ mod tests {
         let routes = [2, 3].map(|number| (range(number).network(), (range(number), NodeId(number.into())))).into();
         let accepts = |version: u8, source: [u8; 4], destination: [u8; 4]| {
             let packet = [&[version][..], &[0; 11], &source, &destination].concat();
-            assert!(!is_authorized(&routes, range(1), NodeId(2), &packet[..19]));
-            is_authorized(&routes, range(1), NodeId(2), &packet)
+            assert!(!is_authorized(&routes, range(1), NodeId(2), addresses(&packet[..19], &DualStack::default())));
+            is_authorized(&routes, range(1), NodeId(2), addresses(&packet, &DualStack::default()))
         };
         assert!(accepts(0x45, [10, 214, 2, 9], [10, 214, 1, 5]));
         assert!(!accepts(0x60, [10, 214, 2, 9], [10, 214, 1, 5]));

@@ -13,6 +13,7 @@ use ipnet::Ipv4Net;
 pub use quorate_agent::runtime::docker::maintenance::EngineSettings;
 use quorate_agent::runtime::docker::{self, Docker, maintenance};
 use quorate_network::proxy::kernel::local_route;
+use quorate_objects::dual_stack::DualStack;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::ClusterId,
@@ -85,6 +86,7 @@ fn engine(socket: &Path, settings: &Settings) -> Docker {
         network: NETWORK.to_owned(),
         bridge: BRIDGE.to_owned(),
         pod_range: settings.pod_range,
+        dual_stack: DualStack::default(),
         mtu: DEFAULT_MTU,
         devices: Vec::new(),
         seccomp: PathBuf::new(),

@@ -17,7 +17,7 @@ use quorate_network::{
         },
     },
 };
-use quorate_objects::{endpoints::Protocol, identity::api_service_address};
+use quorate_objects::{dual_stack::DualStack, endpoints::Protocol, identity::api_service_address};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::NodeId,
@@ -27,7 +27,7 @@ use tokio::{net::TcpListener, sync::SetOnce};
 use super::{BRIDGE, Daemon, NOT_STARTED};
 use crate::{
     data_dir::NodeRecord,
-    local::network::{KernelSetup, NetworkSetup, first_ipv4},
+    local::network::{KernelSetup, NetworkSetup},
     server::https,
 };
 
@@ -39,7 +39,7 @@ pub(super) struct HostNetwork {
     network: PodNetwork,
     mode: Mode,
     /// The MTU of new pods.
-    pub(super) mtu: u16,
+    mtu: u16,
     /// The tunnel, or the reason why the node relays.
     tunnel: Result<Arc<Tunnel>, String>,
 }
@@ -53,7 +53,8 @@ impl HostNetwork {
     ) -> Result<Self, ApiError> {
         let cluster = &record.cluster;
         let (range, node_range, services) = (cluster.pod_range, record.pod_range, cluster.service_range);
-        let network = PodNetwork {
+        let mut network = PodNetwork {
+            dual_stack: cluster.dual_stack(),
             range,
             node_range,
             services,
@@ -66,14 +67,21 @@ impl HostNetwork {
             Mode::Tunnel | Mode::Direct => quorate_network::probe(&network).await.map_err(|error| chain(&error)),
         };
         if let Err(because) = &device {
+            network.dual_stack = DualStack::default();
             tracing::warn!(because, "relaying pod traffic in userspace; pods with network policies cannot run here");
             if let Err(error) = quorate_network::release().await {
                 tracing::debug!(error = %chain(&error), "failed to remove the rules of the kernel data plane");
             }
         }
         let mode = if device.is_ok() { daemon.settings.pod_network } else { Mode::Relay };
-        let tunnel = device.map(|device| Tunnel::new(device, node_range, Box::new(MeshPackets(mesh))));
-        Ok(Self { network, mode, mtu: quorate_network::pod_mtu(mode, first_ipv4(&daemon.addresses)).await, tunnel })
+        let tunnel =
+            device.map(|device| Tunnel::new(device, node_range, network.dual_stack, Box::new(MeshPackets(mesh))));
+        Ok(Self {
+            network,
+            mode,
+            mtu: quorate_network::pod_mtu(mode, daemon.addresses.first().map(SocketAddr::ip)).await,
+            tunnel,
+        })
     }
 
     /// Returns the address for the DNS server. With nftables it takes a free port, which leaves port 53
@@ -93,7 +101,9 @@ impl HostNetwork {
         let Self { network, mode, mtu, tunnel } = self;
         let (tunnel, runtime) = match (tunnel, mesh.packet_runtime()) {
             (Ok(tunnel), Some(runtime)) => (tunnel, runtime),
-            (tunnel, _) => return Ok((NetworkSetup { network, kernel: Err(tunnel.err().unwrap_or_default()) }, None)),
+            (tunnel, _) => {
+                return Ok((NetworkSetup { network, mtu, kernel: Err(tunnel.err().unwrap_or_default()) }, None));
+            }
         };
         let (api, dns) = (api_service_address(network.services.network()), network.redirect_address);
         let opened =
@@ -104,14 +114,12 @@ impl HostNetwork {
         let dns_entry = |protocol| (protocol, SocketAddrV4::new(dns, DNS_PORT), dns_port);
         let builtin = [(Protocol::Tcp, api, api_port), dns_entry(Protocol::Tcp), dns_entry(Protocol::Udp)];
         let builtin = builtin.map(|(protocol, address, port)| {
-            (ListenAddr { protocol, address }, SocketAddrV4::new(*address.ip(), port))
+            (ListenAddr { protocol, address: address.into() }, (*address.ip(), port).into())
         });
-        let listen = mesh.local_address();
-        let api = first_ipv4(&[listen]).filter(|ip| !ip.is_unspecified() && !ip.is_loopback());
-        let listeners =
-            DaemonListeners { builtin: builtin.into(), api: api.map(|ip| SocketAddrV4::new(ip, listen.port())) };
-        let kernel = KernelSetup { mode, mtu, tunnel, runtime, listeners };
-        Ok((NetworkSetup { network, kernel: Ok(kernel) }, Some(listener)))
+        let api = Some(mesh.local_address()).filter(|own| !own.ip().is_unspecified() && !own.ip().is_loopback());
+        let listeners = DaemonListeners { builtin: builtin.into(), api };
+        let kernel = KernelSetup { mode, tunnel, runtime, listeners };
+        Ok((NetworkSetup { network, mtu, kernel: Ok(kernel) }, Some(listener)))
     }
 }
 
@@ -135,7 +143,7 @@ pub(super) async fn release(
 struct MeshPackets(Arc<SetOnce<WeakMesh>>);
 
 impl PacketTransport for MeshPackets {
-    fn send(&self, to: NodeId, packets: &mut dyn Iterator<Item = &[u8]>) {
+    fn send(&self, to: NodeId, packets: &[&[u8]]) {
         if let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) {
             mesh.send_packets(to, packets);
         }

@@ -187,7 +187,7 @@ pub(super) async fn start(
     };
     let (responder, dns_settings) =
         start_dns(daemon, record, host.as_ref().map(HostNetwork::dns_listen_address), tasks, stop)?;
-    let (packets, mtu) = host.as_ref().map(|host| (host.packet_sink(), host.mtu)).unzip();
+    let packets = host.as_ref().map(HostNetwork::packet_sink);
     let mesh = start_mesh(daemon, record, identity.clone(), &deferred, (responder.clone(), packets), handles)?;
     let dns_port = responder.addresses().first().map_or(0, SocketAddr::port);
     let (pod_network, api_listener) = host.map(|host| host.finish(&mesh, dns_port)).transpose()?.unzip();
@@ -230,7 +230,7 @@ pub(super) async fn start(
         sealer: sealer.clone(),
         store: store.clone(),
         links: Arc::clone(&links) as _,
-        runtime: daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range, mtu),
+        runtime: daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range, pod_network.as_ref()),
         simulated,
         parallel_starts: if simulated {
             SIMULATED_PARALLEL_STARTS
@@ -341,7 +341,7 @@ fn start_dns(
     let server = cluster.dns_address();
     let settings =
         DnsSettings::new(&cluster.zone, service, pods, server, &record.name).map_err(|error| startup_error(&error))?;
-    let settings = Arc::new(settings);
+    let settings = Arc::new(settings.with_dual_stack(cluster.dual_stack()));
     let file = Path::new(resolv_conf::RESOLV_CONF);
     let upstreams = resolv_conf::read_nameservers(file);
     let config = quorate_dns::Config {

@@ -48,6 +48,7 @@ pub(super) fn settings(data: &Path) -> Settings {
         engine: Engine::Simulated,
         service_range: "10.213.0.0/16".parse().unwrap(),
         pod_range: "10.214.0.0/16".parse().unwrap(),
+        ipv6: None,
         zone: "cluster.local".to_owned(),
         max_voters: MAX_VOTERS,
         socket: data.join("api.sock"),

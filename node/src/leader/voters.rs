@@ -295,6 +295,7 @@ mod tests {
             cluster_id: quorate_proto::ids::ClusterId(7),
             service_range: "10.213.0.0/16".parse().unwrap(),
             pod_range: "10.214.0.0/16".parse().unwrap(),
+            ipv6: None,
             zone: "cluster.local".to_owned(),
             max_voters: 7,
         };

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
     sync::Arc,
     time::Duration,
 };
@@ -18,6 +18,7 @@ use quorate_network::{
     proxy::{self, Proxy, kernel::redirect::PodNetwork},
 };
 use quorate_objects::{
+    dual_stack::Family,
     endpoints::is_excluded_from_load_balancers,
     identity::api_service_address,
     kinds::{NETWORKPOLICIES, PODS},
@@ -41,6 +42,8 @@ const POLICY_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct NetworkSetup {
     pub(crate) network: PodNetwork,
+    /// The MTU of new pods.
+    pub(crate) mtu: u16,
     /// The kernel data plane, or the reason why the node relays.
     pub(crate) kernel: Result<KernelSetup, String>,
 }
@@ -49,7 +52,6 @@ pub struct NetworkSetup {
 #[derive(Clone)]
 pub(crate) struct KernelSetup {
     pub(crate) mode: Mode,
-    pub(crate) mtu: u16,
     pub(crate) tunnel: Arc<Tunnel>,
     /// The runtime on which the mesh encrypts packets.
     pub(crate) runtime: Handle,
@@ -79,6 +81,7 @@ impl NetworkSetup {
         let config = proxy::Config {
             node: local.name.clone(),
             service_range: network.services,
+            dual_stack: network.dual_stack,
             reserved: vec![
                 SocketAddrV4::new(network.redirect_address, 53),
                 api_service_address(network.services.network()),
@@ -87,10 +90,10 @@ impl NetworkSetup {
         };
         let proxy = Proxy::start(config, Arc::new(streams), random, tasks, shutdown);
         match self.kernel.clone() {
-            Ok(KernelSetup { mode, mtu, tunnel, runtime, listeners }) => {
+            Ok(KernelSetup { mode, tunnel, runtime, listeners }) => {
                 let redirect = proxy.listen_for_redirects(&network, tasks)?;
-                let backend = KernelBackend::new(local.node, network, mtu, tunnel, redirect, listeners);
-                backend.spawn(first_ipv4(&local.addresses), &runtime, tasks, shutdown);
+                let backend = KernelBackend::new(local.node, network, self.mtu, tunnel, redirect, listeners);
+                backend.spawn(local.addresses.first().map(SocketAddr::ip), &runtime, tasks, shutdown);
                 let data_plane = DataPlane::new(proxy.clone(), Some(backend));
                 let status = NetworkStatus { mode: Ok(mode), failure: data_plane.failure() };
                 Ok((data_plane, proxy, status))
@@ -103,12 +106,10 @@ impl NetworkSetup {
     }
 }
 
-/// Returns the first IPv4 address in a list.
-pub(crate) fn first_ipv4(addresses: &[std::net::SocketAddr]) -> Option<Ipv4Addr> {
-    addresses.iter().find_map(|address| match address.ip() {
-        std::net::IpAddr::V4(address) => Some(address),
-        std::net::IpAddr::V6(_) => None,
-    })
+/// Returns the first address of each family in a list, IPv4 first.
+pub(crate) fn first_of_each_family(addresses: &[SocketAddr]) -> Vec<IpAddr> {
+    let first = |family| addresses.iter().map(SocketAddr::ip).find(|address| Family::of(*address) == family);
+    Family::ALL.into_iter().filter_map(first).collect()
 }
 
 /// Returns the status, reason and message of the condition [`POD_NETWORK_RELAYED`].
@@ -135,7 +136,7 @@ pub(crate) fn node_info(node: &Object) -> Option<NodeInfo> {
         id: registration::node_id(node)?,
         name: node.name().to_owned(),
         pod_range: registration::pod_range(node)?,
-        address: registration::ipv4(node),
+        addresses: first_of_each_family(&registration::addresses(node)),
         mode,
         zone: node.label("topology.kubernetes.io/zone").map(str::to_owned),
         announces: !is_excluded_from_load_balancers(node),

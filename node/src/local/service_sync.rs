@@ -3,7 +3,13 @@
 //!
 //! Invariant: both see states in store order, and unchanged data is not published again.
 
-use std::{collections::BTreeMap, mem, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    mem,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Duration,
+};
 
 use quorate_dns::{Responder, Settings, Sources, Zone};
 use quorate_network::{DataPlane, Desired};
@@ -62,6 +68,7 @@ struct DerivedState {
     /// Tracks the reads of the policy table, which is its only task.
     policy_tracker: Option<DependencyTracker<()>>,
     desired: Desired,
+    zone: Option<Arc<Zone>>,
 }
 
 impl ServiceSync {
@@ -97,7 +104,7 @@ impl ServiceSync {
                     derived.update(state.latest(), &self.node, self.dns_address) | mem::take(&mut is_first);
                 self.responder.configure(&NetworkSettings::read(&derived.snapshot));
                 if has_changed {
-                    self.publish_zone(&derived);
+                    self.publish_zone(&mut derived);
                 }
                 self.data_plane
                     .as_mut()
@@ -120,17 +127,26 @@ impl ServiceSync {
         }
     }
 
-    fn publish_zone(&self, derived: &DerivedState) {
+    fn publish_zone(&self, derived: &mut DerivedState) {
         let pods: Vec<_> = derived.pods.values().cloned().collect();
-        let nodes: Vec<_> =
-            derived.desired.nodes.iter().filter_map(|node| Some((node.name.clone(), node.address?))).collect();
+        let nodes: Vec<_> = derived
+            .desired
+            .nodes
+            .iter()
+            .flat_map(|node| node.addresses.iter().map(|ip| (node.name.clone(), *ip)))
+            .collect();
         let sources = Sources { services: &derived.desired.services, pods: &pods, nodes: &nodes };
-        self.responder.publish(Arc::new(Zone::build(&self.settings, &sources, derived.snapshot.revision().0)));
+        let revision = derived.snapshot.revision().0;
+        let zone = match &derived.zone {
+            Some(previous) => previous.rebuild(&sources, revision),
+            None => Zone::build(&self.settings, &sources, revision),
+        };
+        self.responder.publish(Arc::clone(derived.zone.insert(Arc::new(zone))));
     }
 }
 
 /// Updates the list of this machine's addresses, and returns whether it has changed.
-fn refresh_addresses(addresses: &mut Vec<Ipv4Addr>) -> bool {
+fn refresh_addresses(addresses: &mut Vec<IpAddr>) -> bool {
     let current = Vec::from_iter(local_addresses::local());
     // Loopback always exists, so an empty list means that the query failed, for example at the open
     // file limit.

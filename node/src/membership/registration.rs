@@ -4,7 +4,7 @@
 //! Invariant: registration is one compare-and-swap transaction. Two machines that race for the last
 //! token use, a name or a range cannot both win, and retrying a successful join changes nothing.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use ipnet::Ipv4Net;
 use quorate_mesh::join::errors;
@@ -213,6 +213,9 @@ pub(crate) fn allocate_node(
             "lastTransitionTime": rfc3339(context.wall),
         }]},
     });
+    if let Some(ipv6) = settings.dual_stack().to_ipv6_network(pod_range) {
+        node["spec"]["podCIDRs"] = json!([pod_range, ipv6]);
+    }
     set_addresses(&mut node["status"], candidate.addresses);
     let txn = create(txn, &NODES, node, context)?;
     Ok(Registration { node: candidate.node, name: name.to_owned(), pod_range, txn })
@@ -325,15 +328,6 @@ pub fn pod_range(node: &Object) -> Option<Ipv4Net> {
     node.as_node().spec().pod_cidr()?.parse().ok()
 }
 
-/// Returns a Node's first IPv4 address, which `<node>.node.<zone>` resolves to.
-#[must_use]
-pub fn ipv4(node: &Object) -> Option<Ipv4Addr> {
-    addresses(node).into_iter().find_map(|address| match address.ip() {
-        std::net::IpAddr::V4(address) => Some(address),
-        std::net::IpAddr::V6(_) => None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_proto::testing::CountingRandom;
@@ -349,6 +343,7 @@ mod tests {
             cluster_id: ClusterId(7),
             service_range: "10.213.0.0/16".parse().unwrap(),
             pod_range: "10.214.0.0/22".parse().unwrap(),
+            ipv6: None,
             zone: "cluster.local".to_owned(),
             max_voters: crate::cluster_config::MAX_VOTERS,
         }

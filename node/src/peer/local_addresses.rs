@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     time::Duration,
 };
 
@@ -49,12 +49,13 @@ pub(crate) async fn wait_for_address_change(
     }
 }
 
-/// Returns the addresses on which service and pod ports listen: loopback and all addresses of
-/// external interfaces, whether or not they are advertised.
-pub(crate) fn local() -> BTreeSet<Ipv4Addr> {
+/// Returns the addresses on which service and pod ports listen: IPv4 loopback and all stable
+/// addresses of external interfaces, whether or not they are advertised.
+pub(crate) fn local() -> BTreeSet<IpAddr> {
     let is_loopback = |interface: &InterfaceAddress| interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
     interface_addresses(|interface| is_loopback(interface) || is_external(&interface.interface_name))
         .into_iter()
+        .chain(ipv6_addresses())
         .collect()
 }
 
@@ -73,6 +74,7 @@ fn dialable(listen: SocketAddr) -> Vec<SocketAddr> {
         return vec![listen];
     }
     let mut found = external_addresses();
+    found.extend(ipv6_addresses().first().filter(|_| listen.is_ipv6()));
     if found.is_empty() {
         found.push(IpAddr::from([127, 0, 0, 1]));
     }
@@ -88,16 +90,30 @@ pub(crate) fn is_external(interface: &str) -> bool {
 /// Returns the IPv4 addresses of external interfaces, in the kernel's order.
 fn external_addresses() -> Vec<IpAddr> {
     let is_loopback = |interface: &InterfaceAddress| interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
-    let found = interface_addresses(|interface| !is_loopback(interface) && is_external(&interface.interface_name));
-    found.into_iter().map(IpAddr::V4).collect()
+    interface_addresses(|interface| !is_loopback(interface) && is_external(&interface.interface_name))
+}
+
+/// Returns the stable IPv6 addresses of external interfaces. The file is missing without IPv6.
+fn ipv6_addresses() -> Vec<IpAddr> {
+    std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default().lines().filter_map(stable_ipv6).collect()
+}
+
+/// Parses a line of `/proc/net/if_inet6`. Returns `None` unless the address is global and stable, and
+/// its interface is external.
+fn stable_ipv6(line: &str) -> Option<IpAddr> {
+    // Temporary, duplicate, deprecated or tentative: the `IFA_F_*` flags of linux/if_addr.h.
+    const UNSTABLE: u32 = 0x01 | 0x08 | 0x20 | 0x40;
+    let [address, _, _, "00", flags, name] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+    let is_usable = u32::from_str_radix(flags, 16).ok()? & UNSTABLE == 0 && is_external(name);
+    is_usable.then_some(Ipv6Addr::from_bits(u128::from_str_radix(address, 16).ok()?).into())
 }
 
 /// Returns the IPv4 addresses of the interfaces that are up and match the filter.
-fn interface_addresses(filter: impl Fn(&InterfaceAddress) -> bool) -> Vec<Ipv4Addr> {
+fn interface_addresses(filter: impl Fn(&InterfaceAddress) -> bool) -> Vec<IpAddr> {
     let Ok(interfaces) = getifaddrs() else { return Vec::new() };
     interfaces
         .filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP) && filter(interface))
-        .filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()))
+        .filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip().into()))
         .collect()
 }
 
@@ -151,8 +167,17 @@ mod tests {
 
     #[test]
     fn loopback_is_local_but_not_advertised() {
-        assert!(local().contains(&Ipv4Addr::LOCALHOST));
-        assert!(!external_addresses().contains(&IpAddr::V4(Ipv4Addr::LOCALHOST)));
+        let loopback = IpAddr::from([127, 0, 0, 1]);
+        assert!(local().contains(&loopback) && !external_addresses().contains(&loopback));
+    }
+
+    #[test]
+    fn only_stable_global_ipv6_addresses_are_used() {
+        let parse = |rest: &str| stable_ipv6(&format!("fd000000000000000000000000000002 04 40 {rest}"));
+        assert_eq!(parse("00 82     eth0"), "fd00::2".parse().ok());
+        for rest in ["20 80 eth0", "00 01 eth0", "00 22 eth0", "00 c0 eth0", "00 82 quorate0", ""] {
+            assert_eq!(parse(rest), None, "{rest}");
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ mod slices;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
 };
 
@@ -29,6 +29,7 @@ pub use self::{
 };
 use crate::{
     accessors::{Container, ContainerPort},
+    dual_stack::{DualStack, Family},
     kinds::{PODS, SERVICES},
     meta::selector::Selector,
     object::Object,
@@ -44,8 +45,10 @@ pub struct ServiceEndpoints {
     pub name: String,
     /// The Service's address.
     pub address: ServiceAddress,
+    /// The `ipFamilies`.
+    pub families: Vec<Family>,
     /// The `externalIPs`, on which every node serves the Service's ports.
-    pub external_ips: Vec<Ipv4Addr>,
+    pub external_ips: Vec<IpAddr>,
     /// The settings of a `LoadBalancer` Service.
     pub load_balancer: LoadBalancer,
     /// The Service's ports, each with its endpoints.
@@ -92,7 +95,8 @@ pub enum Preference {
 /// The address of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceAddress {
-    /// A cluster IP, served locally on every node.
+    /// A cluster IP, served locally on every node. An IPv6 Service has the corresponding address in
+    /// the IPv6 range.
     Cluster(Ipv4Addr),
     /// No cluster IP. Clients connect to the pod IPs.
     Headless,
@@ -144,6 +148,8 @@ pub struct Endpoint {
     pub pod: String,
     /// The pod's address.
     pub address: Ipv4Addr,
+    /// The pod's IPv6 address, if both the pod and the Service have that family.
+    pub ipv6: Option<Ipv6Addr>,
     /// The name of the node that runs it. Empty for an address outside the pod network, which every
     /// node dials directly.
     pub node: String,
@@ -166,7 +172,7 @@ pub struct HostPort {
     /// `TCP` or `UDP`.
     pub protocol: Protocol,
     /// The node address to listen on. `None` means all addresses.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
     /// The node's port.
     pub port: u16,
     /// The target pod and port.
@@ -177,7 +183,7 @@ pub struct HostPort {
 /// pods need no mapping.
 #[must_use]
 pub fn host_ports(snapshot: &Snapshot, node: &str) -> Vec<HostPort> {
-    let mut ports = Vec::new();
+    let (mut ports, dual_stack) = (Vec::new(), DualStack::read(snapshot));
     for pod in snapshot.pods_on_node(node).map(|stored| &stored.object) {
         if pod.is_terminating() || pod.as_pod().spec().host_network() {
             continue;
@@ -186,13 +192,13 @@ pub fn host_ports(snapshot: &Snapshot, node: &str) -> Vec<HostPort> {
             let (Some(on_node), Some(own)) = (number(port.host_port()), number(port.container_port())) else {
                 continue;
             };
-            let (Some(namespace), Some(endpoint)) = (pod.namespace(), endpoint("", pod)) else { continue };
+            let (Some(namespace), Some(endpoint)) = (pod.namespace(), endpoint("", pod, &dual_stack)) else { continue };
             let Some(protocol) = protocol(port.protocol()) else { continue };
             let address = port.host_ip().and_then(|text| text.parse().ok());
             ports.push(HostPort {
                 namespace: namespace.to_owned(),
                 protocol,
-                address: address.filter(|address: &Ipv4Addr| !address.is_unspecified()),
+                address: address.filter(|address: &IpAddr| !address.is_unspecified()),
                 port: on_node,
                 endpoint: PodPort { endpoint: Endpoint { ready: true, ..endpoint }, port: own },
             });
@@ -275,9 +281,11 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     let selector = Selector::from_labels(stored.object.strings(&["spec", "selector"]));
     // A Service's empty selector matches nothing.
     let pods = if selector.is_empty() { Vec::new() } else { snapshot.select(&PODS, namespace, &selector) };
-    let mut found = service_endpoints(namespace, &service, &pods);
+    let families = Family::of_service(&stored.object);
+    let dual_stack = if families.contains(&Family::Ipv6) { DualStack::read(snapshot) } else { DualStack::default() };
+    let mut found = service_endpoints(namespace, &service, families, &pods, &dual_stack);
     if selector.is_empty() {
-        slices::add_endpoints(&mut found, &stored.object, snapshot);
+        slices::add_endpoints(&mut found, &stored.object, snapshot, &dual_stack);
     }
     found.load_balancer = LoadBalancer::of(stored, snapshot);
     if !load_balancer_ports(&stored.object).is_empty() {
@@ -289,13 +297,22 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     Some(found)
 }
 
-fn service_endpoints(namespace: &str, service: &Service, pods: &[&Stored]) -> ServiceEndpoints {
+fn service_endpoints(
+    namespace: &str,
+    service: &Service,
+    families: Vec<Family>,
+    pods: &[&Stored],
+    dual_stack: &DualStack,
+) -> ServiceEndpoints {
     let name = service.metadata.name.clone().unwrap_or_default();
     let spec = service.spec.clone().unwrap_or_default();
     let address = match (spec.type_.as_deref(), spec.cluster_ip.as_deref()) {
         (Some("ExternalName"), _) => ServiceAddress::Name(spec.external_name.unwrap_or_default()),
         (_, Some("None")) => ServiceAddress::Headless,
-        (_, Some(text)) => text.parse().map_or(ServiceAddress::Pending, ServiceAddress::Cluster),
+        (_, Some(text)) => {
+            let address = text.parse().ok().and_then(|address| dual_stack.to_ipv4(address));
+            address.map_or(ServiceAddress::Pending, ServiceAddress::Cluster)
+        }
         (_, None) => ServiceAddress::Pending,
     };
     let routing = Routing {
@@ -312,12 +329,13 @@ fn service_endpoints(namespace: &str, service: &Service, pods: &[&Stored]) -> Se
         },
     };
     let selected: Vec<(&Object, Endpoint)> =
-        pods.iter().filter_map(|pod| Some((&pod.object, endpoint(&name, &pod.object)?))).collect();
+        pods.iter().filter_map(|pod| Some((&pod.object, endpoint(&name, &pod.object, dual_stack)?))).collect();
     let ports = spec.ports.unwrap_or_default().iter().filter_map(|port| port_endpoints(port, &selected)).collect();
     ServiceEndpoints {
         namespace: namespace.to_owned(),
         name,
         address,
+        families,
         external_ips: spec.external_ips.iter().flatten().filter_map(|text| text.parse().ok()).collect(),
         load_balancer: LoadBalancer::default(),
         ports,
@@ -327,7 +345,7 @@ fn service_endpoints(namespace: &str, service: &Service, pods: &[&Stored]) -> Se
     }
 }
 
-fn endpoint(service: &str, pod: &Object) -> Option<Endpoint> {
+fn endpoint(service: &str, pod: &Object, dual_stack: &DualStack) -> Option<Endpoint> {
     if pod.as_pod().is_finished() {
         return None;
     }
@@ -337,6 +355,7 @@ fn endpoint(service: &str, pod: &Object) -> Option<Endpoint> {
     Some(Endpoint {
         pod: pod.name().to_owned(),
         address: pod.as_pod().ip()?,
+        ipv6: dual_stack.pod_ipv6(pod),
         node: pod.as_pod().node_name()?.to_owned(),
         ready: pod.as_pod().is_ready() && !terminating,
         terminating,
@@ -527,7 +546,7 @@ mod tests {
         ];
         let ports = host_ports(&snapshot(&pods), "n1");
         let [port] = &ports[..] else { panic!("{ports:?}") };
-        assert_eq!((port.protocol, port.address, port.port), (Protocol::Udp, Some(Ipv4Addr::LOCALHOST), 5353));
+        assert_eq!((port.protocol, port.address, port.port), (Protocol::Udp, Some(Ipv4Addr::LOCALHOST.into()), 5353));
         let endpoint = &port.endpoint;
         assert_eq!((endpoint.endpoint.pod.as_str(), endpoint.port, endpoint.endpoint.ready), ("here", 53, true));
     }

@@ -5,6 +5,7 @@
 
 pub mod accessors;
 pub mod admission;
+pub mod dual_stack;
 pub mod endpoints;
 pub mod env_file;
 #[cfg(any(test, feature = "fuzz"))]

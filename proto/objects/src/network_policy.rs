@@ -6,12 +6,18 @@
 //!
 //! Invariant: a rule that cannot be interpreted allows nothing.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, ops::RangeInclusive, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    ops::RangeInclusive,
+    sync::Arc,
+};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpAdd as _, IpNet, IpSub as _};
 use serde_json::{Value, json};
 
 use crate::{
+    dual_stack::DualStack,
     endpoints::pod_ports,
     kinds::{NAMESPACES, NETWORKPOLICIES, PODS},
     meta::{NAMESPACE_NAME_LABEL, selector::Selector},
@@ -70,14 +76,14 @@ pub struct Peers {
     /// Identifies the rule across changes of its addresses.
     pub id: String,
     /// Sorted ranges that neither overlap nor touch.
-    pub ranges: Vec<RangeInclusive<Ipv4Addr>>,
+    pub ranges: Vec<RangeInclusive<IpAddr>>,
 }
 
 impl Peers {
-    fn new(id: String, mut ranges: Vec<RangeInclusive<Ipv4Addr>>) -> Arc<Self> {
+    fn new(id: String, mut ranges: Vec<RangeInclusive<IpAddr>>) -> Arc<Self> {
         ranges.sort_by_key(|range| *range.start());
         ranges.dedup_by(|next, kept| {
-            let touches = next.start().to_bits() <= kept.end().to_bits().saturating_add(1);
+            let touches = *next.start() <= successor(*kept.end());
             if touches {
                 *kept = *kept.start()..=*kept.end().max(next.end());
             }
@@ -86,7 +92,7 @@ impl Peers {
         Arc::new(Self { id, ranges })
     }
 
-    fn contains(&self, address: Ipv4Addr) -> bool {
+    fn contains(&self, address: IpAddr) -> bool {
         let index = self.ranges.partition_point(|range| *range.end() < address);
         self.ranges.get(index).is_some_and(|range| range.contains(&address))
     }
@@ -114,9 +120,9 @@ pub struct Isolation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Connection {
     /// The client.
-    pub source: Ipv4Addr,
+    pub source: IpAddr,
     /// The server.
-    pub destination: Ipv4Addr,
+    pub destination: IpAddr,
     /// The protocol.
     pub transport: Transport,
     /// The server's port.
@@ -125,16 +131,17 @@ pub struct Connection {
 
 /// The restrictions on a set of pods, by pod address. A pod without an entry is not isolated.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct PolicyTable(pub BTreeMap<(Ipv4Addr, Direction), Isolation>);
+pub struct PolicyTable(pub BTreeMap<(IpAddr, Direction), Isolation>);
 
 impl PolicyTable {
     /// Evaluates the policies that select `pods`. `dns` is the address of cluster DNS.
     #[must_use]
     pub fn build<'a>(snapshot: &Snapshot, pods: impl IntoIterator<Item = &'a Object>, dns: Ipv4Addr) -> Self {
-        let mut resolver = Resolver { snapshot, dns: dns_pod(dns), peers: BTreeMap::new(), named: BTreeMap::new() };
+        let dual_stack = DualStack::read(snapshot);
+        let mut resolver =
+            Resolver { snapshot, dual_stack, dns: dns_pod(dns), peers: BTreeMap::new(), named: BTreeMap::new() };
         let mut table = BTreeMap::<_, Isolation>::new();
-        for pod in pods {
-            let Some(address) = pod_address(pod) else { continue };
+        for (pod, address) in pods.into_iter().flat_map(|pod| pod_addresses(pod, dual_stack).map(move |ip| (pod, ip))) {
             for policy in selecting_policies(snapshot, pod) {
                 for direction in [Direction::Ingress, Direction::Egress] {
                     let [policy_type, field, _] = direction.names();
@@ -185,10 +192,27 @@ pub fn selecting_policies<'a>(snapshot: &'a Snapshot, pod: &'a Object) -> impl I
     })
 }
 
-/// Returns the address of a pod that is in the pod network and has not finished.
-fn pod_address(pod: &Object) -> Option<Ipv4Addr> {
+/// Returns the addresses of a pod that is in the pod network and has not finished.
+fn pod_addresses(pod: &Object, dual_stack: DualStack) -> impl Iterator<Item = IpAddr> + use<> {
     let pod = pod.as_pod();
-    pod.ip().filter(|_| !pod.is_finished() && !pod.spec().host_network())
+    let address = pod.ip().filter(|_| !pod.is_finished() && !pod.spec().host_network());
+    address.into_iter().flat_map(move |address| dual_stack.addresses(address))
+}
+
+/// Returns the next address, or the same one at the end of its family.
+fn successor(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(address) => address.saturating_add(1).into(),
+        IpAddr::V6(address) => address.saturating_add(1).into(),
+    }
+}
+
+/// Returns the previous address, or the same one at the start of its family.
+fn predecessor(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(address) => address.saturating_sub(1_u32).into(),
+        IpAddr::V6(address) => address.saturating_sub(1_u128).into(),
+    }
 }
 
 /// Returns the pod that stands for cluster DNS.
@@ -216,29 +240,29 @@ fn named_port(pod: &Object, name: &str, transport: Transport) -> Option<u16> {
     port_number(ports.find(|port| port.name() == Some(name))?.container_port())
 }
 
-/// Returns the addresses of an `ipBlock`. An IPv6 block has none.
-fn block_ranges(block: &Value) -> Vec<RangeInclusive<Ipv4Addr>> {
+/// Returns the addresses of an `ipBlock`.
+fn block_ranges(block: &Value) -> Vec<RangeInclusive<IpAddr>> {
     let bounds = |cidr: &Value| {
-        let network: Ipv4Net = cidr.as_str()?.parse().ok()?;
-        Some((network.network().to_bits(), network.broadcast().to_bits()))
+        let network: IpNet = cidr.as_str()?.parse().ok()?;
+        Some(network.network()..=network.broadcast())
     };
     let excepted: Option<Vec<_>> = items(&block["except"]).iter().map(bounds).collect();
     let (Some(whole), Some(excepted)) = (bounds(&block["cidr"]), excepted) else { return Vec::new() };
-    let remaining = excepted.into_iter().fold(vec![whole], |ranges, (from, to)| {
-        let split = |(first, last): (u32, u32)| {
+    excepted.into_iter().map(RangeInclusive::into_inner).fold(vec![whole], |ranges, (from, to)| {
+        let split = |(first, last): (IpAddr, IpAddr)| {
             [
-                from.checked_sub(1).map(|end| (first, last.min(end))),
-                to.checked_add(1).map(|start| (first.max(start), last)),
+                (first < from).then(|| first..=last.min(predecessor(from))),
+                (to < last).then(|| first.max(successor(to))..=last),
             ]
         };
-        ranges.into_iter().flat_map(split).flatten().filter(|(first, last)| first <= last).collect()
-    });
-    remaining.into_iter().map(|(first, last)| Ipv4Addr::from_bits(first)..=Ipv4Addr::from_bits(last)).collect()
+        ranges.into_iter().map(RangeInclusive::into_inner).flat_map(split).flatten().collect()
+    })
 }
 
 /// Resolves each policy rule once, however many pods the policy selects.
 struct Resolver<'a> {
     snapshot: &'a Snapshot,
+    dual_stack: DualStack,
     dns: Option<Object>,
     peers: BTreeMap<String, Arc<Peers>>,
     /// The egress rules for named ports.
@@ -276,13 +300,16 @@ impl Resolver<'_> {
             return Arc::clone(known);
         }
         let ranges = match peers {
-            [] => vec![Ipv4Addr::UNSPECIFIED..=Ipv4Addr::BROADCAST],
+            [] => vec![
+                Ipv4Addr::UNSPECIFIED.into()..=Ipv4Addr::BROADCAST.into(),
+                Ipv6Addr::UNSPECIFIED.into()..=Ipv6Addr::from_bits(u128::MAX).into(),
+            ],
             peers => peers.iter().filter_map(|peer| self.peer_ranges(peer, namespace)).flatten().collect(),
         };
         Arc::clone(self.peers.entry(id.to_owned()).or_insert(Peers::new(id.to_owned(), ranges)))
     }
 
-    fn peer_ranges(&self, peer: &Value, own_namespace: &str) -> Option<Vec<RangeInclusive<Ipv4Addr>>> {
+    fn peer_ranges(&self, peer: &Value, own_namespace: &str) -> Option<Vec<RangeInclusive<IpAddr>>> {
         if !peer["ipBlock"].is_null() {
             return Some(block_ranges(&peer["ipBlock"]));
         }
@@ -303,7 +330,8 @@ impl Resolver<'_> {
         let selector = Selector::from_value(&peer["podSelector"]).ok()?;
         let dns = self.dns.iter().filter(|dns| namespaces.contains(&DNS_NAMESPACE) && selector.selects(dns));
         let pods = namespaces.iter().flat_map(|namespace| self.snapshot.select(&PODS, namespace, &selector));
-        let addresses = pods.map(|stored| &stored.object).chain(dns).filter_map(pod_address);
+        let addresses =
+            pods.map(|stored| &stored.object).chain(dns).flat_map(|pod| pod_addresses(pod, self.dual_stack));
         Some(addresses.map(|address| address..=address).collect())
     }
 
@@ -313,10 +341,10 @@ impl Resolver<'_> {
         let resolve = || {
             let mut by_port = BTreeMap::<u16, Vec<_>>::new();
             for pod in self.snapshot.list(&PODS).map(|stored| &stored.object).chain(&self.dns) {
-                if let Some(address) = pod_address(pod).filter(|address| peers.contains(*address))
-                    && let Some(port) = named_port(pod, name, transport)
-                {
-                    by_port.entry(port).or_default().push(address..=address);
+                for address in pod_addresses(pod, self.dual_stack).filter(|address| peers.contains(*address)) {
+                    if let Some(port) = named_port(pod, name, transport) {
+                        by_port.entry(port).or_default().push(address..=address);
+                    }
                 }
             }
             let rule = |(port, ranges)| Rule {

@@ -4,11 +4,11 @@
 //! older node, that entry keeps its default.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     ops::RangeInclusive,
 };
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use thiserror::Error;
 
 use crate::{kinds::CONFIGMAPS, object::Object, snapshot::Snapshot};
@@ -31,9 +31,9 @@ const MAX_QUOTED: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkSettings {
     /// The floating addresses for `LoadBalancer` Services.
-    pub address_pool: Vec<RangeInclusive<Ipv4Addr>>,
+    pub address_pool: Vec<RangeInclusive<IpAddr>>,
     /// A floating address for the API and the Ingress controller.
-    pub cluster_address: Option<Ipv4Addr>,
+    pub cluster_address: Option<IpAddr>,
     /// Static DNS names, each with an address.
     pub dns_hosts: Vec<(String, IpAddr)>,
     /// Domains that are resolved by their own name servers.
@@ -159,26 +159,37 @@ fn port(text: &str) -> Result<u16, SettingError> {
     text.parse().ok().filter(|port| *port > 0).ok_or_else(|| invalid("a port from 1 to 65535", text))
 }
 
-fn is_routable(address: Ipv4Addr) -> bool {
-    !(address.is_unspecified() || address.is_loopback() || address.is_multicast() || address.is_broadcast())
+/// Returns whether an address can belong to a Service that other machines reach.
+#[must_use]
+pub const fn is_routable(address: IpAddr) -> bool {
+    let is_special = match address {
+        IpAddr::V4(address) => address.is_broadcast() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),
+    };
+    !(is_special || address.is_unspecified() || address.is_loopback() || address.is_multicast())
 }
 
-fn floating_address(text: &str) -> Result<Ipv4Addr, SettingError> {
-    text.parse().ok().filter(|address| is_routable(*address)).ok_or_else(|| invalid("a routable IPv4 address", text))
+fn floating_address(text: &str) -> Result<IpAddr, SettingError> {
+    text.parse().ok().filter(|address| is_routable(*address)).ok_or_else(|| invalid("a routable IP address", text))
 }
 
-fn address_range(text: &str) -> Result<RangeInclusive<Ipv4Addr>, SettingError> {
-    let bounds = match text.parse::<Ipv4Net>() {
-        // Only a range of 256 or more addresses is likely to contain the LAN's broadcast address.
-        Ok(range) if range.prefix_len() <= 24 => range.hosts().next().zip(range.hosts().next_back()),
+fn address_range(text: &str) -> Result<RangeInclusive<IpAddr>, SettingError> {
+    let bounds = match text.parse::<IpNet>() {
+        // Only a range of 256 or more addresses is likely to contain the LAN's broadcast address, or
+        // the anycast address of its routers.
+        Ok(range) if range.max_prefix_len() - range.prefix_len() >= 8 => {
+            range.hosts().find(|first| *first != range.network()).zip(range.hosts().next_back())
+        }
         Ok(range) => Some((range.network(), range.broadcast())),
         Err(_) => {
             let (first, last) = text.split_once('-').unwrap_or((text, text));
             first.parse().ok().zip(last.parse().ok())
         }
     };
-    let bounds = bounds.filter(|(first, last)| first <= last && is_routable(*first) && is_routable(*last));
-    let expected = "a list of IPv4 addresses, CIDRs and ranges such as `192.168.1.200-192.168.1.220`";
+    let bounds = bounds.filter(|(first, last): &(IpAddr, IpAddr)| {
+        first <= last && first.is_ipv4() == last.is_ipv4() && is_routable(*first) && is_routable(*last)
+    });
+    let expected = "a list of IP addresses, CIDRs and ranges such as `192.168.1.200-192.168.1.220`";
     bounds.map(|(first, last)| first..=last).ok_or_else(|| invalid(expected, text))
 }
 
@@ -227,12 +238,18 @@ mod tests {
 
     #[test]
     fn pool_accepts_addresses_ranges_and_cidrs() {
-        let text = "\u{feff}10.0.0.5, 10.0.0.7-10.0.0.9 # rack 1\r\n10.0.1.0/30\t10.0.2.0/24\r\n";
+        let text = "\u{feff}10.0.0.5, 10.0.0.7-10.0.0.9 # rack 1\r\n10.0.1.0/30\t10.0.2.0/24\r\nfd00::/64";
         let pool: Vec<_> =
             parse("address-pool", text).unwrap().address_pool.iter().map(|at| format!("{at:?}")).collect();
         assert_eq!(
             pool,
-            ["10.0.0.5..=10.0.0.5", "10.0.0.7..=10.0.0.9", "10.0.1.0..=10.0.1.3", "10.0.2.1..=10.0.2.254"]
+            [
+                "10.0.0.5..=10.0.0.5",
+                "10.0.0.7..=10.0.0.9",
+                "10.0.1.0..=10.0.1.3",
+                "10.0.2.1..=10.0.2.254",
+                "fd00::1..=fd00::ffff:ffff:ffff:ffff"
+            ]
         );
     }
 
@@ -249,6 +266,7 @@ mod tests {
         for (key, value) in [
             ("address-pool", "10.0.0.9-10.0.0.7"),
             ("address-pool", "127.0.0.1"),
+            ("address-pool", "10.0.0.1-fd00::1"),
             ("cluster-address", "example.com"),
             ("dns-hosts", "nas 10.0.0.5"),
             ("dns-stub-domains", "corp.example"),

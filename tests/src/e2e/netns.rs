@@ -126,10 +126,10 @@ impl Netns {
     /// # Panics
     /// If the port is in use.
     pub fn serve(&self, port: u16) {
-        let (tcp, udp) =
-            self.enter(|| (TcpListener::bind(("0.0.0.0", port)).unwrap(), UdpSocket::bind(("0.0.0.0", port)).unwrap()));
+        let all = wildcard(self.port(port));
+        let (tcp, udp) = self.enter(|| (TcpListener::bind(all).unwrap(), UdpSocket::bind(all).unwrap()));
         let name = self.name.clone();
-        let greeting = move |client: SocketAddr| format!("{name} {}\n", client.ip());
+        let greeting = move |client: SocketAddr| format!("{name} {}\n", client.ip().to_canonical());
         let udp_greeting = greeting.clone();
         thread::spawn(move || {
             while let Ok((mut stream, client)) = tcp.accept() {
@@ -174,10 +174,15 @@ impl Netns {
     /// # Errors
     /// If there is no route.
     pub fn udp_socket(&self, to: SocketAddr) -> io::Result<UdpSocket> {
-        let socket = self.enter(|| UdpSocket::bind("0.0.0.0:0"))?;
+        let socket = self.enter(|| UdpSocket::bind((wildcard(to).ip(), 0)))?;
         socket.connect(to)?;
         Ok(socket)
     }
+}
+
+/// Returns the wildcard of an address's family, with the same port.
+fn wildcard(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(if address.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() }, address.port())
 }
 
 /// Sends a datagram of `size` bytes, and returns the greeting.

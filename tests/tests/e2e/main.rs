@@ -15,6 +15,7 @@ mod containers;
 mod demo;
 mod deployments;
 mod dev_down;
+mod dual_stack;
 mod errors;
 mod extensions;
 mod host_loss;

@@ -64,7 +64,7 @@ pub(crate) fn assert_echoes(stream: &TcpStream, size: usize) {
 }
 
 /// Checks TCP and UDP between two pods, without translation.
-fn assert_routed(client: &Netns, server: &Netns) {
+pub(crate) fn assert_routed(client: &Netns, server: &Netns) {
     let greeting = wait_for("a connection between pods", WAIT_TIMEOUT, || client.tcp(server.port(PORT)));
     assert_eq!((&greeting.server, greeting.client), (&server.name, client.address));
     // The larger datagram is fragmented.

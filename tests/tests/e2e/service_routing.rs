@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::pod_network::{PORT, assert_echoes, restart_daemons, shell, start_pods};
 
 /// Time after which a probe that is repeated counts as unanswered.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(crate) fn cluster_address(cluster: &DevCluster, service: &str) -> SocketAddr {
     let spec = cluster.json(&format!("get service {service}")).unwrap()["spec"].take();
@@ -25,7 +25,7 @@ pub(crate) fn cluster_address(cluster: &DevCluster, service: &str) -> SocketAddr
 }
 
 /// Applies a Service for the pods of [`start_pods`] on a TCP and a UDP port, and returns its spec.
-fn apply_service(cluster: &DevCluster, name: &str, port: u16, mut spec: Value) -> Value {
+pub(crate) fn apply_service(cluster: &DevCluster, name: &str, port: u16, mut spec: Value) -> Value {
     let port = |protocol: &str| json!({"name": protocol.to_lowercase(), "protocol": protocol, "port": port, "targetPort": PORT});
     spec["ports"] = json!([port("TCP"), port("UDP")]);
     spec.as_object_mut().unwrap().entry("selector").or_insert(json!({"app": "web"}));
@@ -34,12 +34,12 @@ fn apply_service(cluster: &DevCluster, name: &str, port: u16, mut spec: Value) -
     cluster.json(&format!("get service {name}")).unwrap()["spec"].take()
 }
 
-fn port_of(number: &Value) -> u16 {
+pub(crate) fn port_of(number: &Value) -> u16 {
     number.as_u64().unwrap().try_into().unwrap()
 }
 
 /// Counts the servers of 90 connections, once the first succeeds.
-fn spread(client: &Netns, to: SocketAddr) -> BTreeMap<String, u32> {
+pub(crate) fn spread(client: &Netns, to: SocketAddr) -> BTreeMap<String, u32> {
     wait_for("the Service", WAIT_TIMEOUT, || client.tcp(to));
     let mut counts = BTreeMap::new();
     (0..90).for_each(|_| *counts.entry(client.tcp(to).unwrap().server).or_default() += 1);

@@ -22,7 +22,10 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 
-use crate::pod::{BoundPod, cgroup_limits::MachineCapacity};
+use crate::{
+    Ipv6Config,
+    pod::{BoundPod, cgroup_limits::MachineCapacity},
+};
 
 /// The facts about a pod that are known only after scheduling.
 #[derive(Debug, Clone, Copy)]
@@ -31,6 +34,7 @@ pub(crate) struct PodLocation<'a> {
     pub(crate) host: &'a str,
     /// The pod IP, or empty if none is assigned yet.
     pub(crate) address: &'a str,
+    pub(crate) ipv6: Ipv6Config,
     pub(crate) machine: MachineCapacity,
 }
 
@@ -162,6 +166,7 @@ pub(crate) fn field(bound: &BoundPod, location: PodLocation<'_>, path: &str) -> 
         let lines = map.iter().flatten().map(|(name, value)| format!("{name}={value:?}"));
         lines.collect::<Vec<_>>().join("\n")
     };
+    let addresses = |address| location.ipv6.addresses(address, location.host);
     Ok(match path {
         "metadata.name" => bound.reference.name.clone(),
         "metadata.namespace" => bound.reference.namespace.clone(),
@@ -170,8 +175,10 @@ pub(crate) fn field(bound: &BoundPod, location: PodLocation<'_>, path: &str) -> 
         "metadata.annotations" => lines(&metadata.annotations),
         "spec.nodeName" => location.node.to_owned(),
         "spec.serviceAccountName" => bound.spec.service_account_name.clone().unwrap_or_else(|| "default".to_owned()),
-        "status.hostIP" | "status.hostIPs" => location.host.to_owned(),
-        "status.podIP" | "status.podIPs" => location.address.to_owned(),
+        "status.hostIP" => addresses(location.host).into_iter().next().unwrap_or_default(),
+        "status.podIP" => addresses(location.address).into_iter().next().unwrap_or_default(),
+        "status.hostIPs" => addresses(location.host).join(","),
+        "status.podIPs" => addresses(location.address).join(","),
         _ => match (subscript("metadata.labels"), subscript("metadata.annotations")) {
             (Some(name), _) => value(&metadata.labels, name),
             (_, Some(name)) => value(&metadata.annotations, name),
@@ -277,13 +284,14 @@ fn service_variables(name: &str, service: &Service) -> Vec<(String, String)> {
     let Some(first) = ports.first().filter(|_| !address.is_empty() && address != "None") else { return Vec::new() };
     let variable = |name: &str| name.to_ascii_uppercase().replace('-', "_");
     let prefix = variable(name);
+    let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
     let mut variables = vec![
         (format!("{prefix}_SERVICE_HOST"), address.to_owned()),
         (format!("{prefix}_SERVICE_PORT"), first.port.to_string()),
     ];
     for (index, port) in ports.iter().enumerate() {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
-        let url = format!("{}://{address}:{}", protocol.to_ascii_lowercase(), port.port);
+        let url = format!("{}://{host}:{}", protocol.to_ascii_lowercase(), port.port);
         if let Some(name) = port.name.as_deref().filter(|name| !name.is_empty()) {
             variables.push((format!("{prefix}_SERVICE_PORT_{}", variable(name)), port.port.to_string()));
         }
@@ -322,7 +330,13 @@ pub(crate) mod tests {
     fn resolve_env(container: &Value, objects: &[Value]) -> Result<BTreeMap<String, String>, String> {
         let bound = bound("web-1", json!({ "containers": [container] }));
         let machine = MachineCapacity { cpus: 4, memory: 8 << 30, storage: 1 << 40 };
-        let location = PodLocation { node: "n1", host: "192.0.2.1", address: "10.214.0.2", machine };
+        let location = PodLocation {
+            node: "n1",
+            host: "192.0.2.1",
+            address: "10.214.0.2",
+            ipv6: crate::Ipv6Config::default(),
+            machine,
+        };
         variables(&bound, &bound.spec.containers[0], &snapshot(objects), location)
             .map(|list| list.into_iter().collect())
     }

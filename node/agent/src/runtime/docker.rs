@@ -31,6 +31,7 @@ use bollard::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use ipnet::Ipv4Net;
+use quorate_objects::dual_stack::DualStack;
 use quorate_proto::{error, ids::ClusterId, rpc::streaming::TerminalSize};
 use tokio::sync::watch;
 
@@ -82,6 +83,8 @@ pub struct Config {
     pub bridge: String,
     /// The node's pod CIDR. Its first address is the gateway.
     pub pod_range: Ipv4Net,
+    /// The ranges from which pods get an IPv6 address.
+    pub dual_stack: DualStack,
     /// The MTU of new pods.
     pub mtu: u16,
     /// CDI spec directories, used unless the engine has its own. See [`Config::CDI_DIRS`]. Later

@@ -63,6 +63,7 @@ fn compute_at(
         waiting.into_iter().map(|waiting| ("web".to_owned(), waiting)).collect(),
     );
     let inputs = StatusInputs {
+        ipv6: Ipv6Config::default(),
         bound,
         observed: &observed,
         readiness: &readiness,

@@ -449,7 +449,13 @@ fn plan_mount(
     }
     let host = context.config.host_address.to_string();
     let address = pod_ip(bound, sandbox, &host);
-    let location = PodLocation { node: &context.config.node, host: &host, address: &address, machine: context.machine };
+    let location = PodLocation {
+        node: &context.config.node,
+        host: &host,
+        address: &address,
+        ipv6: context.config.ipv6,
+        machine: context.machine,
+    };
     let volumes = runtime_spec::volumes(bound, context.snapshot, location);
     match volumes.and_then(|volumes| Ok((volumes, token::files(bound, context.snapshot, location.node)?))) {
         Ok((volumes, tokens)) => {
@@ -581,7 +587,13 @@ fn plan_start(
         attempt,
         devices: context.devices.allocated_to(&bound.reference.uid, name),
         volumes: memory.mounted.as_ref().map_or(&nothing, |mounted| &mounted.paths),
-        location: PodLocation { node: &context.config.node, host: &host, address: &address, machine: context.machine },
+        location: PodLocation {
+            node: &context.config.node,
+            host: &host,
+            address: &address,
+            ipv6: context.config.ipv6,
+            machine: context.machine,
+        },
     };
     match runtime_spec::container_spec(bound, container, context.snapshot, start_context) {
         Ok(spec) => {

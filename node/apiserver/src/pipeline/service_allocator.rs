@@ -2,15 +2,19 @@
 //!
 //! Each allocation is a record in the store, so nothing is allocated twice. The record
 //! `/quorate.dev/addresses/_/<name>` is written in the service's transaction, guarded by a compare.
-//! `<name>` is the address or `nodeport-<port>`, and `spec.owner` identifies the service. A record
+//! `<name>` is the IPv4 address or `nodeport-<port>`, and `spec.owner` identifies the service. A record
 //! whose owner no longer exists counts as free, so deleting a service without releasing its records
 //! leaks nothing.
 //!
 //! Invariant: every address of a stored service has a record that refers to that service by UID.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use quorate_objects::{
+    dual_stack::{DualStack, EXTRA_BITS, Family},
     endpoints::has_node_ports,
     identity::api_service_address,
     kinds::{ADDRESSES, Kind, SERVICES},
@@ -111,13 +115,15 @@ pub(crate) fn allocate(
     if kind != &SERVICES {
         return Ok(txn);
     }
-    let allocator = ServiceAllocator { subject, snapshot, context, uid: next.uid().to_owned() };
+    let dual_stack = DualStack::read(snapshot);
+    let allocator = ServiceAllocator { subject, snapshot, context, dual_stack, uid: next.uid().to_owned() };
     if service_type(next) != "ExternalName" {
         // The API server's own Service keeps its reserved address.
         let reserved = api_service_address(context.settings.service_range.0).ip().to_string();
         let has_reserved = |service: &Object| service.text(&["spec", "clusterIP"]) == Some(&reserved);
         if !(stored.is_some_and(has_reserved) && has_reserved(next)) {
-            allocator.allocate_cluster_ip(next)?;
+            let families = allocator.select_families(stored, next)?;
+            allocator.allocate_cluster_ips(next, &families)?;
         }
         if has_node_ports(next) {
             allocator.allocate_node_ports(next)?;
@@ -127,7 +133,8 @@ pub(crate) fn allocate(
             next.set(&HEALTH_CHECK_PORT, port);
         }
     }
-    let (before, after) = (stored.map(record_names).unwrap_or_default(), record_names(next));
+    let names = |service: &Object| record_names(service, &dual_stack);
+    let (before, after) = (stored.map(names).unwrap_or_default(), names(next));
     for name in after.difference(&before) {
         txn = allocator.record(name, next, txn)?;
     }
@@ -139,7 +146,7 @@ pub(crate) fn release(object: &Object, snapshot: &Snapshot, txn: Txn) -> Txn {
     if (object.api_version(), object.kind()) != ("v1", &*SERVICES.kind) {
         return txn;
     }
-    delete_records(record_names(object).iter(), object.uid(), snapshot, txn)
+    delete_records(record_names(object, &DualStack::read(snapshot)).iter(), object.uid(), snapshot, txn)
 }
 
 /// Allocates addresses for one service.
@@ -147,34 +154,88 @@ struct ServiceAllocator<'a> {
     subject: &'a ErrorSubject,
     snapshot: &'a Snapshot,
     context: &'a RequestContext<'a>,
+    dual_stack: DualStack,
     uid: String,
 }
 
 impl ServiceAllocator<'_> {
-    fn allocate_cluster_ip(&self, service: &mut Object) -> Result<(), StatusError> {
-        let given = service.text(&["spec", "clusterIP"]).unwrap_or_default().to_owned();
-        let address = match given.as_str() {
-            "" => self.free_address()?.to_string(),
-            "None" => given,
-            text => {
-                let address = text.parse::<Ipv4Addr>().ok().filter(|address| self.offset(*address).is_some());
-                let Some(address) = address else {
-                    let (first, prefix) = self.context.settings.service_range;
-                    let sentence = format!(
-                        "must be `None` or an unreserved address in the service range {first}/{prefix}, not `{}`",
-                        truncate(text)
-                    );
-                    let problem = FieldError::new("spec.clusterIP", sentence);
-                    let hint =
-                        "if the address is from another cluster, omit it and `clusterIPs` to have a free one allocated";
-                    return Err(self.subject.invalid(&[problem.hint(hint)]));
-                };
-                address.to_string()
-            }
+    /// Returns the Service's address families, with the primary one first.
+    fn select_families(&self, stored: Option<&Object>, service: &Object) -> Result<Vec<Family>, StatusError> {
+        let invalid = |problem| Err(self.subject.invalid(&[problem]));
+        let (listed, policy) = (Family::of_service(service), service.text(&["spec", "ipFamilyPolicy"]));
+        let address = service.text(&["spec", "clusterIP"]).and_then(|text| text.parse().ok());
+        let primary = address.map_or(listed[0], Family::of);
+        // A lone `IPv4` may be the default, which yields to the address.
+        if primary != listed[0] && listed != [Family::Ipv4] {
+            return invalid(FieldError::new(
+                "spec.ipFamilies[0]",
+                format!("must be `{}`, as `clusterIP` is", primary.name()),
+            ));
+        }
+        let is_single = policy.is_none_or(|policy| policy == "SingleStack");
+        let lists_two = |service: &Object| {
+            ["ipFamilies", "clusterIPs"].iter().any(|field| service.items(&["spec", field]).len() > 1)
         };
-        service.set(&["spec", "clusterIPs"], json!([address]));
-        service.set(&["spec", "clusterIP"], address);
+        if is_single && lists_two(service) && !stored.is_some_and(lists_two) {
+            let message = "must be `RequireDualStack` or `PreferDualStack` for a service with two address families";
+            return invalid(FieldError::new("spec.ipFamilyPolicy", message));
+        }
+        if !self.dual_stack.is_enabled() {
+            let field = match policy {
+                Some("RequireDualStack") => "spec.ipFamilyPolicy",
+                _ if listed.contains(&Family::Ipv6) => "spec.ipFamilies",
+                _ => return Ok(vec![Family::Ipv4]),
+            };
+            let problem = FieldError::new(field, "requires IPv6, but the cluster was founded without IPv6 ranges");
+            return invalid(problem.hint("set `ipFamilyPolicy: PreferDualStack`, and omit `ipFamilies`"));
+        }
+        let secondary = Family::ALL.into_iter().filter(|family| *family != primary && !is_single);
+        Ok([primary].into_iter().chain(secondary).collect())
+    }
+
+    fn allocate_cluster_ips(&self, service: &mut Object, families: &[Family]) -> Result<(), StatusError> {
+        let address = match service.text(&["spec", "clusterIP"]).unwrap_or_default() {
+            "" => Some(self.free_address()?),
+            "None" => None,
+            text => Some(self.requested_address(text)?),
+        };
+        let addresses: Vec<String> = match address {
+            Some(address) => {
+                let addresses = families.iter().filter_map(|family| self.dual_stack.in_family(*family, address));
+                addresses.map(|address| address.to_string()).collect()
+            }
+            None => vec!["None".to_owned()],
+        };
+        if let Some(given) = service.items(&["spec", "clusterIPs"]).get(1).and_then(Value::as_str)
+            && (address.is_none() || given.parse().ok().and_then(|given| self.dual_stack.to_ipv4(given)) != address)
+        {
+            let problem =
+                FieldError::new("spec.clusterIPs[1]", "must have the same offset in its range as `clusterIP`");
+            return Err(self.subject.invalid(&[problem.hint("omit it to have it derived from `clusterIP`")]));
+        }
+        service.set(&["spec", "ipFamilies"], families.iter().map(|family| family.name()).collect::<Vec<_>>());
+        service.set(&["spec", "clusterIP"], json!(addresses.first()));
+        service.set(&["spec", "clusterIPs"], addresses);
         Ok(())
+    }
+
+    /// Returns the IPv4 address to allocate for a `clusterIP` of either family.
+    fn requested_address(&self, text: &str) -> Result<Ipv4Addr, StatusError> {
+        let given = text.parse::<IpAddr>().ok();
+        let address = given.and_then(|given| self.dual_stack.to_ipv4(given));
+        address.filter(|address| self.offset(*address).is_some()).ok_or_else(|| {
+            let (first, prefix) = self.context.settings.service_range;
+            let range = match self.dual_stack.to_ipv6(first).filter(|_| given.is_some_and(|given| given.is_ipv6())) {
+                Some(first) => format!("{first}/{}", prefix + EXTRA_BITS),
+                None => format!("{first}/{prefix}"),
+            };
+            let sentence = format!(
+                "must be `None` or an unreserved address in the service range {range}, not `{}`",
+                truncate(text)
+            );
+            let hint = "if the address is from another cluster, omit it and `clusterIPs` to have a free one allocated";
+            self.subject.invalid(&[FieldError::new("spec.clusterIP", sentence).hint(hint)])
+        })
     }
 
     fn allocate_node_ports(&self, service: &mut Object) -> Result<(), ApiError> {
@@ -301,9 +362,9 @@ fn owner<'a>(record: &Stored, snapshot: &'a Snapshot) -> Option<&'a Object> {
 }
 
 /// Returns the names of a service's address records.
-fn record_names(service: &Object) -> BTreeSet<String> {
-    let address = service.text(&["spec", "clusterIP"]).filter(|text| !matches!(*text, "" | "None"));
-    address.map(str::to_owned).into_iter().chain(node_ports(service).map(node_port_record)).collect()
+fn record_names(service: &Object, dual_stack: &DualStack) -> BTreeSet<String> {
+    let address = service.text(&["spec", "clusterIP"]).and_then(|text| dual_stack.to_ipv4(text.parse().ok()?));
+    address.map(|address| address.to_string()).into_iter().chain(node_ports(service).map(node_port_record)).collect()
 }
 
 /// Returns the node ports that a service has, including that of its health check.

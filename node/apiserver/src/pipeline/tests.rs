@@ -306,6 +306,46 @@ fn ingress_gets_the_default_class_and_checked_annotations() {
 }
 
 #[test]
+fn service_families_follow_the_cluster_and_the_policy() {
+    let mut world = TestCluster::new();
+    let apply = |world: &mut TestCluster, name: &str, fields: Value| {
+        let mut manifest = service(name);
+        manifest["spec"].as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        let stored = world.apply(&manifest).map_err(|error| error.because)?.object;
+        Ok::<_, String>(json!([stored.items(&["spec", "ipFamilies"]), stored.items(&["spec", "clusterIPs"])]))
+    };
+    let prefer = json!({"ipFamilyPolicy": "PreferDualStack", "clusterIP": "10.213.0.20"});
+    assert_eq!(apply(&mut world, "a", prefer.clone()), Ok(json!([["IPv4"], ["10.213.0.20"]])));
+    for fields in [json!({"ipFamilyPolicy": "RequireDualStack"}), json!({"ipFamilies": ["IPv6"]})] {
+        assert!(apply(&mut world, "b", fields).unwrap_err().contains("founded without IPv6 ranges"));
+    }
+
+    let ipv6 = json!({"services": "fd00:1::/112", "pods": "fd00:2::/112"});
+    let spec = json!({"serviceRange": "10.213.0.0/16", "podRange": "10.214.0.0/16", "ipv6": ipv6});
+    let kind = &quorate_objects::kinds::CLUSTERS;
+    world.put(
+        json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": "cluster"}, "spec": spec}),
+    );
+    assert_eq!(apply(&mut world, "a", prefer), Ok(json!([["IPv4", "IPv6"], ["10.213.0.20", "fd00:1::14"]])));
+    assert_eq!(
+        apply(&mut world, "a", json!({"ipFamilyPolicy": "SingleStack"})),
+        Ok(json!([["IPv4"], ["10.213.0.20"]]))
+    );
+    assert_eq!(apply(&mut world, "b", json!({"clusterIP": "fd00:1::15"})), Ok(json!([["IPv6"], ["fd00:1::15"]])));
+    let mismatch = json!({"ipFamilyPolicy": "RequireDualStack", "clusterIP": "10.213.0.30", "clusterIPs": ["10.213.0.30", "fd00:1::30"]});
+    for (fields, problem) in [
+        (json!({"clusterIP": "10.213.0.21"}), "already allocated to service default/b"),
+        (json!({"clusterIP": "fd00:2::15"}), "in the service range fd00:1::/112"),
+        (json!({"ipFamilies": ["IPv6", "IPv4"]}), "must be `RequireDualStack` or `PreferDualStack`"),
+        (json!({"ipFamilies": ["IPv6"], "clusterIP": "10.213.0.30"}), "must be `IPv4`"),
+        (mismatch, "must have the same offset"),
+    ] {
+        let error = apply(&mut world, "c", fields).unwrap_err();
+        assert!(error.contains(problem), "{error}");
+    }
+}
+
+#[test]
 fn exhausted_service_range_is_reported() {
     let mut world = TestCluster::new();
     world.settings_mut().service_range = (std::net::Ipv4Addr::new(10, 0, 0, 0), 29);

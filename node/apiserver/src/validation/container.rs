@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::IpAddr,
 };
 
 use quorate_objects::{
@@ -50,8 +50,8 @@ pub(super) fn container(
         number(&format!("{path}.containerPort"), port.container_port, 1..=65_535, errors);
         number(&format!("{path}.hostPort"), port.host_port.unwrap_or_default(), 0..=65_535, errors);
         let address = port.host_ip.as_deref().filter(|address| !address.is_empty());
-        if let Some(address) = address.filter(|address| address.parse::<Ipv4Addr>().is_err()) {
-            let message = format!("is `{}`, which is not an IPv4 address", truncate(address));
+        if let Some(address) = address.filter(|address| address.parse::<IpAddr>().is_err()) {
+            let message = format!("is `{}`, which is not an IP address", truncate(address));
             errors.push(FieldError::new(&format!("{path}.hostIP"), message));
         }
         if let Some(name) = port.name.as_deref() {

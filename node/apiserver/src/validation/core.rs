@@ -1,6 +1,6 @@
 //! Validation for the core group, except pods.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 use quorate_objects::{
@@ -8,6 +8,7 @@ use quorate_objects::{
         ByteString,
         api::core::v1::{ConfigMap, Node, Secret, Service, ServiceSpec},
     },
+    network_settings::is_routable,
     object::Object,
 };
 use serde_json::Value;
@@ -38,10 +39,8 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
     }
     let external_ips = spec.external_ips.as_deref().unwrap_or_default();
     for (index, text) in external_ips.iter().enumerate() {
-        let is_special =
-            |ip: Ipv4Addr| ip.is_loopback() || ip.is_unspecified() || ip.is_link_local() || ip.is_multicast();
-        if text.parse().ok().is_none_or(is_special) {
-            let message = format!("must be a routable IPv4 address, not `{}`", truncate(text));
+        if !text.parse().is_ok_and(is_routable) {
+            let message = format!("must be a routable IP address, not `{}`", truncate(text));
             errors.push(FieldError::new(&format!("spec.externalIPs[{index}]"), message));
         }
     }
@@ -74,9 +73,19 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::new("spec.clusterIP", message));
     }
     if let Some([first, rest @ ..]) = spec.cluster_ips.as_deref()
-        && (!rest.is_empty() || Some(first) != spec.cluster_ip.as_ref())
+        && (rest.len() > 1 || Some(first) != spec.cluster_ip.as_ref())
     {
-        errors.push(FieldError::new("spec.clusterIPs", "must contain only `clusterIP`"));
+        errors.push(FieldError::new("spec.clusterIPs", "must contain `clusterIP`, and at most one further address"));
+    }
+    let policies = ["SingleStack", "PreferDualStack", "RequireDualStack"];
+    rules::one_of("spec.ipFamilyPolicy", spec.ip_family_policy.as_deref(), &policies, errors);
+    let families = spec.ip_families.as_deref().unwrap_or_default();
+    for (index, family) in families.iter().enumerate() {
+        let path = format!("spec.ipFamilies[{index}]");
+        rules::one_of(&path, Some(family), &["IPv4", "IPv6"], errors);
+        if families[..index].contains(family) {
+            errors.push(FieldError::new(&path, "is listed twice"));
+        }
     }
     if let Some(selector) = &spec.selector {
         labels("spec.selector", selector.iter().map(|(key, value)| (key.as_str(), value.as_str())), errors);

@@ -7,9 +7,10 @@
 //!
 //! Invariant: the controller never changes an EndpointSlice that has another manager.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use quorate_objects::{
+    dual_stack::{DualStack, Family},
     endpoints::{SERVICE_NAME, named_port, slices_of},
     kinds::{ENDPOINTS, ENDPOINTSLICES, Kind, PODS},
     meta::selector::Selector,
@@ -77,10 +78,20 @@ pub(crate) fn reconcile(
         let source = source.filter(|endpoints| endpoints.label(SKIP_MIRROR) != Some("true"));
         source.map_or_else(BTreeMap::new, |source| slices(service, source, MIRRORING_CONTROLLER, &mirrored(source)))
     } else {
-        let groups = selected(service, &objects.select(&PODS, service.namespace().unwrap_or_default(), &selector));
-        steps.extend(publisher.write(&ENDPOINTS, service.name(), &endpoints(service, &groups)));
-        let placeholder = [Group { ports: Vec::new(), address_type: "IPv4", backends: Vec::new() }];
-        slices(service, service, SLICE_CONTROLLER, if groups.is_empty() { &placeholder } else { &groups })
+        let pods = objects.select(&PODS, service.namespace().unwrap_or_default(), &selector);
+        let mut all = Vec::new();
+        for family in Family::of_service(service) {
+            let mut groups = selected(objects, service, family, &pods);
+            // An Endpoints object has only the primary family.
+            if all.is_empty() {
+                steps.extend(publisher.write(&ENDPOINTS, service.name(), &endpoints(service, &groups)));
+            }
+            if groups.is_empty() {
+                groups.push(Group { ports: Vec::new(), address_type: family.name(), backends: Vec::new() });
+            }
+            all.append(&mut groups);
+        }
+        slices(service, service, SLICE_CONTROLLER, &all)
     };
     steps.extend(slices.iter().filter_map(|(name, slice)| publisher.write(&ENDPOINTSLICES, name, slice)));
     let obsolete = slices_of(objects, service)
@@ -131,13 +142,18 @@ impl Publisher<'_> {
 }
 
 /// Groups the pods of a Service by their ports. A named port can have another number in each pod.
-fn selected(service: &Object, pods: &[&Stored]) -> Vec<Group> {
+fn selected(objects: &Snapshot, service: &Object, family: Family, pods: &[&Stored]) -> Vec<Group> {
+    let dual_stack = (family == Family::Ipv6).then(|| DualStack::read(objects));
     let publishes_unready = service.at(&["spec", "publishNotReadyAddresses"]) == Some(&Value::Bool(true));
     let service_ports = service.items(&["spec", "ports"]);
     let mut by_numbers = BTreeMap::<Vec<Option<u64>>, Vec<Backend>>::new();
     for object in pods.iter().map(|pod| &pod.object) {
         let pod = object.as_pod();
-        let (Some(ip), Some(node), false) = (pod.ip(), pod.node_name(), pod.is_finished()) else { continue };
+        let ip = match &dual_stack {
+            Some(dual_stack) => dual_stack.pod_ipv6(object).map(IpAddr::V6),
+            None => pod.ip().map(IpAddr::V4),
+        };
+        let (Some(ip), Some(node), false) = (ip, pod.node_name(), pod.is_finished()) else { continue };
         let target_port = |port: &Value| match &port["targetPort"] {
             Value::String(name) => named_port(object, name).map(u64::from),
             number => number.as_u64().or_else(|| port["port"].as_u64()),
@@ -159,7 +175,7 @@ fn selected(service: &Object, pods: &[&Stored]) -> Vec<Group> {
             port.insert("port".to_owned(), number?.into());
             Some(Value::Object(port))
         });
-        Group { ports: ports.collect(), address_type: "IPv4", backends }
+        Group { ports: ports.collect(), address_type: family.name(), backends }
     };
     by_numbers.into_iter().map(group).filter(|group| service_ports.is_empty() || !group.ports.is_empty()).collect()
 }

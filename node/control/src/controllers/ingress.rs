@@ -2,6 +2,7 @@
 //! Every node serves the traffic itself.
 
 use quorate_objects::{
+    dual_stack::Family,
     endpoints::{Protocol, load_balancer_port_owners},
     identity, ingress,
     kinds::INGRESSCLASSES,
@@ -40,7 +41,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>, stor
     }
     let addresses = match settings.cluster_address {
         Some(address) => vec![json!({"ip": address})],
-        None => load_balancer::node_addresses(objects, |_| true),
+        None => load_balancer::node_addresses(objects, &[Family::Ipv4], |_| true),
     };
     load_balancer::publish(stored, addresses, decision);
 }

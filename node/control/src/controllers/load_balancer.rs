@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
+    dual_stack::Family,
     endpoints::{
         Protocol, floating_addresses, is_builtin_load_balancer, is_excluded_from_load_balancers,
         load_balancer_port_owners, load_balancer_ports,
@@ -63,7 +64,9 @@ fn ingress(objects: &Snapshot, service: &Stored, decision: &mut Decision) -> Vec
         return Vec::new();
     }
     match floating_addresses(objects).get(&service.key) {
-        Some(Ok(address)) => return vec![json!({"ip": address, "ipMode": "VIP"})],
+        Some(Ok(addresses)) => {
+            return addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
+        }
         Some(Err(error)) => {
             decision.explain(&service.key, error.to_string());
             return Vec::new();
@@ -126,7 +129,7 @@ fn pod_host_ports(objects: &Snapshot) -> Vec<((Protocol, u16), &Object)> {
     ports.collect()
 }
 
-/// Returns one address for each node that accepts traffic for a Service and has its ports free.
+/// Returns the addresses of the nodes that accept traffic for a Service and have its ports free.
 fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> bool) -> Vec<Value> {
     let is_local = service.text(&["spec", "externalTrafficPolicy"]) == Some("Local");
     let endpoint_nodes: Option<BTreeSet<&str>> = is_local.then(|| {
@@ -140,15 +143,25 @@ fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> 
             .collect()
     });
     let has_pod = |node: &Object| endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(node.name()));
-    node_addresses(objects, |node| is_free(node) && has_pod(node))
+    node_addresses(objects, &Family::of_service(service), |node| is_free(node) && has_pod(node))
 }
 
-/// Returns one address for each ready node that accepts external traffic and passes a filter.
-pub(super) fn node_addresses(objects: &Snapshot, filter: impl Fn(&Object) -> bool) -> Vec<Value> {
+/// Returns the addresses of the ready nodes that accept external traffic and pass a filter: one for
+/// each of `families`. A node that has none of those contributes its IPv6 address.
+pub(super) fn node_addresses(objects: &Snapshot, families: &[Family], filter: impl Fn(&Object) -> bool) -> Vec<Value> {
     let nodes = objects.list(&NODES).map(|node| &node.object).filter(|node| !is_excluded_from_load_balancers(node));
     let open = nodes.filter(|node| node.as_node().is_ready() && filter(node));
-    let ipv4 = open.filter_map(|node| node.as_node().status().internal_ips().find(|address| !address.contains(':')));
-    ipv4.map(|address| json!({"ip": address})).collect()
+    let mut addresses = Vec::new();
+    for node in open {
+        let first = |family: &Family| {
+            let mut own = node.as_node().status().internal_ips().filter_map(|text| text.parse().ok());
+            own.find(|address| Family::of(*address) == *family)
+        };
+        let own: Vec<_> = families.iter().filter_map(first).collect();
+        let fallback = first(&Family::Ipv6).filter(|_| own.is_empty());
+        addresses.extend(own.into_iter().chain(fallback).map(|address| json!({"ip": address})));
+    }
+    addresses
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::Ordering;
 
-use bytes::{Buf as _, Bytes};
+use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use quorate_proto::ids::NodeId;
 use tokio::runtime::Handle;
@@ -20,18 +20,23 @@ const WHOLE: u8 = 0;
 const FIRST_HALF: u8 = 1;
 const SECOND_HALF: u8 = 2;
 
+/// The bytes that the headers of two halves add to a packet.
+const MAX_OVERHEAD: usize = 6;
+
 /// Maximum number of packets that the sink receives at once.
 const BATCH: usize = 64;
 
 impl Mesh {
     /// Queues packets for a member. They are dropped while there is no connection to it, or if the
     /// queue is full.
-    pub fn send_packets(&self, to: NodeId, packets: &mut dyn Iterator<Item = &[u8]>) {
+    pub fn send_packets(&self, to: NodeId, packets: &[&[u8]]) {
         let link = self.0.table().slots.get(&(to, Alpn::Packet)).and_then(Slot::link);
         let Some(link) = link else { return self.0.maintain_packet_link(to) };
         let limit = link.connection.max_datagram_size().unwrap_or_default();
         let next_id = || link.split_packets.fetch_add(1, Ordering::Relaxed);
-        for datagram in packets.flat_map(|packet| encode(packet, limit, next_id)).flatten() {
+        // The datagrams share one allocation.
+        let mut buffer = BytesMut::with_capacity(packets.iter().map(|packet| packet.len() + MAX_OVERHEAD).sum());
+        for datagram in packets.iter().flat_map(|packet| encode(packet, limit, next_id, &mut buffer)).flatten() {
             if let Err(error) = link.connection.send_datagram(datagram) {
                 return tracing::debug!(%to, %error, "failed to send a packet");
             }
@@ -59,12 +64,17 @@ pub(super) async fn receive(connection: &quinn::Connection, from: NodeId, sink: 
 }
 
 /// Encodes a packet as one datagram of at most `limit` bytes, or else as two.
-fn encode(packet: &[u8], limit: usize, next_id: impl Fn() -> u16) -> [Option<Bytes>; 2] {
+fn encode(packet: &[u8], limit: usize, next_id: impl Fn() -> u16, buffer: &mut BytesMut) -> [Option<Bytes>; 2] {
+    let mut datagram = |header: &[u8], payload: &[u8]| {
+        buffer.extend_from_slice(header);
+        buffer.extend_from_slice(payload);
+        Some(buffer.split().freeze())
+    };
     if packet.len() < limit {
-        return [Some([&[WHOLE], packet].concat().into()), None];
+        return [datagram(&[WHOLE], packet), None];
     }
-    let ((first, second), id) = (packet.split_at(packet.len() / 2), next_id().to_be_bytes());
-    [(FIRST_HALF, first), (SECOND_HALF, second)].map(|(kind, half)| Some([&[kind][..], &id, half].concat().into()))
+    let ((first, second), [high, low]) = (packet.split_at(packet.len() / 2), next_id().to_be_bytes());
+    [datagram(&[FIRST_HALF, high, low], first), datagram(&[SECOND_HALF, high, low], second)]
 }
 
 /// Holds the latest first half, with its ID.
@@ -97,7 +107,8 @@ mod tests {
     #[test]
     fn any_loss_of_datagrams_delivers_only_whole_packets() {
         let packets = [vec![1; 1410], vec![2; 1161], vec![3; 1162], vec![4; 1500]];
-        let encoded = packets.iter().zip(0..).flat_map(|(packet, id)| encode(packet, 1162, move || id));
+        let encoded =
+            packets.iter().zip(0..).flat_map(|(packet, id)| encode(packet, 1162, move || id, &mut BytesMut::new()));
         let datagrams: Vec<Bytes> = encoded.flatten().collect();
         assert!(datagrams.len() == 7 && datagrams.iter().all(|datagram| datagram.len() <= 1162));
         for lost in 0..1_u32 << datagrams.len() {

@@ -3,28 +3,30 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
     sync::Arc,
     time::Duration,
 };
 
-use quorate_objects::endpoints::{PodPort, Protocol};
+use quorate_objects::{
+    dual_stack::Family,
+    endpoints::{Endpoint, PodPort, Protocol},
+};
 use quorate_proto::{error::chain, ids::NodeId};
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Desired, host_listeners::HostListeners};
+use super::{
+    Desired,
+    host_listeners::HostListeners,
+    routes::{self, RouteInputs},
+};
 use crate::{
     error::NetworkError,
     floating::{Announcer, Candidates},
-    kernel::{
-        conntrack,
-        interfaces::Interface,
-        netlink::{self, Netlink, NextHop},
-        nft, tun,
-    },
+    kernel::{conntrack, firewalld, netlink::Netlink, nft},
     proxy::{
-        ListenAddr, ServicePort, ServiceTable, balancer,
+        ListenAddr, ServicePort, ServiceTable,
         kernel::{
             IptablesRules,
             redirect::{self, PodNetwork},
@@ -39,15 +41,15 @@ use crate::{
 const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The addresses to which each UDP port may deliver.
-type UdpTargets = BTreeMap<SocketAddrV4, BTreeSet<SocketAddrV4>>;
+type UdpTargets = BTreeMap<SocketAddr, BTreeSet<SocketAddr>>;
 
 /// The daemon's own listeners, to which the kernel translates well-known addresses.
 #[derive(Debug, Clone)]
 pub struct DaemonListeners {
     /// The Service addresses of DNS and the API server, each with its listener.
-    pub builtin: BTreeMap<ListenAddr, SocketAddrV4>,
+    pub builtin: BTreeMap<ListenAddr, SocketAddr>,
     /// The daemon's listen address, unless it is a wildcard, which covers a floating address anyway.
-    pub api: Option<SocketAddrV4>,
+    pub api: Option<SocketAddr>,
 }
 
 /// The settings and the tunnel of a node that uses the kernel data plane.
@@ -68,9 +70,8 @@ pub struct KernelBackend {
 /// The state of the kernel. A part that is `None` is unknown, and the next plan rewrites it.
 #[derive(Default)]
 struct Installed {
-    ruleset: Option<Ruleset>,
-    /// The nodes, and the host's addresses, from which the routes were derived.
-    routes: Option<(Vec<NodeInfo>, Vec<Ipv4Addr>)>,
+    ruleset: Option<Vec<Ruleset>>,
+    routes: Option<RouteInputs>,
     /// The pods whose bridge ports are configured.
     pods: Option<BTreeSet<Ipv4Addr>>,
     iptables: Option<IptablesRules>,
@@ -81,7 +82,7 @@ struct Installed {
 
 /// The kernel's part of a plan.
 pub(super) struct KernelPlan {
-    ruleset: Ruleset,
+    ruleset: Vec<Ruleset>,
     script: String,
     udp_targets: UdpTargets,
 }
@@ -105,13 +106,7 @@ impl KernelBackend {
 
     /// Starts forwarding packets and announcing floating addresses, on a runtime that nothing else
     /// depends on. `address` is the node's own.
-    pub fn spawn(
-        &self,
-        address: Option<Ipv4Addr>,
-        runtime: &Handle,
-        tasks: &TaskTracker,
-        shutdown: &CancellationToken,
-    ) {
+    pub fn spawn(&self, address: Option<IpAddr>, runtime: &Handle, tasks: &TaskTracker, shutdown: &CancellationToken) {
         let tunnel = Arc::clone(&self.tunnel);
         let announcer = Announcer { node: self.node, node_address: address, tunnel: Arc::clone(&tunnel) };
         let forward = async move {
@@ -127,38 +122,56 @@ impl KernelBackend {
     pub(super) fn plan(&mut self, desired: &Desired, table: &mut ServiceTable) -> KernelPlan {
         let others = desired.nodes.iter().filter(|node| node.id != self.node);
         let relaying: BTreeSet<&str> = others.filter(|node| node.mode == Mode::Relay).map(|node| &*node.name).collect();
-        // A pod in the host network is reached at its node's address, whatever the node's mode.
-        let is_routable = |end: &PodPort| {
-            !relaying.contains(&*end.endpoint.node) || !self.network.range.contains(&end.endpoint.address)
+        let target = |listen: &ListenAddr, PodPort { endpoint, port }: &PodPort| {
+            // A pod in the host network is reached at its node's address, whatever the node's mode.
+            let is_routable = !relaying.contains(&*endpoint.node) || !self.network.range.contains(&endpoint.address);
+            let address = match listen.address.ip() {
+                IpAddr::V4(_) => Some(endpoint.address.into()),
+                // The kernel does not route from `::1`.
+                IpAddr::V6(own) => endpoint.ipv6.filter(|_| !own.is_loopback()).map(IpAddr::V6),
+            };
+            address.filter(|_| is_routable).map(|address| SocketAddr::new(address, *port))
         };
-        let is_kernel_port =
-            |port: &ServicePort| port.endpoints.iter().all(|end| !end.endpoint.ready || is_routable(end));
-        let mut ports: BTreeMap<_, _> = table.ports.extract_if(.., |_, port| is_kernel_port(port)).collect();
-        let on_host = ports.keys().filter(|listen| desired.addresses.contains(listen.address.ip())).copied().collect();
+        let is_kernel_port = |listen: &ListenAddr, port: &mut Arc<ServicePort>| {
+            port.endpoints.iter().all(|end| !end.endpoint.ready || target(listen, end).is_some())
+        };
+        // Another node serves its own address. Translating it here could divert the daemons' traffic.
+        let node_addresses: BTreeSet<_> = desired.nodes.iter().flat_map(|node| &node.addresses).collect();
+        table.virtual_ports.retain(|listen, _| !node_addresses.contains(&listen.address.ip()));
+        let mut ports: BTreeMap<_, _> =
+            table.virtual_ports.extract_if(.., |listen, _| listen.family() == Family::Ipv4).collect();
+        table.ports.append(&mut table.virtual_ports);
+        ports.extend(table.ports.extract_if(.., is_kernel_port));
+        let on_host = ports.keys().filter(|listen| desired.addresses.contains(&listen.address.ip())).copied().collect();
         for taken in self.host_listeners.taken(on_host, |listen| self.installed.relayed.contains(listen)) {
             ports.remove(&taken);
         }
-        // Another node serves its own address. Translating it here could divert the daemons' traffic.
-        let node_addresses: BTreeSet<_> = desired.nodes.iter().filter_map(|node| node.address).collect();
-        ports.extend(table.virtual_ports.extract_if(.., |listen, _| !node_addresses.contains(listen.address.ip())));
         self.installed.relayed = table.ports.keys().copied().collect();
 
         let (mut frontends, mut udp_targets) = (BTreeMap::new(), UdpTargets::new());
         for (listen, port) in &ports {
-            let usable = || port.endpoints.iter().filter(|end| is_routable(end));
-            let endpoints: BTreeSet<_> = usable().filter(|end| end.endpoint.ready).map(balancer::address).collect();
+            let targets = |is_wanted: fn(&Endpoint) -> bool| -> BTreeSet<_> {
+                port.endpoints
+                    .iter()
+                    .filter(|end| is_wanted(&end.endpoint))
+                    .filter_map(|end| target(listen, end))
+                    .collect()
+            };
             if listen.protocol == Protocol::Udp {
-                let draining = usable().filter(|end| end.endpoint.terminating).map(balancer::address);
-                udp_targets.insert(listen.address, draining.chain(endpoints.iter().copied()).collect());
+                udp_targets.insert(listen.address, targets(|endpoint| endpoint.ready || endpoint.terminating));
             }
-            let (affinity, source_ranges) = (port.affinity, port.source_ranges.clone());
-            frontends.insert(*listen, Frontend { endpoints: endpoints.into_iter().collect(), affinity, source_ranges });
+            let endpoints = targets(|endpoint| endpoint.ready).into_iter().collect();
+            frontends.insert(
+                *listen,
+                Frontend { endpoints, affinity: port.affinity, source_ranges: port.source_ranges.clone() },
+            );
         }
-        let floating_api =
-            desired.cluster_address.zip(self.listeners.api).into_iter().flat_map(|(floating, listener)| {
-                let address = SocketAddrV4::new(floating, listener.port());
-                [Protocol::Tcp, Protocol::Udp].map(|protocol| (ListenAddr { protocol, address }, listener))
-            });
+        let api = desired.cluster_address.zip(self.listeners.api);
+        let api = api.filter(|(floating, listener)| floating.is_ipv4() == listener.is_ipv4());
+        let floating_api = api.into_iter().flat_map(|(floating, listener)| {
+            let address = SocketAddr::new(floating, listener.port());
+            [Protocol::Tcp, Protocol::Udp].map(|protocol| (ListenAddr { protocol, address }, listener))
+        });
         for (listen, listener) in self.listeners.builtin.clone().into_iter().chain(floating_api) {
             frontends.insert(listen, Frontend { endpoints: vec![listener], ..Frontend::default() });
             udp_targets.extend((listen.protocol == Protocol::Udp).then(|| (listen.address, [listener].into())));
@@ -173,7 +186,7 @@ impl KernelBackend {
             builtin: &self.listeners.builtin.keys().copied().collect::<Vec<_>>(),
             policies: &desired.policies,
         });
-        KernelPlan { script: ruleset.script(self.installed.ruleset.as_ref()), ruleset, udp_targets }
+        KernelPlan { script: ruleset::script(&ruleset, self.installed.ruleset.as_deref()), ruleset, udp_targets }
     }
 
     /// Applies a plan. A step that fails does not hold up the others.
@@ -198,20 +211,22 @@ impl KernelBackend {
         }
         self.next_repair = Instant::now() + REPAIR_INTERVAL;
         let installed = &mut self.installed;
-        if installed.ruleset.is_some() && !nft::is_installed().await {
-            tracing::info!("the nftables rules were removed, reinstalling them");
-            installed.ruleset = None;
+        for family in Vec::from_iter(installed.ruleset.iter().flatten().map(|table| table.family)) {
+            if !nft::is_installed(family).await {
+                tracing::info!(family = family.name(), "the nftables rules were removed, reinstalling them");
+                installed.ruleset = None;
+            }
         }
         (installed.routes, installed.pods, installed.iptables_is_due) = (None, None, true);
         true
     }
 
-    async fn sync_ruleset(&mut self, ruleset: Ruleset, script: &str) -> Result<(), NetworkError> {
+    async fn sync_ruleset(&mut self, ruleset: Vec<Ruleset>, script: &str) -> Result<(), NetworkError> {
         let was_incremental = self.installed.ruleset.take().is_some();
         match if script.is_empty() { Ok(()) } else { nft::apply(script).await } {
             Err(error) if was_incremental => {
                 tracing::info!(error = %chain(&error), "failed to update the nftables rules, reinstalling them");
-                nft::apply(&ruleset.script(None)).await?;
+                nft::apply(&ruleset::script(&ruleset, None)).await?;
             }
             applied => applied?,
         }
@@ -220,32 +235,21 @@ impl KernelBackend {
     }
 
     async fn sync_routes(&mut self, desired: &Desired) -> io::Result<()> {
-        let inputs = Some((desired.nodes.clone(), desired.addresses.clone()));
-        if self.installed.routes == inputs {
-            return Ok(());
+        let inputs = RouteInputs { nodes: desired.nodes.clone(), addresses: desired.addresses.clone() };
+        if self.installed.routes.as_ref() != Some(&inputs) {
+            routes::sync(self.node, &self.network, self.mtu, &inputs).await?;
+            self.installed.routes = Some(inputs);
         }
-        let (netlink, source) = (Netlink::connect()?, gateway(self.network.node_range));
-        let interface = netlink.configure_tun(tun::NAME, source, self.mtu).await?;
-        let mut routes = BTreeMap::from([(self.network.range.trunc(), NextHop { interface, gateway: None })]);
-        let direct = desired.nodes.iter().filter(|node| node.mode == Mode::Direct);
-        let (own, peers): (Vec<_>, Vec<_>) = direct.partition(|node| node.id == self.node);
-        let lans = if own.is_empty() { Vec::new() } else { Interface::list()? };
-        for peer in peers {
-            if let Some(lan) =
-                lans.iter().find(|lan| peer.address.is_some_and(|address| lan.network.contains(&address)))
-            {
-                netlink::allow_loopback_sources(&lan.name)?;
-                routes.insert(peer.pod_range, NextHop { interface: lan.index(), gateway: peer.address });
-            }
-        }
-        netlink.sync_routes(routes, source).await?;
-        self.installed.routes = inputs;
         Ok(())
     }
 
     async fn sync_bridge(&mut self, desired: &Desired) -> io::Result<()> {
         if self.installed.pods.as_ref() != Some(&desired.local_pods) {
-            Netlink::connect()?.configure_bridge(&self.network.bridge).await?;
+            let PodNetwork { bridge, node_range, dual_stack, .. } = &self.network;
+            let ipv6 = dual_stack.to_ipv6(gateway(*node_range)).zip(dual_stack.to_ipv6_network(*node_range));
+            Netlink::connect()?
+                .configure_bridge(bridge, ipv6.map(|(address, range)| (address, range.prefix_len())))
+                .await?;
             self.installed.pods = Some(desired.local_pods.clone());
         }
         Ok(())
@@ -264,7 +268,7 @@ impl KernelBackend {
         Ok(())
     }
 
-    /// Lets pod traffic pass Docker's and the host's iptables rules, and removes those of the relay.
+    /// Lets pod traffic pass Docker's rules and the host's firewall, and removes the rules of the relay.
     async fn sync_iptables(&mut self) -> Result<(), NetworkError> {
         if self.installed.iptables.is_some() && !self.installed.iptables_is_due {
             return Ok(());
@@ -280,6 +284,7 @@ impl KernelBackend {
             Err(error) if error.is_program_missing() => self.installed.iptables = Some(IptablesRules::default()),
             synced => synced?,
         }
+        firewalld::trust(self.network.pod_ranges()).await?;
         self.installed.iptables_is_due = false;
         Ok(())
     }
@@ -288,13 +293,11 @@ impl KernelBackend {
 /// Returns the floating addresses, each with the nodes that may hold it.
 fn floating_candidates(desired: &Desired) -> Candidates {
     let eligible = || desired.nodes.iter().filter(|node| node.announces && node.mode != Mode::Relay);
-    let of_services = desired.services.iter().filter_map(|service| {
-        let address = service.load_balancer.floating_address?;
-        let has_pod = |node: &&NodeInfo| service.pods.iter().any(|pod| pod.ready && pod.node == node.name);
-        Some((
-            address,
-            eligible().filter(|node| !service.routing.external_local || has_pod(node)).map(|node| node.id).collect(),
-        ))
+    let of_services = desired.services.iter().flat_map(|service| {
+        let has_pod = move |node: &&NodeInfo| service.pods.iter().any(|pod| pod.ready && pod.node == node.name);
+        let nodes = move || eligible().filter(move |node| !service.routing.external_local || has_pod(node));
+        let addresses = service.load_balancer.floating_addresses.iter();
+        addresses.map(move |address| (*address, nodes().map(|node| node.id).collect()))
     });
     of_services
         .chain(desired.cluster_address.map(|address| (address, eligible().map(|node| node.id).collect())))

@@ -45,10 +45,11 @@ impl HostListeners {
 /// server from binding at the same time.
 fn probe(port: ListenAddr, was_taken: bool) -> bool {
     let is_tcp = port.protocol == Protocol::Tcp;
-    let bound = Socket::new(Domain::IPV4, if is_tcp { Type::STREAM } else { Type::DGRAM }, None).and_then(|socket| {
-        socket.set_reuse_address(is_tcp)?;
-        socket.bind(&port.address.into())
-    });
+    let bound = Socket::new(Domain::for_address(port.address), if is_tcp { Type::STREAM } else { Type::DGRAM }, None)
+        .and_then(|socket| {
+            socket.set_reuse_address(is_tcp)?;
+            socket.bind(&port.address.into())
+        });
     let is_taken = bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
     if is_taken && !was_taken {
         tracing::warn!(%port, "a host process listens on a service port, so the service receives no traffic on it");

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
     path::Path,
 };
 
@@ -11,9 +11,10 @@ use quorate_objects::{endpoints::Protocol, network_policy::PolicyTable};
 use crate::{
     error::NetworkError,
     kernel::{
+        firewalld,
         interfaces::Interface,
         netlink::Netlink,
-        nft,
+        nft, sysctl,
         tun::{self, TunDevice},
     },
     proxy::{
@@ -31,6 +32,8 @@ const ETHERNET_MTU: u16 = 1500;
 const MIN_MTU: u16 = 1280;
 /// The headers of IP, UDP and QUIC, and the precision of QUIC's path MTU discovery, in bytes.
 const TUNNEL_OVERHEAD: u16 = 90;
+/// The bytes by which an IPv6 header is longer.
+const IPV6_OVERHEAD: u16 = 20;
 
 /// Checks that this machine supports the kernel data plane, and opens its TUN device.
 ///
@@ -39,7 +42,10 @@ const TUNNEL_OVERHEAD: u16 = 90;
 pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
     let address = SocketAddrV4::new(network.redirect_address, 1);
     let frontend = |protocol, affinity| {
-        (ListenAddr { protocol, address }, Frontend { endpoints: vec![address], affinity, source_ranges: None })
+        (
+            ListenAddr { protocol, address: address.into() },
+            Frontend { endpoints: vec![address.into()], affinity, source_ranges: None },
+        )
     };
     let affinity = Some(Affinity { seconds: 1, is_hashed: true });
     let sample = ruleset::build(&Inputs {
@@ -52,7 +58,10 @@ pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
         builtin: &[],
         policies: &PolicyTable::default(),
     });
-    nft::check(&sample.script(None)).await?;
+    if network.dual_stack.is_enabled() && !sysctl::has_ipv6() {
+        return Err(NetworkError::Ipv6Disabled);
+    }
+    nft::check(&ruleset::script(&sample, None)).await?;
     if !Path::new(BRIDGE_SYSCTLS).exists()
         && let Err(error) = command::run(("modprobe", &["br_netfilter"]), "").await
     {
@@ -64,7 +73,7 @@ pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
 
 /// Returns the MTU for pods: that of the interface with the node's `address`, less the tunnel's
 /// overhead.
-pub async fn pod_mtu(mode: Mode, address: Option<Ipv4Addr>) -> u16 {
+pub async fn pod_mtu(mode: Mode, address: Option<IpAddr>) -> u16 {
     let query = async {
         let interfaces = Interface::list()?;
         match interfaces.iter().find(|interface| Some(interface.network.addr()) == address) {
@@ -74,7 +83,8 @@ pub async fn pod_mtu(mode: Mode, address: Option<Ipv4Addr>) -> u16 {
     };
     let host = query.await.inspect_err(|error| tracing::warn!(%error, "failed to read the host's MTU; assuming 1500"));
     let host = host.ok().flatten().and_then(|mtu| u16::try_from(mtu).ok()).unwrap_or(ETHERNET_MTU).min(ETHERNET_MTU);
-    host.saturating_sub(if mode == Mode::Tunnel { TUNNEL_OVERHEAD } else { 0 }).max(MIN_MTU)
+    let overhead = TUNNEL_OVERHEAD + if address.is_some_and(|address| address.is_ipv6()) { IPV6_OVERHEAD } else { 0 };
+    host.saturating_sub(if mode == Mode::Tunnel { overhead } else { 0 }).max(MIN_MTU)
 }
 
 /// Removes the ruleset, the routes and the TUN device. Idempotent.
@@ -84,9 +94,11 @@ pub async fn pod_mtu(mode: Mode, address: Option<Ipv4Addr>) -> u16 {
 pub async fn release() -> Result<(), NetworkError> {
     let remove = async {
         let netlink = Netlink::connect()?;
-        netlink.sync_routes(BTreeMap::new(), Ipv4Addr::UNSPECIFIED).await?;
-        netlink.remove_link(tun::NAME).await
+        let removed = netlink.sync_routes(BTreeMap::new(), Ipv4Addr::UNSPECIFIED).await?;
+        netlink.remove_link(tun::NAME).await.map(|()| removed)
     };
-    remove.await.map_err(NetworkError::kernel("remove the routes and the TUN device of the pod network"))?;
-    nft::remove_table().await
+    let ranges =
+        remove.await.map_err(NetworkError::kernel("remove the routes and the TUN device of the pod network"))?;
+    nft::remove_tables().await?;
+    firewalld::distrust(ranges.into_iter()).await
 }

@@ -1,8 +1,9 @@
 //! Tests of the ruleset against the real kernel, in a network namespace of their own.
 
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 
 use quorate_objects::{
+    dual_stack::{DualStack, Family, Ipv6Ranges},
     endpoints::Protocol,
     network_policy::{Direction, Isolation, Peers, Rule, Transport},
 };
@@ -20,15 +21,20 @@ use crate::{
 };
 
 /// Generates a ruleset from so few addresses that successive ones overlap.
-fn generate(random: &SeededRandom) -> Ruleset {
+fn generate(random: &SeededRandom, family: Family) -> Vec<Ruleset> {
+    let range = |text: &str| text.parse().unwrap();
+    let ipv6 = Ipv6Ranges { services: "fd00:1::/112".parse().unwrap(), pods: "fd00:2::/112".parse().unwrap() };
+    let dual_stack = DualStack::new(range("10.213.0.0/16"), range("10.214.0.0/16"), Some(ipv6));
+    let ip = |address| dual_stack.in_family(family, address).unwrap();
     let below = |limit: u8| u8::try_from(random.number() % u64::from(limit)).unwrap();
-    let pod = || Ipv4Addr::new(10, 214, 1, 2 + below(6));
+    let ipv4_pod = || Ipv4Addr::new(10, 214, 1, 2 + below(6));
+    let pod = || ip(ipv4_pod());
     let frontend = |_| {
         let protocol = if below(2) == 0 { Protocol::Tcp } else { Protocol::Udp };
-        let endpoints: BTreeSet<_> = (0..below(4)).map(|_| SocketAddrV4::new(pod(), 8080)).collect();
+        let endpoints: BTreeSet<_> = (0..below(4)).map(|_| SocketAddr::new(pod(), 8080)).collect();
         let affinity = (below(3) == 0).then(|| Affinity { seconds: 1 + u32::from(below(2)), is_hashed: below(2) == 0 });
         let source_ranges = (below(3) == 0).then(|| (0..below(3)).map(|_| pod().into()).collect());
-        let address = SocketAddrV4::new(Ipv4Addr::new(10, 213, 1, below(3)), 80);
+        let address = SocketAddr::new(ip(Ipv4Addr::new(10, 213, 1, below(3))), 80);
         (
             ListenAddr { protocol, address },
             Frontend { endpoints: endpoints.into_iter().collect(), affinity, source_ranges },
@@ -42,18 +48,18 @@ fn generate(random: &SeededRandom) -> Ruleset {
     };
     let isolation =
         |direction| ((pod(), direction), Isolation { policies: Vec::new(), rules: (0..below(3)).map(rule).collect() });
-    let range = |text: &str| text.parse().unwrap();
     let network = PodNetwork {
         range: range("10.214.0.0/16"),
         node_range: range("10.214.1.0/24"),
         services: range("10.213.0.0/16"),
         bridge: "quorate0".to_owned(),
+        dual_stack,
         redirect_address: Ipv4Addr::new(10, 213, 0, 10),
     };
     ruleset::build(&Inputs {
         network: &network,
         nodes: &[],
-        local_pods: &[pod(), pod()].into(),
+        local_pods: &[ipv4_pod(), ipv4_pod()].into(),
         frontends: &(0..5).map(frontend).collect(),
         relayed: &BTreeSet::new(),
         redirect: SocketAddrV4::new(network.redirect_address, 1),
@@ -63,13 +69,14 @@ fn generate(random: &SeededRandom) -> Ruleset {
 }
 
 /// Lists the table's objects, with the elements of each in order.
-fn installed() -> BTreeSet<String> {
+fn installed(family: Family) -> BTreeSet<String> {
     let normalize = |object: &str| {
         let (head, elements) = object.split_once("elements = {").unwrap_or((object, ""));
         let elements: BTreeSet<_> = elements.split([',', '}']).map(str::trim).collect();
         format!("{} {elements:?}", head.trim().trim_end_matches(['}', '\n', '\t']))
     };
-    run("nft", "list table ip quorate").trim_start_matches("table ip quorate {").split("\n\n").map(normalize).collect()
+    let listed = run("nft", &format!("list table {} quorate", ruleset::keyword(family)));
+    listed.split_once('{').unwrap().1.split("\n\n").map(normalize).collect()
 }
 
 #[test]
@@ -81,19 +88,19 @@ fn root_incremental_scripts_equal_a_full_replacement() {
 #[ignore = "modifies nftables: the test above runs it in its own network namespace"]
 async fn in_a_namespace_of_its_own() {
     assert_eq!(run("ip", "-4 route"), "", "not in an isolated network namespace");
-    assert!(!nft::is_installed().await);
-    let (random, mut previous) = (SeededRandom::new(1), None);
-    for _ in 0..40 {
-        let next = generate(&random);
-        assert_eq!(next.script(Some(&next)), "");
-        let script = next.script(previous.as_ref());
+    assert!(!nft::is_installed(Family::Ipv4).await);
+    let (random, mut previous) = (SeededRandom::new(1), None::<Vec<Ruleset>>);
+    for family in [Family::Ipv4, Family::Ipv6].into_iter().flat_map(|family| [family; 25]) {
+        let next = generate(&random, family);
+        assert_eq!(ruleset::script(&next, Some(&next)), "");
+        let script = ruleset::script(&next, previous.as_deref());
         nft::apply(&script).await.unwrap_or_else(|error| panic!("{error}\n{script}"));
-        let incremental = installed();
-        nft::apply(&next.script(None)).await.unwrap();
-        assert_eq!(incremental, installed(), "{script}");
+        let incremental = installed(family);
+        nft::apply(&ruleset::script(&next, None)).await.unwrap();
+        assert_eq!(incremental, installed(family), "{script}");
         previous = Some(next);
     }
-    assert!(nft::is_installed().await);
+    assert!(nft::is_installed(Family::Ipv4).await);
     run("nft", "flush table ip quorate");
-    assert!(!nft::is_installed().await);
+    assert!(!nft::is_installed(Family::Ipv4).await);
 }

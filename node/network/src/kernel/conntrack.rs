@@ -5,7 +5,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    net::{Ipv4Addr, SocketAddr},
 };
 
 use netlink_packet_netfilter::{
@@ -19,11 +19,11 @@ use rtnetlink::{
 
 /// Removes the UDP flows for which `is_stale` holds. It receives the address that the client sent
 /// to, and the address that the kernel delivers to. Blocks.
-pub(crate) fn remove_udp_flows(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+pub(crate) fn remove_udp_flows(is_stale: impl Fn(SocketAddr, SocketAddr) -> bool) -> io::Result<()> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     let mut stale = Vec::new();
-    request(&socket, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
+    request(&socket, NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
         let (mut original, mut reply) = (None, None);
         for attribute in attributes {
             match attribute {
@@ -37,8 +37,10 @@ pub(crate) fn remove_udp_flows(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> 
         }));
     })?;
     for tuple in stale {
+        let is_ipv6 = udp_addresses(&tuple).is_some_and(|[source, _]| source.is_ipv6());
+        let family = if is_ipv6 { NetfilterProtoFamily::IPv6 } else { NetfilterProtoFamily::IPv4 };
         let delete = ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(tuple)]);
-        match request(&socket, delete, NLM_F_ACK, drop) {
+        match request(&socket, family, delete, NLM_F_ACK, drop) {
             // The flow has expired in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             deleted => deleted?,
@@ -50,11 +52,12 @@ pub(crate) fn remove_udp_flows(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> 
 /// Sends a request, and passes each flow in the response to `on_flow`.
 fn request(
     socket: &Socket,
+    family: NetfilterProtoFamily,
     message: ConntrackMessage,
     flags: u16,
     mut on_flow: impl FnMut(Vec<ConntrackAttribute>),
 ) -> io::Result<()> {
-    let header = NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0);
+    let header = NetfilterHeader::new(family, 0, 0);
     let mut message = NetlinkMessage::from(NetfilterMessage::new(header, message));
     message.header.flags = NLM_F_REQUEST | flags;
     message.finalize();
@@ -82,13 +85,13 @@ fn request(
 }
 
 /// Returns the source and the destination of a UDP tuple.
-fn udp_addresses(tuple: &[Tuple]) -> Option<[SocketAddrV4; 2]> {
-    let ([mut source, mut destination], mut is_udp) = ([SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0); 2], false);
+fn udp_addresses(tuple: &[Tuple]) -> Option<[SocketAddr; 2]> {
+    let ([mut source, mut destination], mut is_udp) = ([SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)); 2], false);
     for part in tuple {
         match part {
             Tuple::Ip(fields) => fields.iter().for_each(|field| match field {
-                IPTuple::SourceAddress(IpAddr::V4(address)) => source.set_ip(*address),
-                IPTuple::DestinationAddress(IpAddr::V4(address)) => destination.set_ip(*address),
+                IPTuple::SourceAddress(address) => source.set_ip(*address),
+                IPTuple::DestinationAddress(address) => destination.set_ip(*address),
                 _ => {}
             }),
             Tuple::Proto(fields) => fields.iter().for_each(|field| match field {

@@ -1,8 +1,12 @@
 //! Configuration and limits of the service proxy.
 
-use std::{net::SocketAddrV4, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddrV4},
+    time::Duration,
+};
 
 use ipnet::Ipv4Net;
+use quorate_objects::dual_stack::DualStack;
 
 /// Configuration of the service proxy.
 #[derive(Debug, Clone)]
@@ -11,11 +15,20 @@ pub struct Config {
     pub node: String,
     /// The service CIDR. The proxy ignores services with addresses outside it.
     pub service_range: Ipv4Net,
+    /// The IPv6 ranges of pods and Services.
+    pub dual_stack: DualStack,
     /// Service addresses and ports that other components of this node listen on: DNS and the API
     /// server.
     pub reserved: Vec<SocketAddrV4>,
     /// Resource limits.
     pub limits: Limits,
+}
+
+impl Config {
+    /// Returns whether an address is in the service range of its family.
+    pub(crate) fn is_service_address(&self, address: IpAddr) -> bool {
+        self.dual_stack.to_ipv4(address).is_some_and(|address| self.service_range.contains(&address))
+    }
 }
 
 /// Limits on the resources that clients and other nodes can consume.
@@ -63,7 +76,7 @@ impl Default for Limits {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{IpAddr, Ipv4Addr};
+    use std::net::Ipv4Addr;
 
     use quorate_proto::limits::fair_share::FairShareLimiter;
 

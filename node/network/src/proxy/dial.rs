@@ -49,7 +49,7 @@ pub enum DialError {
         /// The client.
         client: SocketAddr,
         /// The pod or the service port.
-        target: SocketAddrV4,
+        target: SocketAddr,
     },
     /// The pod could not be dialled.
     #[error("failed to connect to the pod at {endpoint}")]
@@ -185,8 +185,8 @@ impl Dialler {
     }
 
     fn check_policies(&self, client: SocketAddr, protocol: Protocol, target: SocketAddrV4) -> Result<(), DialError> {
-        let is_allowed = self.pods.borrow().allows(client.ip(), protocol, target, self.config.service_range);
-        if is_allowed { Ok(()) } else { Err(DialError::Forbidden { client, target }) }
+        let is_allowed = self.pods.borrow().allows(client.ip(), protocol, target, &self.config);
+        if is_allowed { Ok(()) } else { Err(DialError::Forbidden { client, target: target.into() }) }
     }
 
     async fn dial(&self, protocol: Protocol, target: &PodPort, flow: Flow) -> Result<Backend, DialError> {

@@ -148,7 +148,7 @@ fn start(
     shutdown: &CancellationToken,
 ) -> io::Result<Listener> {
     // The node may listen on the same port on its own addresses.
-    let share_port = dialler.config.service_range.contains(listen.address.ip());
+    let share_port = dialler.config.is_service_address(listen.address.ip());
     let port = Arc::new(BoundPort::bind(listen, share_port)?);
     let stop = shutdown.child_token();
     let (dialler, guard) = (Arc::clone(dialler), stop.clone().drop_guard());

@@ -14,6 +14,8 @@ use quorate_objects::{
     network_policy::{Connection, PolicyTable, Transport},
 };
 
+use crate::proxy::config::Config;
+
 /// The pod CIDRs of all nodes and the addresses of local pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct PodAddresses {
@@ -40,13 +42,15 @@ impl PodAddresses {
 
     /// Returns whether the policies of local pods allow a relayed connection. The kernel cannot check
     /// it, because it sees the proxy as the client. A node's own processes are always allowed: their
-    /// address is a loopback address, a gateway, or in the range of `services`.
-    pub(crate) fn allows(&self, source: IpAddr, protocol: Protocol, to: SocketAddrV4, services: Ipv4Net) -> bool {
-        let IpAddr::V4(source) = source else { return false };
-        let is_gateway = self.cidr_of(source).is_some_and(|(_, cidr)| cidr.hosts().next() == Some(source));
+    /// address is a loopback address, a gateway, or in the service range.
+    pub(crate) fn allows(&self, source: IpAddr, protocol: Protocol, to: SocketAddrV4, config: &Config) -> bool {
+        let is_gateway = |source| self.cidr_of(source).is_some_and(|(_, cidr)| cidr.hosts().next() == Some(source));
+        let is_node = source.is_loopback()
+            || config.is_service_address(source)
+            || config.dual_stack.to_ipv4(source).is_some_and(is_gateway);
         let transport = if protocol == Protocol::Tcp { Transport::Tcp } else { Transport::Udp };
-        let connection = Connection { source, destination: *to.ip(), transport, port: to.port() };
-        source.is_loopback() || is_gateway || services.contains(&source) || self.policies.blocker(connection).is_none()
+        let connection = Connection { source, destination: (*to.ip()).into(), transport, port: to.port() };
+        is_node || self.policies.blocker(connection).is_none()
     }
 
     fn cidr_of(&self, address: Ipv4Addr) -> Option<&(String, Ipv4Net)> {

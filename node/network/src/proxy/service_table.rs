@@ -6,13 +6,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    net::{IpAddr, SocketAddr, SocketAddrV4},
     sync::Arc,
 };
 
-use ipnet::Ipv4Net;
-use quorate_objects::endpoints::{
-    DEFAULT_AFFINITY_SECONDS, HostPort, PodPort, PortEndpoints, Preference, Protocol, ServiceAddress, ServiceEndpoints,
+use ipnet::IpNet;
+use quorate_objects::{
+    dual_stack::Family,
+    endpoints::{
+        DEFAULT_AFFINITY_SECONDS, HostPort, PodPort, PortEndpoints, Preference, Protocol, ServiceAddress,
+        ServiceEndpoints,
+    },
 };
 use tokio_util::task::TaskTracker;
 
@@ -24,7 +28,13 @@ pub struct ListenAddr {
     /// TCP or UDP.
     pub protocol: Protocol,
     /// The service's address, or the node's own.
-    pub address: SocketAddrV4,
+    pub address: SocketAddr,
+}
+
+impl ListenAddr {
+    pub(crate) const fn family(&self) -> Family {
+        Family::of(self.address.ip())
+    }
 }
 
 /// A service port or a pod's host port, with its endpoints.
@@ -37,7 +47,7 @@ pub(crate) struct ServicePort {
     pub(crate) endpoints: Vec<PodPort>,
     pub(crate) affinity: Option<Affinity>,
     /// The only clients that may connect.
-    pub(crate) source_ranges: Option<Vec<Ipv4Net>>,
+    pub(crate) source_ranges: Option<Vec<IpNet>>,
 }
 
 /// `ClientIP` session affinity.
@@ -53,15 +63,14 @@ pub(crate) struct Affinity {
 impl ServicePort {
     /// Returns whether a client may connect.
     pub(crate) fn admits(&self, client: IpAddr) -> bool {
-        let contains = |range: &Ipv4Net| matches!(client, IpAddr::V4(client) if range.contains(&client));
-        self.source_ranges.as_ref().is_none_or(|ranges| ranges.iter().any(contains))
+        self.source_ranges.as_ref().is_none_or(|ranges| ranges.iter().any(|range| range.contains(&client)))
     }
 }
 
 /// The inputs from which a table is built.
 pub(crate) struct Sources<'a> {
     /// This node's own addresses, for node ports and host ports.
-    pub(crate) addresses: &'a [Ipv4Addr],
+    pub(crate) addresses: &'a [IpAddr],
     pub(crate) services: &'a [ServiceEndpoints],
     pub(crate) host_ports: &'a [HostPort],
     /// The zone of each node that has one, by node name.
@@ -73,7 +82,7 @@ pub(crate) struct Sources<'a> {
 pub(crate) struct ServiceTable {
     /// The ports on addresses that a socket can be bound to.
     pub(crate) ports: BTreeMap<ListenAddr, Arc<ServicePort>>,
-    /// The ports on floating and external addresses, which only the kernel can serve.
+    /// The ports on floating and external addresses, which are not this node's own.
     pub(crate) virtual_ports: BTreeMap<ListenAddr, Arc<ServicePort>>,
     /// Addresses that are rejected before any attempt to bind them, with the reasons.
     pub(crate) rejected: BTreeMap<ListenAddr, String>,
@@ -95,16 +104,19 @@ impl ServiceTable {
                     continue;
                 }
                 let entry = |exposure| service_port(config, sources, service, port, exposure);
-                on_nodes.extend(port.on_nodes.then(|| (port, entry(Exposure { is_balanced: true, is_own: true }))));
+                on_nodes.extend(
+                    port.on_nodes.then(|| (service, port, entry(Exposure { is_balanced: true, is_own: true }))),
+                );
                 let balancer = &service.load_balancer;
-                let balanced = balancer.floating_address.iter().chain(&balancer.foreign_addresses).map(|ip| (ip, true));
+                let balanced =
+                    balancer.floating_addresses.iter().chain(&balancer.foreign_addresses).map(|ip| (ip, true));
                 for (ip, is_balanced) in balanced.chain(service.external_ips.iter().map(|ip| (ip, false))) {
-                    let listen = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(*ip, port.port) };
+                    let listen = ListenAddr { protocol: port.protocol, address: SocketAddr::new(*ip, port.port) };
                     let is_own = addresses.contains(ip);
                     let entry = entry(Exposure { is_balanced, is_own });
                     if is_own {
                         on_external_ips.push((listen, entry));
-                    } else if !config.service_range.contains(ip) {
+                    } else if !config.is_service_address(*ip) {
                         table.virtual_ports.entry(listen).or_insert(entry);
                     }
                 }
@@ -114,29 +126,29 @@ impl ServiceTable {
         // pod's host port wins over a service's port, because the pod had it first. If the pod is
         // an endpoint of that service, the service wins and sends it connections while it is ready.
         let (behind, first): (Vec<_>, Vec<_>) = host_ports.iter().partition(|port| {
-            on_nodes.iter().any(|(service, entry)| {
+            on_nodes.iter().any(|(_, service, entry)| {
                 let mut pods = service.endpoints.iter().map(|end| &end.endpoint.pod);
                 (service.protocol, service.port, &entry.namespace) == (port.protocol, port.port, &port.namespace)
                     && pods.any(|pod| *pod == port.endpoint.endpoint.pod)
             })
         });
         first.into_iter().for_each(|port| table.add_host_port(addresses, port));
-        for (port, entry) in on_nodes {
-            table.claim(addresses, (port.protocol, port.port), &entry, "service");
+        for (service, port, entry) in on_nodes {
+            table.claim(&node_addresses(addresses, service), (port.protocol, port.port), &entry, "service");
         }
         behind.into_iter().for_each(|port| table.add_host_port(addresses, port));
         for (listen, entry) in on_external_ips {
             // A `LoadBalancer` Service may already have the port.
             let is_same = |owner: &Arc<ServicePort>| (&owner.namespace, &owner.name) == (&entry.namespace, &entry.name);
             if !table.ports.get(&listen).is_some_and(is_same) {
-                table.claim(&[*listen.address.ip()], (listen.protocol, listen.address.port()), &entry, "service");
+                table.claim(&[listen.address.ip()], (listen.protocol, listen.address.port()), &entry, "service");
             }
         }
         table
     }
 
     /// Adds a pod's host port.
-    fn add_host_port(&mut self, addresses: &[Ipv4Addr], port: &HostPort) {
+    fn add_host_port(&mut self, addresses: &[IpAddr], port: &HostPort) {
         let entry = Arc::new(ServicePort {
             namespace: port.namespace.clone(),
             name: port.endpoint.endpoint.pod.clone(),
@@ -150,9 +162,9 @@ impl ServiceTable {
     }
 
     /// Claims a port of the node for a service or a pod, unless it is already taken.
-    fn claim(&mut self, on: &[Ipv4Addr], port: (Protocol, u16), entry: &Arc<ServicePort>, what: &str) {
+    fn claim(&mut self, on: &[IpAddr], port: (Protocol, u16), entry: &Arc<ServicePort>, what: &str) {
         for address in on {
-            let listen = ListenAddr { protocol: port.0, address: SocketAddrV4::new(*address, port.1) };
+            let listen = ListenAddr { protocol: port.0, address: SocketAddr::new(*address, port.1) };
             if let Some(taken) = self.ports.get(&listen) {
                 let ServicePort { namespace, name, .. } = &**entry;
                 let because = format!(
@@ -196,22 +208,29 @@ impl ServiceTable {
         let ours = port.endpoints.iter().filter(|end| end.endpoint.node == config.node);
         self.local_endpoints.extend(ours.map(|end| (port.protocol, address(end))));
         let ServiceAddress::Cluster(cluster) = service.address else { return false };
-        let own = ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(cluster, port.port) };
+        let listen = |ip, number| ListenAddr { protocol: port.protocol, address: SocketAddr::new(ip, number) };
         if !config.service_range.contains(&cluster) {
             let because = format!("{cluster} is outside the service range {}", config.service_range);
-            self.rejected.insert(own, because);
-        } else if !config.reserved.contains(&own.address) {
+            self.rejected.insert(listen(cluster.into(), port.port), because);
+        } else if !config.reserved.contains(&SocketAddrV4::new(cluster, port.port)) {
             let endpoints = select_endpoints(config, sources, service, port, service.routing.internal_local);
-            self.ports.insert(own, Arc::new(ServicePort::new(service, port, endpoints)));
+            let entry = Arc::new(ServicePort::new(service, port, endpoints));
+            let own = service.families.iter().filter_map(|family| config.dual_stack.in_family(*family, cluster));
+            self.ports.extend(own.map(|ip| (listen(ip, port.port), Arc::clone(&entry))));
         }
         if let Some(node_port) = port.node_port {
             let entry = service_port(config, sources, service, port, Exposure { is_balanced: false, is_own: true });
-            let listen =
-                |at: &Ipv4Addr| ListenAddr { protocol: port.protocol, address: SocketAddrV4::new(*at, node_port) };
-            self.ports.extend(sources.addresses.iter().map(|at| (listen(at), Arc::clone(&entry))));
+            let own = node_addresses(sources.addresses, service).into_iter();
+            self.ports.extend(own.map(|ip| (listen(ip, node_port), Arc::clone(&entry))));
         }
         true
     }
+}
+
+/// Returns the node's addresses on which a Service is exposed. Every Service accepts IPv6 clients,
+/// because the proxy can pass them on by IPv4.
+fn node_addresses(all: &[IpAddr], service: &ServiceEndpoints) -> Vec<IpAddr> {
+    all.iter().copied().filter(|address| address.is_ipv6() || service.families.contains(&Family::Ipv4)).collect()
 }
 
 /// The kind of address on which a port receives external traffic.

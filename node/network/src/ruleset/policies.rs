@@ -3,22 +3,29 @@
 //! Each isolated pod has a chain per direction, which returns for an allowed connection and drops
 //! all others. The pods of one policy share its sets of peers.
 
-use std::{net::Ipv4Addr, ops::RangeInclusive};
+use std::ops::RangeInclusive;
 
-use quorate_objects::network_policy::{Direction, Peers, PolicyTable, Rule, Transport};
+use quorate_objects::{
+    dual_stack::Family,
+    network_policy::{Direction, Peers, PolicyTable, Rule, Transport},
+};
 use ring::digest::{SHA256, digest};
 
-use super::script::Ruleset;
+use super::script::{Ruleset, in_name, keyword};
 
 pub(super) fn add(ruleset: &mut Ruleset, policies: &PolicyTable) {
+    let (family, ip) = (ruleset.family, keyword(ruleset.family));
     for (direction, name, peer) in [(Direction::Ingress, "ingress", "saddr"), (Direction::Egress, "egress", "daddr")] {
         let mut verdicts = Vec::new();
-        for ((pod, _), isolation) in policies.0.iter().filter(|((_, own), _)| *own == direction) {
-            let allow = |rule: &Rule| format!("ip {peer} @{} {}return", add_peers(ruleset, &rule.peers), ports(rule));
+        for ((pod, _), isolation) in
+            policies.0.iter().filter(|((pod, own), _)| (Family::of(*pod), *own) == (family, direction))
+        {
+            let allow = |rule: &Rule| format!("{ip} {peer} @{} {}return", add_peers(ruleset, &rule.peers), ports(rule));
             let rules = isolation.rules.iter().map(allow).chain(["drop".to_owned()]).collect();
-            verdicts.push((pod.to_string(), format!("jump {}", ruleset.add_chain(format!("{name}_{pod}"), || rules))));
+            let chain = ruleset.add_chain(format!("{name}_{}", in_name(*pod)), || rules);
+            verdicts.push((pod.to_string(), format!("jump {chain}")));
         }
-        ruleset.add_map(&format!("{name}_policies"), "type ipv4_addr : verdict", verdicts);
+        ruleset.add_map(&format!("{name}_policies"), "type ADDRESS : verdict", verdicts);
     }
 }
 
@@ -32,7 +39,9 @@ fn add_peers(ruleset: &mut Ruleset, peers: &Peers) -> String {
         .fold(0_u128, |hash, byte| hash << 8 | u128::from(*byte));
     let name = format!("peers_{hash:024x}");
     if !ruleset.has_set(&name) {
-        ruleset.add_set(&name, "type ipv4_addr; flags interval", peers.ranges.iter().map(interval::<Ipv4Addr>));
+        let family = ruleset.family;
+        let ranges = peers.ranges.iter().filter(|range| Family::of(*range.start()) == family);
+        ruleset.add_set(&name, "type ADDRESS; flags interval", ranges.map(interval));
     }
     name
 }

@@ -3,14 +3,25 @@
 //! Invariant: a script touches only what differs, so the kernel's work follows the size of the
 //! change, and dynamic sets keep their elements.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
-/// The name of Quorate's table, in the `ip` family.
+use quorate_objects::dual_stack::Family;
+
+/// The name of Quorate's table in each family.
 pub(crate) const TABLE: &str = "quorate";
 
-/// The sets, maps and chains of the table.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// Returns the keyword of a family, which names both its tables and its packet header.
+pub(crate) const fn keyword(family: Family) -> &'static str {
+    match family {
+        Family::Ipv4 => "ip",
+        Family::Ipv6 => "ip6",
+    }
+}
+
+/// The sets, maps and chains of the table of one family.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ruleset {
+    pub(crate) family: Family,
     sets: BTreeMap<String, Set>,
     chains: BTreeMap<String, Chain>,
 }
@@ -18,7 +29,7 @@ pub(crate) struct Ruleset {
 /// A set or a map. Its declaration never changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Set {
-    declaration: &'static str,
+    declaration: String,
     /// The keys, each with its value if this is a map.
     elements: BTreeMap<String, Option<String>>,
 }
@@ -31,16 +42,24 @@ struct Chain {
 }
 
 impl Ruleset {
-    /// Adds a set whose `declaration` is, for example, `type ipv4_addr`.
-    pub(super) fn add_set(&mut self, name: &str, declaration: &'static str, keys: impl IntoIterator<Item = String>) {
-        let elements = keys.into_iter().map(|key| (key, None)).collect();
-        self.sets.insert(name.to_owned(), Set { declaration, elements });
+    pub(super) const fn new(family: Family) -> Self {
+        Self { family, sets: BTreeMap::new(), chains: BTreeMap::new() }
     }
 
-    /// Adds a map whose `declaration` is, for example, `type ipv4_addr : verdict`.
-    pub(super) fn add_map(&mut self, name: &str, declaration: &'static str, entries: Vec<(String, String)>) {
-        let elements = entries.into_iter().map(|(key, value)| (key, Some(value))).collect();
-        self.sets.insert(name.to_owned(), Set { declaration, elements });
+    /// Adds a set whose `declaration` is, for example, `type ADDRESS`. `ADDRESS` stands for the
+    /// address type of the table's family.
+    pub(super) fn add_set(&mut self, name: &str, declaration: &str, keys: impl IntoIterator<Item = String>) {
+        self.insert(name, declaration, keys.into_iter().map(|key| (key, None)).collect());
+    }
+
+    /// Adds a map whose `declaration` is, for example, `type ADDRESS : verdict`.
+    pub(super) fn add_map(&mut self, name: &str, declaration: &str, entries: Vec<(String, String)>) {
+        self.insert(name, declaration, entries.into_iter().map(|(key, value)| (key, Some(value))).collect());
+    }
+
+    fn insert(&mut self, name: &str, declaration: &str, elements: BTreeMap<String, Option<String>>) {
+        let address = if self.family == Family::Ipv4 { "ipv4_addr" } else { "ipv6_addr" };
+        self.sets.insert(name.to_owned(), Set { declaration: declaration.replace("ADDRESS", address), elements });
     }
 
     pub(super) fn has_set(&self, name: &str) -> bool {
@@ -63,34 +82,39 @@ impl Ruleset {
     /// Returns the script that changes `installed` into this ruleset. Without `installed`, the
     /// script replaces the table, whatever it contains.
     pub(crate) fn script(&self, installed: Option<&Self>) -> String {
-        let nothing = Self::default();
+        let (nothing, table) = (Self::new(self.family), format!("{} {TABLE}", keyword(self.family)));
         let old = installed.unwrap_or(&nothing);
         let mut lines = Vec::new();
         if installed.is_none() {
-            lines.extend(["add", "delete", "add"].map(|verb| format!("{verb} table ip {TABLE}")));
+            lines.extend(["add", "delete", "add"].map(|verb| format!("{verb} table {table}")));
         }
         // Objects are created before anything refers to them, and deleted once nothing does.
         for (name, set) in self.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name)) {
-            lines.push(format!("add {} ip {TABLE} {name} {{ {}; }}", set.keyword(), set.declaration));
+            lines.push(format!("add {} {table} {name} {{ {}; }}", set.keyword(), set.declaration));
         }
         for (name, chain) in self.chains.iter().filter(|(name, _)| !old.chains.contains_key(*name)) {
             let hook = chain.hook.map(|hook| format!(" {{ {hook}; }}")).unwrap_or_default();
-            lines.push(format!("add chain ip {TABLE} {name}{hook}"));
+            lines.push(format!("add chain {table} {name}{hook}"));
         }
         let outdated = old.chains.iter().filter(|(name, chain)| self.chains.get(*name) != Some(chain));
-        lines.extend(outdated.map(|(name, _)| format!("flush chain ip {TABLE} {name}")));
+        lines.extend(outdated.map(|(name, _)| format!("flush chain {table} {name}")));
         for (name, chain) in self.chains.iter().filter(|(name, chain)| old.chains.get(*name) != Some(chain)) {
-            lines.extend(chain.rules.iter().map(|rule| format!("add rule ip {TABLE} {name} {rule}")));
+            lines.extend(chain.rules.iter().map(|rule| format!("add rule {table} {name} {rule}")));
         }
         for (name, set) in &self.sets {
-            set.update(name, old.sets.get(name), &mut lines);
+            set.update(&table, name, old.sets.get(name), &mut lines);
         }
         let unused = old.chains.keys().filter(|name| !self.chains.contains_key(*name));
-        lines.extend(unused.map(|name| format!("delete chain ip {TABLE} {name}")));
+        lines.extend(unused.map(|name| format!("delete chain {table} {name}")));
         let unused = old.sets.iter().filter(|(name, _)| !self.sets.contains_key(*name));
-        lines.extend(unused.map(|(name, set)| format!("delete {} ip {TABLE} {name}", set.keyword())));
+        lines.extend(unused.map(|(name, set)| format!("delete {} {table} {name}", set.keyword())));
         lines.iter().flat_map(|line| [line.as_str(), "\n"]).collect()
     }
+}
+
+/// Returns an address in a form that the name of a set or a chain may contain.
+pub(super) fn in_name(address: IpAddr) -> String {
+    address.to_string().replace(':', "_")
 }
 
 impl Set {
@@ -99,13 +123,13 @@ impl Set {
     }
 
     /// Appends the commands that change the elements of `old` into those of this set.
-    fn update(&self, name: &str, mut old: Option<&Self>, lines: &mut Vec<String>) {
+    fn update(&self, table: &str, name: &str, mut old: Option<&Self>, lines: &mut Vec<String>) {
         if old == Some(self) {
             return;
         }
         // Older kernels cannot replace an interval by an overlapping one in a single transaction.
         if self.declaration.contains("interval") && old.take().is_some() {
-            lines.push(format!("flush set ip {TABLE} {name}"));
+            lines.push(format!("flush set {table} {name}"));
         }
         let removed = old.into_iter().flat_map(|old| &old.elements);
         let removed = removed.filter(|(key, value)| self.elements.get(*key) != Some(value)).map(|(key, _)| key.clone());
@@ -115,7 +139,7 @@ impl Set {
             added.map(|(key, value)| value.as_ref().map_or_else(|| key.clone(), |value| format!("{key} : {value}")));
         for (verb, elements) in [("delete", removed.collect::<Vec<_>>()), ("add", added.collect())] {
             if !elements.is_empty() {
-                lines.push(format!("{verb} element ip {TABLE} {name} {{ {} }}", elements.join(", ")));
+                lines.push(format!("{verb} element {table} {name} {{ {} }}", elements.join(", ")));
             }
         }
     }

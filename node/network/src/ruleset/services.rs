@@ -5,26 +5,30 @@
 //! with that index in the map `endpoints`. A change of endpoints therefore changes only map
 //! elements. Only a port with session affinity or source ranges has chains of its own.
 
-use std::{collections::BTreeMap, net::SocketAddrV4};
+use std::{collections::BTreeMap, net::SocketAddr};
 
-use ipnet::Ipv4Net;
-use quorate_objects::endpoints::Protocol;
+use ipnet::IpNet;
+use quorate_objects::{dual_stack::Family, endpoints::Protocol};
 
-use super::script::Ruleset;
+use super::script::{Ruleset, in_name, keyword};
 use crate::proxy::{Affinity, ListenAddr, kernel::SERVICE_MARK};
 
-/// The expression that matches a [`key`], and the declaration of a set of such keys.
-pub(super) const PORT_KEY: &str = "ip daddr . meta l4proto . th dport";
-pub(super) const PORT_SET: &str = "type ipv4_addr . inet_proto . inet_service";
+/// The declaration of a set of [`key`]s.
+pub(super) const PORT_SET: &str = "type ADDRESS . inet_proto . inet_service";
 
 /// The targets of one address and port.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Frontend {
     /// The endpoints that receive new connections, in the same order on every node.
-    pub(crate) endpoints: Vec<SocketAddrV4>,
+    pub(crate) endpoints: Vec<SocketAddr>,
     pub(crate) affinity: Option<Affinity>,
     /// The only clients that may connect.
-    pub(crate) source_ranges: Option<Vec<Ipv4Net>>,
+    pub(crate) source_ranges: Option<Vec<IpNet>>,
+}
+
+/// Returns the expression that matches a [`key`].
+pub(super) fn port_key(family: Family) -> String {
+    format!("{} daddr . meta l4proto . th dport", keyword(family))
 }
 
 pub(super) fn key(listen: &ListenAddr) -> String {
@@ -42,13 +46,17 @@ const fn protocol(listen: &ListenAddr) -> &'static str {
 /// refuses them.
 pub(super) fn add(ruleset: &mut Ruleset, frontends: &BTreeMap<ListenAddr, Frontend>) {
     let (mut verdicts, mut endpoints) = (Vec::new(), Vec::new());
-    for (listen, frontend) in frontends.iter().filter(|(_, frontend)| !frontend.endpoints.is_empty()) {
+    let (family, ip) = (ruleset.family, keyword(ruleset.family));
+    let frontends = frontends.iter().filter(|(listen, _)| listen.family() == family);
+    for (listen, frontend) in frontends.filter(|(_, frontend)| !frontend.endpoints.is_empty()) {
         let key = key(listen);
-        let name = |prefix| format!("{prefix}_{}_{}_{}", listen.address.ip(), protocol(listen), listen.address.port());
+        let name = |prefix| {
+            format!("{prefix}_{}_{}_{}", in_name(listen.address.ip()), protocol(listen), listen.address.port())
+        };
         let mut chain = match frontend.affinity {
             Some(affinity) => add_affinity_chains(ruleset, name("affinity"), listen, &frontend.endpoints, affinity),
             None => {
-                let entry = |(mark, to): (u32, &SocketAddrV4)| {
+                let entry = |(mark, to): (u32, &SocketAddr)| {
                     (format!("{key} . {mark:#x}"), format!("{} . {}", to.ip(), to.port()))
                 };
                 endpoints.extend((SERVICE_MARK..).zip(&frontend.endpoints).map(entry));
@@ -56,25 +64,23 @@ pub(super) fn add(ruleset: &mut Ruleset, frontends: &BTreeMap<ListenAddr, Fronte
             }
         };
         if let Some(ranges) = &frontend.source_ranges {
-            let allow = |range: &Ipv4Net| format!("ip saddr {} goto {chain}", range.trunc());
-            let rules = ranges.iter().map(allow).chain(["drop".to_owned()]).collect();
+            let allow = |range: &IpNet| format!("{ip} saddr {} goto {chain}", range.trunc());
+            let ranges = ranges.iter().filter(|range| Family::of(range.addr()) == family);
+            let rules = ranges.map(allow).chain(["drop".to_owned()]).collect();
             chain = ruleset.add_chain(name("sources"), || rules);
         }
         verdicts.push((key, format!("goto {chain}")));
     }
-    ruleset.add_map("services", "type ipv4_addr . inet_proto . inet_service : verdict", verdicts);
-    ruleset.add_map(
-        "endpoints",
-        "type ipv4_addr . inet_proto . inet_service . mark : ipv4_addr . inet_service",
-        endpoints,
-    );
+    ruleset.add_map("services", "type ADDRESS . inet_proto . inet_service : verdict", verdicts);
+    ruleset.add_map("endpoints", "type ADDRESS . inet_proto . inet_service . mark : ADDRESS . inet_service", endpoints);
 }
 
 fn add_pick_chain(ruleset: &mut Ruleset, count: usize) -> String {
+    let (ip, port) = (keyword(ruleset.family), port_key(ruleset.family));
     ruleset.add_chain(format!("pick_{count}"), || {
         vec![format!(
             "meta l4proto {{ tcp, udp }} ct mark set numgen random mod {count} offset {SERVICE_MARK} \
-             dnat ip to {PORT_KEY} . ct mark map @endpoints"
+             dnat {ip} to {port} . ct mark map @endpoints"
         )]
     })
 }
@@ -84,24 +90,24 @@ fn add_affinity_chains(
     ruleset: &mut Ruleset,
     name: String,
     listen: &ListenAddr,
-    endpoints: &[SocketAddrV4],
+    endpoints: &[SocketAddr],
     affinity: Affinity,
 ) -> String {
-    let (mut rules, mut choices) = (Vec::new(), Vec::new());
+    let (ip, mut rules, mut choices) = (keyword(ruleset.family), Vec::new(), Vec::new());
     for (index, endpoint) in endpoints.iter().enumerate() {
-        let target = format!("{name}_{}_{}", endpoint.ip(), endpoint.port());
-        ruleset.add_set(&target, "type ipv4_addr; flags dynamic,timeout; size 65535", []);
+        let target = format!("{name}_{}_{}", in_name(endpoint.ip()), endpoint.port());
+        ruleset.add_set(&target, "type ADDRESS; flags dynamic,timeout; size 65535", []);
         ruleset.add_chain(target.clone(), || {
             vec![
-                format!("update @{target} {{ ip saddr timeout {}s }}", affinity.seconds),
+                format!("update @{target} {{ {ip} saddr timeout {}s }}", affinity.seconds),
                 format!("meta l4proto {} ct mark set {SERVICE_MARK:#x} dnat to {endpoint}", protocol(listen)),
             ]
         });
-        rules.push(format!("ip saddr @{target} goto {target}"));
+        rules.push(format!("{ip} saddr @{target} goto {target}"));
         choices.push(format!("{index} : goto {target}"));
     }
     let selector = match affinity.is_hashed {
-        true => format!("jhash ip saddr mod {} seed 1", endpoints.len()),
+        true => format!("jhash {ip} saddr mod {} seed 1", endpoints.len()),
         false => format!("numgen random mod {}", endpoints.len()),
     };
     rules.push(format!("{selector} vmap {{ {} }}", choices.join(", ")));

@@ -43,6 +43,7 @@ async fn backup_of_new_cluster(data: &Path) -> Vec<u8> {
         cluster_id: ClusterId(7),
         service_range: "10.213.0.0/16".parse().unwrap(),
         pod_range: "10.214.0.0/16".parse().unwrap(),
+        ipv6: None,
         zone: "cluster.local".to_owned(),
         max_voters: crate::cluster_config::MAX_VOTERS,
     };

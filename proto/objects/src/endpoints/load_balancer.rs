@@ -1,22 +1,24 @@
 //! Addresses and ports of `LoadBalancer` Services.
 //!
-//! If the cluster has an address pool, each Service gets a floating address from it. Otherwise the
-//! Service claims its ports on the addresses of all nodes, as in k3s.
+//! If the cluster has an address pool, each Service gets a floating address from each family in it.
+//! Otherwise the Service claims its ports on the addresses of all nodes, as in k3s.
 //!
 //! Invariant: no two Services get the same floating address or node port.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
+    net::IpAddr,
+    ops::RangeInclusive,
 };
 
-use ipnet::Ipv4Net;
+use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
 use quorate_proto::kv::key::Key;
 use serde_json::Value;
 use thiserror::Error;
 
 use super::{Protocol, number, protocol};
 use crate::{
+    dual_stack::Family,
     network_settings::NetworkSettings,
     object::Object,
     snapshot::{Flag, Snapshot, Stored},
@@ -28,12 +30,12 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 /// The settings of a `LoadBalancer` Service. They are empty for other types.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LoadBalancer {
-    /// The Service's address from the pool, which one node announces.
-    pub floating_address: Option<Ipv4Addr>,
+    /// The Service's addresses from the pool, each of which one node announces.
+    pub floating_addresses: Vec<IpAddr>,
     /// The addresses that the controller of another `loadBalancerClass` has assigned.
-    pub foreign_addresses: Vec<Ipv4Addr>,
+    pub foreign_addresses: Vec<IpAddr>,
     /// The clients that may connect (`loadBalancerSourceRanges`). `None` allows all.
-    pub source_ranges: Option<Vec<Ipv4Net>>,
+    pub source_ranges: Option<Vec<IpNet>>,
     /// The port on which nodes report whether they have endpoints (`healthCheckNodePort`).
     pub health_check_port: Option<u16>,
 }
@@ -46,7 +48,7 @@ pub enum FloatingAddressError {
     NotInPool,
     /// `loadBalancerIP` is taken.
     #[error("`loadBalancerIP` {0} is already in use")]
-    InUse(Ipv4Addr),
+    InUse(IpAddr),
     /// The pool has no free address.
     #[error("all addresses of the cluster's `address-pool` are in use")]
     PoolExhausted,
@@ -59,11 +61,14 @@ impl LoadBalancer {
             return Self::default();
         }
         let ranges = service.items(&["spec", "loadBalancerSourceRanges"]);
-        let ipv4_ranges = ranges.iter().filter_map(|range| range.as_str()?.trim().parse().ok());
+        let parsed = ranges.iter().filter_map(|range| range.as_str()?.trim().parse().ok());
         Self {
-            floating_address: floating_addresses(snapshot).get(&stored.key).and_then(|assigned| assigned.ok()),
+            floating_addresses: floating_addresses(snapshot)
+                .remove(&stored.key)
+                .and_then(Result::ok)
+                .unwrap_or_default(),
             foreign_addresses: published_addresses(service).filter(|_| !is_builtin_load_balancer(service)).collect(),
-            source_ranges: (!ranges.is_empty()).then(|| ipv4_ranges.collect()),
+            source_ranges: (!ranges.is_empty()).then(|| parsed.collect()),
             health_check_port: number(service.at(&["spec", "healthCheckNodePort"]).and_then(Value::as_u64)),
         }
     }
@@ -104,36 +109,74 @@ pub fn load_balancer_port_owners(snapshot: &Snapshot) -> BTreeMap<(Protocol, u16
     owners
 }
 
-/// Assigns a floating address to each Service of the built-in load balancer. The map is empty if
-/// the cluster has no address pool.
+/// Assigns floating addresses to the Services of the built-in load balancer. The map is empty if the
+/// cluster has no address pool.
 ///
 /// A Service keeps the address in its status. Requested addresses are assigned next, and then the
 /// lowest free ones, so every node computes the same result.
 #[must_use]
-pub fn floating_addresses(snapshot: &Snapshot) -> BTreeMap<&Key, Result<Ipv4Addr, FloatingAddressError>> {
+pub fn floating_addresses(snapshot: &Snapshot) -> BTreeMap<&Key, Result<Vec<IpAddr>, FloatingAddressError>> {
     let NetworkSettings { address_pool, cluster_address, .. } = NetworkSettings::read(snapshot);
-    let mut assigned = BTreeMap::new();
     if address_pool.is_empty() {
-        return assigned;
+        return BTreeMap::new();
     }
-    let in_pool = |address: &Ipv4Addr| address_pool.iter().any(|range| range.contains(address));
-    let (services, mut taken) = (oldest_first(snapshot), BTreeSet::from_iter(cluster_address));
-    for service in &services {
-        let is_wanted = |address: &Ipv4Addr| requested(&service.object).is_none_or(|text| text.parse() == Ok(*address));
-        let current = published_addresses(&service.object).find(|address| in_pool(address) && is_wanted(address));
+    let in_pool = |address: &IpAddr| address_pool.iter().any(|range| range.contains(address));
+    let (mut services, mut taken) = (oldest_first(snapshot), BTreeSet::from_iter(cluster_address));
+    let is_outside = |service: &mut &Stored| {
+        requested(&service.object).is_some_and(|text| !text.parse().is_ok_and(|address| in_pool(&address)))
+    };
+    let outside = services.extract_if(.., is_outside);
+    let mut results: BTreeMap<_, _> =
+        outside.map(|service| (&service.key, Err(FloatingAddressError::NotInPool))).collect();
+    for family in Family::ALL {
+        let pool: Vec<_> = address_pool.iter().filter(|range| Family::of(*range.start()) == family).collect();
+        // Every Service accepts IPv6 clients, because the proxy can pass them on by IPv4.
+        let serves =
+            |service: &&&Stored| family == Family::Ipv6 || Family::of_service(&service.object).contains(&family);
+        let services: Vec<_> = services.iter().filter(serves).copied().filter(|_| !pool.is_empty()).collect();
+        for (key, assigned) in assign(family, &pool, &services, &mut taken) {
+            match (results.entry(key).or_insert(Ok(Vec::new())), assigned) {
+                (Ok(addresses), Ok(address)) => addresses.push(address),
+                (Ok(_), Err(FloatingAddressError::PoolExhausted)) | (Err(_), _) => {}
+                (result, Err(error)) => *result = Err(error),
+            }
+        }
+    }
+    for service in services {
+        let result = results.entry(&service.key).or_insert(Ok(Vec::new()));
+        if result.as_ref().is_ok_and(Vec::is_empty) {
+            *result = Err(FloatingAddressError::PoolExhausted);
+        }
+    }
+    results
+}
+
+/// Assigns each Service an address from the ranges of one family.
+fn assign<'a>(
+    family: Family,
+    pool: &[&RangeInclusive<IpAddr>],
+    services: &[&'a Stored],
+    taken: &mut BTreeSet<IpAddr>,
+) -> BTreeMap<&'a Key, Result<IpAddr, FloatingAddressError>> {
+    let wanted = |service: &Stored| requested(&service.object)?.parse().ok().filter(|ip| Family::of(*ip) == family);
+    let mut assigned = BTreeMap::new();
+    for service in services {
+        let current = published_addresses(&service.object).find(|address| {
+            pool.iter().any(|range| range.contains(address)) && wanted(service).is_none_or(|wanted| wanted == *address)
+        });
         assigned.extend(current.filter(|address| taken.insert(*address)).map(|address| (&service.key, Ok(address))));
     }
-    for service in &services {
-        let Some(text) = requested(&service.object) else { continue };
-        assigned.entry(&service.key).or_insert_with(|| match text.parse().ok().filter(in_pool) {
-            None => Err(FloatingAddressError::NotInPool),
-            Some(address) if taken.insert(address) => Ok(address),
-            Some(address) => Err(FloatingAddressError::InUse(address)),
-        });
+    for (service, address) in services.iter().filter_map(|service| Some((service, wanted(service)?))) {
+        let claim = || if taken.insert(address) { Ok(address) } else { Err(FloatingAddressError::InUse(address)) };
+        assigned.entry(&service.key).or_insert_with(claim);
     }
-    let pool = address_pool.iter().flat_map(|range| range.start().to_bits()..=range.end().to_bits());
-    let mut free = pool.map(Ipv4Addr::from_bits).filter(|address| taken.insert(*address));
-    for service in &services {
+    let addresses = pool.iter().filter_map(|range| match (*range.start(), *range.end()) {
+        (IpAddr::V4(first), IpAddr::V4(last)) => Some(IpAddrRange::from(Ipv4AddrRange::new(first, last))),
+        (IpAddr::V6(first), IpAddr::V6(last)) => Some(Ipv6AddrRange::new(first, last).into()),
+        _ => None,
+    });
+    let mut free = addresses.flatten().filter(|address| taken.insert(*address));
+    for service in services {
         assigned.entry(&service.key).or_insert_with(|| free.next().ok_or(FloatingAddressError::PoolExhausted));
     }
     assigned
@@ -151,7 +194,7 @@ fn requested(service: &Object) -> Option<&str> {
 }
 
 /// Returns the addresses in a Service's status whose traffic arrives at nodes unchanged.
-fn published_addresses(service: &Object) -> impl Iterator<Item = Ipv4Addr> {
+fn published_addresses(service: &Object) -> impl Iterator<Item = IpAddr> {
     let entries = service.items(&["status", "loadBalancer", "ingress"]).iter();
     entries.filter(|entry| entry["ipMode"] != "Proxy").filter_map(|entry| entry["ip"].as_str()?.parse().ok())
 }

@@ -5,10 +5,12 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
+use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use super::{Endpoint, PodPort, ServiceEndpoints, number, protocol};
 use crate::{
+    dual_stack::DualStack,
     kinds::{ENDPOINTSLICES, NODES},
     meta::selector::Selector,
     object::Object,
@@ -25,11 +27,18 @@ pub fn slices_of<'a>(snapshot: &'a Snapshot, service: &Object) -> Vec<&'a Stored
     snapshot.select(&ENDPOINTSLICES, service.namespace().unwrap_or_default(), &selector)
 }
 
-/// Adds the IPv4 endpoints in the slices of `service`. Ports are matched by name and protocol.
-pub(super) fn add_endpoints(derived: &mut ServiceEndpoints, service: &Object, snapshot: &Snapshot) {
+/// Adds the endpoints in the slices of `service`. Ports are matched by name and protocol. An IPv6
+/// endpoint counts only if it is in the pod range.
+pub(super) fn add_endpoints(
+    derived: &mut ServiceEndpoints,
+    service: &Object,
+    snapshot: &Snapshot,
+    dual_stack: &DualStack,
+) {
     let (mut addresses, mut targets) = (BTreeSet::new(), BTreeSet::new());
     for slice in slices_of(snapshot, service).into_iter().map(|stored| &stored.object) {
-        let endpoints: Vec<_> = slice.items(&["endpoints"]).iter().filter_map(|entry| parse(entry, snapshot)).collect();
+        let endpoints: Vec<_> =
+            slice.items(&["endpoints"]).iter().filter_map(|entry| parse(entry, snapshot, dual_stack)).collect();
         for (index, port) in derived.ports.iter_mut().enumerate() {
             let target = slice.items(&["ports"]).iter().find(|target| {
                 target["name"].as_str().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
@@ -44,15 +53,15 @@ pub(super) fn add_endpoints(derived: &mut ServiceEndpoints, service: &Object, sn
     }
 }
 
-fn parse(entry: &Value, snapshot: &Snapshot) -> Option<Endpoint> {
-    let address = entry["addresses"][0].as_str()?.parse().ok()?;
+fn parse(entry: &Value, snapshot: &Snapshot, dual_stack: &DualStack) -> Option<Endpoint> {
+    let address = dual_stack.to_ipv4(entry["addresses"][0].as_str()?.parse().ok()?)?;
     let mut nodes = snapshot.list(&NODES).map(|node| &node.object);
-    let node =
-        nodes.find(|node| node.as_node().spec().pod_cidr().and_then(|cidr| contains(cidr, address)) == Some(true));
+    let node = nodes.find(|node| node.as_node().spec().pod_cidr().is_some_and(|cidr| contains(cidr, address)));
     let terminating = entry["conditions"]["terminating"] == true;
     Some(Endpoint {
         pod: String::new(),
         address,
+        ipv6: node.and(dual_stack.to_ipv6(address)),
         node: node.map(Object::name).unwrap_or_default().to_owned(),
         ready: entry["conditions"]["ready"] != false && !terminating,
         terminating,
@@ -61,8 +70,6 @@ fn parse(entry: &Value, snapshot: &Snapshot) -> Option<Endpoint> {
     })
 }
 
-fn contains(cidr: &str, address: Ipv4Addr) -> Option<bool> {
-    let (network, length) = cidr.split_once('/')?;
-    let common_prefix = (network.parse::<Ipv4Addr>().ok()?.to_bits() ^ address.to_bits()).leading_zeros();
-    Some(common_prefix >= length.parse().ok()?)
+fn contains(cidr: &str, address: Ipv4Addr) -> bool {
+    cidr.parse().is_ok_and(|network: Ipv4Net| network.contains(&address))
 }

@@ -1,6 +1,6 @@
 //! The host ports of pods, and conflicts between them.
 
-use std::{collections::BTreeSet, fmt, net::Ipv4Addr};
+use std::{collections::BTreeSet, fmt, net::IpAddr};
 
 use crate::{
     accessors::Container,
@@ -15,7 +15,7 @@ pub struct HostPort {
     pub number: u64,
     protocol: String,
     /// The `hostIP`, or `None` for all addresses.
-    address: Option<Ipv4Addr>,
+    address: Option<IpAddr>,
 }
 
 impl HostPort {
@@ -58,7 +58,7 @@ pub fn host_ports(pod: &Object) -> BTreeSet<HostPort> {
             Some(HostPort {
                 number,
                 protocol: port.protocol().unwrap_or("TCP").to_owned(),
-                address: address.filter(|address: &Ipv4Addr| !address.is_unspecified()),
+                address: address.filter(|address: &IpAddr| !address.is_unspecified()),
             })
         })
         .collect()

@@ -259,12 +259,6 @@ fn unsupported_field_is_rejected_with_reason() {
             "`spec.containers[0].securityContext.windowsOptions` is not supported: all nodes run Linux",
         ]
     );
-    let service =
-        |spec| object(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec}));
-    assert_eq!(
-        errors(&service(json!({"ipFamilies": ["IPv4", "IPv6"]}))),
-        ["`spec.ipFamilies: IPv6` is not supported: service addresses are IPv4 only"]
-    );
     assert_eq!(
         errors(&container(json!({"resources": {"limits": {"cpu": 1, "hugepages-2Mi": "4Mi"}}}))),
         ["`spec.containers[0].resources.limits: hugepages-2Mi` is not supported: only cpu, memory, \

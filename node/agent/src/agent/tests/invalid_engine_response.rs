@@ -75,6 +75,7 @@ async fn invalid_responses_count_as_engine_unavailable() {
             dir: dir.path().to_owned(),
             network: "quorate".into(),
             bridge: "quorate0".into(),
+            dual_stack: quorate_objects::dual_stack::DualStack::default(),
             mtu: 1500,
             pod_range: "10.214.0.0/24".parse().unwrap(),
             devices: vec![],

@@ -12,6 +12,8 @@
 //! the container would be in the host network.
 
 mod etc_hosts;
+mod ipv6;
+mod netns;
 mod resolv_conf;
 pub(crate) mod setup;
 
@@ -150,8 +152,12 @@ impl Docker {
                 tracing::debug!(%error, "failed to reformat a pod's hosts file");
             }
             match network {
-                SandboxNetwork::Own(_) => self.wait_until_ready(&id).await,
-                SandboxNetwork::Host | SandboxNetwork::Engine(_) => Ok(()),
+                SandboxNetwork::Own(address) => {
+                    self.wait_until_ready(&id).await?;
+                    self.add_ipv6_address(&id, address).await
+                }
+                SandboxNetwork::Engine(address) => self.add_ipv6_address(&id, address).await,
+                SandboxNetwork::Host => Ok(()),
             }
         };
         let started = started.await;

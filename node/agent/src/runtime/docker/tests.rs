@@ -120,6 +120,7 @@ impl TestEngine {
             bridge: format!("qt{}-{number}", std::process::id()),
             // Makes collisions unlikely with concurrent test runs and with leftovers of killed
             // ones.
+            dual_stack: quorate_objects::dual_stack::DualStack::default(),
             mtu: 1410,
             pod_range: format!("10.214.{}.0/24", 200 + (parent_id() + 5 * slot + u32::from(number)) % 50)
                 .parse()
@@ -191,6 +192,7 @@ fn mock_config(dir: &Path) -> Config {
         dir: dir.to_owned(),
         network: "quorate".into(),
         bridge: "quorate0".into(),
+        dual_stack: quorate_objects::dual_stack::DualStack::default(),
         mtu: 1410,
         pod_range: "10.214.0.0/24".parse().unwrap(),
         devices: vec![],

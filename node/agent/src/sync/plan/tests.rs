@@ -15,6 +15,7 @@ fn config() -> Config {
         cluster: quorate_proto::ids::ClusterId(1),
         node: "n1".into(),
         host_address: [192, 0, 2, 1].into(),
+        ipv6: crate::Ipv6Config::default(),
         dns: [10, 213, 0, 10].into(),
         zone: "cluster.local".into(),
         drain: Config::DRAIN_TIMEOUT,

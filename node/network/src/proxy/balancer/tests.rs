@@ -7,6 +7,7 @@ use super::*;
 
 fn endpoint(node: u8, last: u8, ready: bool) -> PodPort {
     let endpoint = Endpoint {
+        ipv6: None,
         pod: format!("web-{last}"),
         address: [10, 214, node, last].into(),
         node: format!("n{node}"),

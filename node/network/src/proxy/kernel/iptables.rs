@@ -9,7 +9,8 @@
 
 use std::net::SocketAddrV4;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+use quorate_objects::dual_stack::Family;
 
 use crate::proxy::kernel::{
     SERVICE_MARK, SERVICE_MARK_MASK,
@@ -24,15 +25,32 @@ const CHAIN: &str = "QUORATE-PODS";
 const API_CHAIN: &str = "QUORATE-API";
 
 /// The tables in use: `nat` redirects connections, and `filter` accepts them.
-const NAT: &str = "nat";
-const FILTER: &str = "filter";
-const RAW: &str = "raw";
+const NAT: Table = Table::ipv4("nat");
+const FILTER: Table = Table::ipv4("filter");
+const RAW: Table = Table::ipv4("raw");
+const IPV6_FILTER: Table = Table { name: "filter", list: "ip6tables", restore: "ip6tables-restore" };
+
+/// A table, with the programs of its address family.
+#[derive(Clone, Copy)]
+struct Table {
+    name: &'static str,
+    list: &'static str,
+    restore: &'static str,
+}
+
+impl Table {
+    const fn ipv4(name: &'static str) -> Self {
+        Self { name, list: "iptables", restore: "iptables-restore" }
+    }
+
+    /// Applies a transaction. It waits for the xtables lock, which other programs may hold.
+    async fn apply(self, transaction: &str) -> Result<(), RedirectError> {
+        run((self.restore, &["-w", "--noflush"]), transaction).await.map(drop)
+    }
+}
 
 /// The line that declares Docker's chain for the rules of other programs.
 const DOCKER_USER: &str = "-N DOCKER-USER";
-
-/// The command that changes rules. It waits for the xtables lock, which other programs may hold.
-const RESTORE_COMMAND: (&str, &[&str]) = ("iptables-restore", &["-w", "--noflush"]);
 
 /// The rules as iptables listed them after installation.
 #[derive(Debug, Default)]
@@ -40,6 +58,7 @@ pub(crate) struct IptablesRules {
     nat: Option<Vec<String>>,
     filter: Option<Vec<String>>,
     raw: Option<Vec<String>>,
+    ipv6_filter: Option<Vec<String>>,
 }
 
 impl IptablesRules {
@@ -57,7 +76,17 @@ impl IptablesRules {
     /// Installs or reinstalls the rules that let the kernel data plane forward. Docker sets the policy
     /// of `FORWARD` to `DROP`, and an accept in an nftables table does not override that.
     pub(crate) async fn sync_forwarding(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
-        sync_table(&mut self.filter, FILTER, CHAIN, |current| render_forwarding(current, network)).await?;
+        for (family, installed, table) in
+            [(Family::Ipv4, &mut self.filter, FILTER), (Family::Ipv6, &mut self.ipv6_filter, IPV6_FILTER)]
+        {
+            let ranges = network.in_family(family, network.range).zip(network.in_family(family, network.services));
+            if let Some((pods, services)) = ranges {
+                sync_table(installed, table, CHAIN, |current| {
+                    render_forwarding(current, pods, services, &network.bridge)
+                })
+                .await?;
+            }
+        }
         match sync_table(&mut self.raw, RAW, CHAIN, |current| render_raw(current, network)).await {
             // If the kernel lacks the table, Docker has no rules in it either.
             Err(error @ RedirectError::CommandFailed { .. }) => {
@@ -102,7 +131,7 @@ impl ApiRedirect {
 
 async fn sync_table(
     installed: &mut Option<Vec<String>>,
-    table: &str,
+    table: Table,
     chain: &str,
     render: impl Fn(&[String]) -> String,
 ) -> Result<(), RedirectError> {
@@ -111,9 +140,13 @@ async fn sync_table(
         return Ok(());
     }
     if installed.is_some() {
-        tracing::info!(table, chain, "iptables rules for pod traffic were modified or removed, reinstalling them");
+        tracing::info!(
+            table = table.name,
+            chain,
+            "iptables rules for pod traffic were modified or removed, reinstalling them"
+        );
     }
-    run(RESTORE_COMMAND, &render(&current)).await?;
+    table.apply(&render(&current)).await?;
     *installed = Some(list_rules(table, chain).await?);
     Ok(())
 }
@@ -121,8 +154,10 @@ async fn sync_table(
 /// Removes Quorate's rules, if present.
 pub(crate) async fn remove() -> Result<(), RedirectError> {
     remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN)]).await?;
-    if let Err(error) = remove_chains(&[(RAW, CHAIN)]).await {
-        tracing::debug!(%error, "failed to clean up the raw table, which the kernel may lack");
+    for table in [RAW, IPV6_FILTER] {
+        if let Err(error) = remove_chains(&[(table, CHAIN)]).await {
+            tracing::debug!(table = table.name, %error, "failed to clean up a table, which the kernel may lack");
+        }
     }
     Ok(())
 }
@@ -132,11 +167,11 @@ pub(crate) async fn remove_redirects() -> Result<(), RedirectError> {
     remove_chains(&[(NAT, CHAIN), (NAT, API_CHAIN)]).await
 }
 
-async fn remove_chains(chains: &[(&str, &str)]) -> Result<(), RedirectError> {
+async fn remove_chains(chains: &[(Table, &str)]) -> Result<(), RedirectError> {
     for (table, chain) in chains {
-        let current = list_rules(table, chain).await?;
+        let current = list_rules(*table, chain).await?;
         if !current.is_empty() {
-            run(RESTORE_COMMAND, &render_removal(table, chain, &current)).await?;
+            table.apply(&render_removal(*table, chain, &current)).await?;
         }
     }
     Ok(())
@@ -196,8 +231,15 @@ fn render_filter(current: &[String], network: &PodNetwork) -> String {
 
 /// Renders the transaction that accepts traffic between pods, and to and from Services. Docker moves
 /// its own rules to the top of `FORWARD` when it starts, so its chain for other programs gets a jump too.
-fn render_forwarding(current: &[String], network: &PodNetwork) -> String {
-    let PodNetwork { range, services, bridge, .. } = network;
+fn render_forwarding(current: &[String], range: IpNet, services: IpNet, bridge: &str) -> String {
+    // Docker has such rules for the bridge only in IPv4.
+    let outbound = if range.addr().is_ipv6() {
+        format!(
+            "-A {CHAIN} -i {bridge} -j ACCEPT\n-A {CHAIN} -o {bridge} -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT\n"
+        )
+    } else {
+        String::new()
+    };
     let jumps = render_jump_deletions(current);
     let docker = if current.iter().any(|line| line == DOCKER_USER) {
         format!("-I DOCKER-USER -j {CHAIN}\n")
@@ -213,6 +255,7 @@ fn render_forwarding(current: &[String], network: &PodNetwork) -> String {
          -A {CHAIN} -s {range} -d {range} -j ACCEPT\n\
          -A {CHAIN} -m connmark --mark {SERVICE_MARK:#x}/{SERVICE_MARK_MASK:#x} -j ACCEPT\n\
          -A {CHAIN} -d {services} -j ACCEPT\n\
+         {outbound}\
          COMMIT\n"
     )
 }
@@ -232,7 +275,7 @@ fn render_raw(current: &[String], network: &PodNetwork) -> String {
     )
 }
 
-fn render_removal(table: &str, chain: &str, current: &[String]) -> String {
+fn render_removal(Table { name: table, .. }: Table, chain: &str, current: &[String]) -> String {
     format!("*{table}\n:{chain} - [0:0]\n{}-X {chain}\nCOMMIT\n", render_jump_deletions(current))
 }
 
@@ -243,8 +286,8 @@ fn render_jump_deletions(current: &[String]) -> String {
     jumps.map(|rule| format!("-D {rule}\n")).collect()
 }
 
-async fn list_rules(table: &str, chain: &str) -> Result<Vec<String>, RedirectError> {
-    Ok(own_rules(&run(("iptables", &["-w", "-t", table, "-S"]), "").await?, chain))
+async fn list_rules(table: Table, chain: &str) -> Result<Vec<String>, RedirectError> {
+    Ok(own_rules(&run((table.list, &["-w", "-t", table.name, "-S"]), "").await?, chain))
 }
 
 /// Selects the lines that declare a chain, belong to it or jump to it, and [`DOCKER_USER`].
@@ -280,6 +323,7 @@ mod tests {
             node_range: "10.214.1.0/24".parse().unwrap(),
             services: "10.213.0.0/16".parse().unwrap(),
             bridge: "quorate0".to_owned(),
+            dual_stack: quorate_objects::dual_stack::DualStack::default(),
             redirect_address: "10.213.0.10".parse().unwrap(),
         };
         let earlier = "\

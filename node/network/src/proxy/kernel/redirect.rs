@@ -16,8 +16,11 @@ use std::{
     time::Duration,
 };
 
-use ipnet::Ipv4Net;
-use quorate_objects::endpoints::Protocol;
+use ipnet::{IpNet, Ipv4Net};
+use quorate_objects::{
+    dual_stack::{DualStack, Family},
+    endpoints::Protocol,
+};
 use quorate_proto::error::chain;
 use socket2::SockRef;
 use thiserror::Error;
@@ -53,10 +56,27 @@ pub struct PodNetwork {
     pub node_range: Ipv4Net,
     /// The cluster's service CIDR.
     pub services: Ipv4Net,
+    /// The IPv6 ranges of pods and Services.
+    pub dual_stack: DualStack,
     /// The bridge that this node's pods are attached to.
     pub bridge: String,
     /// An unassigned address in the service range, to which connections are redirected.
     pub redirect_address: Ipv4Addr,
+}
+
+impl PodNetwork {
+    /// Returns the cluster's pod CIDR in each family that it has.
+    pub(crate) fn pod_ranges(&self) -> impl Iterator<Item = IpNet> + use<> {
+        Family::ALL.map(|family| self.in_family(family, self.range)).into_iter().flatten()
+    }
+
+    /// Returns one of the IPv4 ranges, or a part of one, in a family.
+    pub(crate) fn in_family(&self, family: Family, range: Ipv4Net) -> Option<IpNet> {
+        match family {
+            Family::Ipv4 => Some(range.trunc().into()),
+            Family::Ipv6 => self.dual_stack.to_ipv6_network(range).map(IpNet::V6),
+        }
+    }
 }
 
 /// Failure to set up redirection.
@@ -181,11 +201,11 @@ pub(crate) fn listen(
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) -> io::Result<SocketAddrV4> {
-    let any = ListenAddr { protocol: Protocol::Tcp, address: SocketAddrV4::new(network.redirect_address, 0) };
+    let any = ListenAddr { protocol: Protocol::Tcp, address: (network.redirect_address, 0).into() };
     let port = BoundPort::bind(any, false)?;
     port.open()?;
     let address = port.address()?;
-    let (listen, stop) = (ListenAddr { address, ..any }, shutdown.clone());
+    let (listen, stop) = (ListenAddr { address: address.into(), ..any }, shutdown.clone());
     let (dialler, target) = (Arc::clone(dialler), ProxyTarget::OriginalDestination(original_destination));
     tasks.spawn(tcp::serve(dialler, listen, target, Arc::new(port), tasks.clone(), stop, shutdown.clone()));
     Ok(address)

@@ -42,13 +42,17 @@ impl BoundPort {
             Protocol::Tcp => (Type::STREAM, true),
             Protocol::Udp => (Type::DGRAM, false),
         };
-        let socket = Socket::new(Domain::IPV4, kind, None)?;
+        let socket = Socket::new(Domain::for_address(listen.address), kind, None)?;
+        if listen.address.is_ipv6() {
+            // A cluster IP is on no interface, and a floating address only on its holder's.
+            socket.set_freebind_v6(true)?;
+        }
         socket.set_nonblocking(true)?;
         // `SO_REUSEADDR` allows binding while earlier connections linger. It is cleared afterwards,
         // or other processes could bind the port while it is closed.
         socket.set_reuse_address(is_tcp)?;
         socket.set_reuse_port(is_tcp && share_port)?;
-        socket.bind(&SockAddr::from(SocketAddr::V4(listen.address)))?;
+        socket.bind(&SockAddr::from(listen.address))?;
         socket.set_reuse_address(false)?;
         Ok(Self { protocol: listen.protocol, socket, open: watch::Sender::new(!is_tcp) })
     }

@@ -3,7 +3,7 @@
 
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{IpAddr, SocketAddr, SocketAddrV4},
     ops::Deref,
     pin::Pin,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -86,7 +86,7 @@ impl TestNode {
         self.update(|inputs| (inputs.services, inputs.host_ports) = (services, host_ports));
     }
 
-    pub(crate) fn publish_addresses(&self, addresses: Vec<Ipv4Addr>) {
+    pub(crate) fn publish_addresses(&self, addresses: Vec<IpAddr>) {
         self.update(|inputs| inputs.addresses = addresses);
     }
 
@@ -141,6 +141,7 @@ impl TestCluster {
         let config = Config {
             node: name.to_owned(),
             service_range: Ipv4Net::new_assert(services.into(), 16),
+            dual_stack: quorate_objects::dual_stack::DualStack::default(),
             reserved: vec!["127.213.0.10:53".parse().unwrap()],
             limits: self.limits,
         };
@@ -176,7 +177,7 @@ impl TestCluster {
         let port = Arc::new(BoundPort::bind(any, false).unwrap());
         port.open().unwrap();
         let address = port.address().unwrap();
-        let (dialler, listen) = (Arc::clone(&node.inner.dialler), ListenAddr { address, ..any });
+        let (dialler, listen) = (Arc::clone(&node.inner.dialler), ListenAddr { address: address.into(), ..any });
         let (tasks, stop) = (self.tasks.clone(), self.shutdown.clone());
         self.tasks.spawn(serve(
             dialler,
@@ -271,8 +272,16 @@ impl AsyncRead for PipeReader {
 /// Builds the endpoint of a pod.
 pub(crate) fn endpoint(node: &str, address: SocketAddrV4, ready: bool) -> PodPort {
     let (pod, node) = (address.to_string(), node.to_owned());
-    let endpoint =
-        Endpoint { pod, address: *address.ip(), node, ready, terminating: false, serving: ready, hostname: None };
+    let endpoint = Endpoint {
+        pod,
+        address: *address.ip(),
+        ipv6: None,
+        node,
+        ready,
+        terminating: false,
+        serving: ready,
+        hostname: None,
+    };
     PodPort { endpoint, port: address.port() }
 }
 
@@ -282,6 +291,7 @@ pub(crate) fn service(test: u8, protocol: Protocol, endpoints: &[PodPort]) -> Se
         namespace: "shop".into(),
         name: "web".into(),
         address: ServiceAddress::Cluster([127, 213, test, 1].into()),
+        families: vec![quorate_objects::dual_stack::Family::Ipv4],
         external_ips: Vec::new(),
         load_balancer: LoadBalancer::default(),
         ports: vec![PortEndpoints {

@@ -493,7 +493,7 @@ async fn port_in_use_is_reported_and_bound_once_free() {
     let at = echo().await;
     let blocker = TcpListener::bind(address(16)).await.unwrap();
     cluster.publish(&[service(16, Tcp, &[endpoint("n1", at, true)])]);
-    let listen = ListenAddr { protocol: Tcp, address: address(16) };
+    let listen = ListenAddr { protocol: Tcp, address: address(16).into() };
     let mut health = n1.health();
     let reported = with_timeout(health.wait_for(|health| !health.unbound.is_empty())).await.unwrap().clone();
     assert!(reported.unbound[&listen].contains("in use"), "{reported:?}");
@@ -509,7 +509,7 @@ async fn host_port_goes_to_the_first_pod() {
     let n1 = cluster.node("n1");
     let (first, second) = (echo().await, echo().await);
     n1.publish_addresses(vec![[127, 9, 22, 1].into()]);
-    let port = |at, address: Option<Ipv4Addr>| HostPort {
+    let port = |at, address: Option<std::net::IpAddr>| HostPort {
         namespace: "shop".to_owned(),
         protocol: Tcp,
         address,
@@ -517,7 +517,7 @@ async fn host_port_goes_to_the_first_pod() {
         endpoint: endpoint("n1", at, true),
     };
     let own = Ipv4Addr::new(127, 9, 22, 2);
-    n1.publish([].into(), vec![port(first, None), port(second, None), port(second, Some(own))]);
+    n1.publish([].into(), vec![port(first, None), port(second, None), port(second, Some(own.into()))]);
     wait_for_listeners(&n1, 2).await;
     assert_eq!(connect_and_greet("127.9.22.1:8080".parse().unwrap()).await.unwrap().1, first);
     assert_eq!(connect_and_greet(SocketAddrV4::new(own, 8080)).await.unwrap().1, second);

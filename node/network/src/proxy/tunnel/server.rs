@@ -110,7 +110,7 @@ pub(crate) async fn serve_tunnel(
         Err((TunnelStatus::TooMany, None))
     } else if !is_local.await {
         Err((TunnelStatus::NotHere, None))
-    } else if !pods.borrow().allows(source.ip(), protocol, endpoint, config.service_range) {
+    } else if !pods.borrow().allows(source.ip(), protocol, endpoint, config) {
         Err((TunnelStatus::Refused, Some(io::ErrorKind::PermissionDenied.into())))
     } else {
         match timeout(limits.dial, dial_pod(protocol, endpoint)).await {

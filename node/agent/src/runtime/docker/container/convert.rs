@@ -150,8 +150,8 @@ pub(crate) fn sandbox_body(
             host.network_mode = Some(config.network.clone());
             endpoints = Some(endpoint(config, address));
             // Docker appends a line with the short name after this one.
-            if sandbox.domain.is_some() {
-                hosts.insert(0, own_hosts_entry(sandbox, address));
+            if sandbox.domain.is_some() || config.dual_stack.is_enabled() {
+                hosts.splice(..0, own_hosts_entries(sandbox, config, address));
             }
         }
         SandboxNetwork::Own(address) => {
@@ -165,7 +165,7 @@ pub(crate) fn sandbox_body(
             host.security_opt = Some(options.map(str::to_owned).to_vec());
             // Docker writes no entry for a pod whose address it did not assign, and copies the
             // node's file if there are no entries.
-            hosts.insert(0, own_hosts_entry(sandbox, address));
+            hosts.splice(..0, own_hosts_entries(sandbox, config, address));
             // Docker rejects network sysctls for a container in the host network.
             let (network_sysctls, others) = sysctls.into_iter().partition(|(name, _)| name.starts_with("net."));
             sysctls = others;
@@ -189,12 +189,12 @@ pub(crate) fn sandbox_body(
     }
 }
 
-/// Returns the pod's own `/etc/hosts` entry. The FQDN comes first, because `hostname -f` returns
+/// Returns the pod's own `/etc/hosts` entries. The FQDN comes first, because `hostname -f` returns
 /// the first name.
-fn own_hosts_entry(sandbox: &SandboxSpec, address: Ipv4Addr) -> String {
+fn own_hosts_entries(sandbox: &SandboxSpec, config: &Config, address: Ipv4Addr) -> Vec<String> {
     let name = &sandbox.hostname;
     let full = sandbox.domain.as_ref().map_or_else(String::new, |domain| format!("{name}.{domain} "));
-    format!("{full}{name}:{address}")
+    config.dual_stack.addresses(address).map(|address| format!("{full}{name}:{address}")).collect()
 }
 
 /// Returns the sandbox's network arguments, which `node/agent/pause/network.rs` parses.
@@ -554,6 +554,7 @@ mod tests {
             dir: "/var/lib/quorate".into(),
             network: "quorate".into(),
             bridge: "quorate0".into(),
+            dual_stack: quorate_objects::dual_stack::DualStack::default(),
             mtu: 1410,
             pod_range: "10.214.1.0/24".parse().unwrap(),
             devices: vec![],

@@ -62,6 +62,7 @@ async fn in_a_namespace_of_its_own() {
         node_range: range("10.214.1.0/24"),
         services: range("10.213.0.0/16"),
         bridge: "quorate0".to_owned(),
+        dual_stack: quorate_objects::dual_stack::DualStack::default(),
         redirect_address: Ipv4Addr::new(10, 213, 0, 10),
     };
     local_route::add(range("10.213.0.0/16")).await.unwrap();
