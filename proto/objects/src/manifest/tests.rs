@@ -319,15 +319,16 @@ fn very_long_line_is_parsed() {
 
 #[test]
 fn ignored_field_warning_has_line() {
-    let text = "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec:\n  loadBalancerIP: 192.0.2.1\n";
+    let text =
+        "apiVersion: v1\nkind: Service\nmetadata: {name: web}\nspec:\n  ports: [{port: 80, appProtocol: http}]\n";
     let object = &read(text, "web.yaml").unwrap()[0];
     let output: Vec<_> = object
         .warnings
         .iter()
         .map(|warning| format!("{}: {}", object.locate(&warning.path), warning.message))
         .collect();
-    let because =
-        "`spec.loadBalancerIP` is stored but not honoured: the service is exposed on the address of every node";
+    let because = "`spec.ports[0].appProtocol` is stored but not honoured: connections are forwarded unchanged, \
+        regardless of the application protocol";
     assert_eq!(output, [format!("web.yaml:5: {because}")]);
 }
 
