@@ -243,8 +243,8 @@ pub(crate) struct Node {
     /// Store the node's state in this directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
     pub(crate) data_dir: PathBuf,
-    /// Listen on this address, over UDP and TCP
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:7443")]
+    /// Listen on this address, over UDP and TCP; `[::]` stands for all IPv4 and IPv6 addresses
+    #[arg(long, value_name = "ADDRESS", default_value = "[::]:7443")]
     pub(crate) listen: SocketAddr,
     /// Advertise this address to other nodes instead of this machine's addresses; may be repeated
     #[arg(long, value_name = "ADDRESS")]

@@ -98,7 +98,7 @@ pub enum Engine {
 pub struct Settings {
     /// The data directory. Default `/var/lib/quorate`.
     pub data: PathBuf,
-    /// The listen address, for UDP and for `kubectl` over TCP. Default `0.0.0.0:7443`.
+    /// The listen address, for UDP and for `kubectl` over TCP. Default `[::]:7443`.
     pub listen: SocketAddr,
     /// The addresses to advertise to other nodes. If empty, this machine's addresses are used.
     pub advertise: Vec<SocketAddr>,

@@ -44,7 +44,7 @@ pub(crate) struct Restore {
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
     pub(crate) data_dir: PathBuf,
     /// UDP listen address that will be passed to `quorate up`
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:7443")]
+    #[arg(long, value_name = "ADDRESS", default_value = "[::]:7443")]
     pub(crate) listen: SocketAddr,
     /// Address that other nodes use to reach this node, if not one of this machine's; may be
     /// repeated

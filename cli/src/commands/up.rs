@@ -3,7 +3,10 @@
 //! Bootstrapping a cluster writes its administrator credentials to a context. The process exits
 //! after a graceful shutdown, or with an error if the node cannot start.
 
-use std::path::{Path, PathBuf};
+use std::{
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    path::{Path, PathBuf},
+};
 
 use quorate_node::{
     cluster_config::MAX_VOTERS,
@@ -110,12 +113,18 @@ fn socket(node: &Node) -> PathBuf {
     if node.simulated { node.data_dir.join("api.sock") } else { PathBuf::from(socket_url::DAEMON_SOCKET) }
 }
 
+/// Replaces the IPv6 wildcard by that of IPv4 if the kernel has no IPv6.
+fn supported_listen_address(listen: SocketAddr) -> SocketAddr {
+    let lacks_ipv6 = listen.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((listen.ip(), 0)).is_err();
+    if lacks_ipv6 { (Ipv4Addr::UNSPECIFIED, listen.port()).into() } else { listen }
+}
+
 fn settings(node: Node) -> Result<Settings, CliError> {
     let socket = socket(&node);
     let engine = if node.simulated { Engine::Simulated } else { Engine::Docker(engine_socket(&node.docker)?) };
     Ok(Settings {
         data: node.data_dir,
-        listen: node.listen,
+        listen: supported_listen_address(node.listen),
         advertise: node.advertise,
         tls_names: node.tls_san,
         peers: node.peer,

@@ -86,6 +86,10 @@ pub(crate) fn bind(listen: SocketAddr) -> Option<TcpListener> {
 /// are also local to this machine.
 pub(crate) fn open(listen: SocketAddr) -> io::Result<TcpListener> {
     let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if listen.is_ipv6() {
+        // The wildcard serves IPv4 too, whatever `net.ipv6.bindv6only` says.
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
     socket.set_reuseaddr(true)?;
     socket.bind(listen)?;
     // Set this only after binding. Otherwise another process that has the port with the same option

@@ -84,7 +84,7 @@ fn pods_and_services_have_both_families() {
     server.serve(PORT);
     assert_eq!(pods[0].tcp(server.port(PORT)).unwrap().client, host(1, 0).ip());
 
-    let from = json!([{"ipBlock": {"cidr": "fd00:10:214::/112", "except": ["fd00:10:214::300/120"]}}]);
+    let from = json!([{"ipBlock": {"cidr": "fd00:10:214::/112", "except": [format!("{}/128", pods[2].address)]}}]);
     let spec = json!({"ingress": [{"from": from}]});
     let policy =
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"}, "spec": spec});

@@ -54,9 +54,9 @@ fn saved_flags_resolve_to_the_same_settings() {
 #[test]
 fn explicit_flags_override_the_file() {
     let file = parse("listen = '10.0.0.1:1'\npeer = ['a:1', 'b:2']\nmax-voters = 3\nsimulated = false").unwrap();
-    let explicit = daemon_flags(&["--listen", "0.0.0.0:7443", "--peer", "c:3", "--simulated"]).explicit;
+    let explicit = daemon_flags(&["--listen", "[::]:7443", "--peer", "c:3", "--simulated"]).explicit;
     let up = file.resolve(&explicit).unwrap();
-    assert_eq!(up.node.listen.to_string(), "0.0.0.0:7443", "an explicit default value also overrides the file");
+    assert_eq!(up.node.listen.to_string(), "[::]:7443", "an explicit default value also overrides the file");
     assert_eq!((up.node.peer, up.node.simulated, up.max_voters), (vec!["c:3".to_owned()], true, 3));
     assert_eq!(file.changed_keys(&explicit), ["listen", "peer", "simulated"]);
     assert!(file.changed_keys(&daemon_flags(&["--data-dir", "/var/lib/quorate"]).explicit).is_empty());
