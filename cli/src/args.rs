@@ -261,8 +261,9 @@ pub(crate) struct Node {
     /// Connect to the Docker Engine at this socket
     #[arg(long, value_name = "URL", default_value = "unix:///var/run/docker.sock")]
     pub(crate) docker: String,
-    /// Select how pod traffic reaches other nodes
-    #[arg(long, value_name = "MODE", default_value = "tunnel")]
+    /// Send pod traffic to other nodes through an encrypted `tunnel`, by unencrypted `direct` routes on
+    /// the LAN, or through a userspace `relay`
+    #[arg(long, value_name = "MODE", default_value = "tunnel", hide_possible_values = true)]
     pub(crate) pod_network: PodNetwork,
     /// Simulate pods instead of running them; requires neither Docker nor root
     #[arg(long)]

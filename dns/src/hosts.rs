@@ -6,12 +6,10 @@
 
 use std::{collections::HashMap, net::IpAddr};
 
-use hickory_proto::{
-    op::ResponseCode,
-    rr::{LowerName, Name, RData, Record, RecordType, domain::usage::LOCALHOST},
-};
+use hickory_proto::rr::{LowerName, Name, RData, Record, RecordType, domain::usage::LOCALHOST};
 
-use crate::{answer::ResponseSections, zone::SERVICE_TTL};
+/// TTL of the records, in seconds.
+const TTL: u32 = 30;
 
 /// Addresses by host name.
 #[derive(Debug, Default)]
@@ -31,12 +29,11 @@ impl HostTable {
         Self(table)
     }
 
-    /// Returns the response for `name`, or `None` if the table does not contain it.
-    pub(crate) fn resolve(&self, name: &Name, kind: RecordType) -> Option<ResponseSections> {
+    /// Returns the records of `name`, or `None` if the table does not contain it.
+    pub(crate) fn resolve(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
         let addresses = self.0.get(&LowerName::new(name))?.iter().map(|address| RData::from(*address));
         let matching = addresses.filter(|data| data.record_type() == kind);
-        let answers = matching.map(|data| Record::from_rdata(name.clone(), SERVICE_TTL, data)).collect();
-        Some(ResponseSections { authoritative: true, answers, ..ResponseSections::empty(ResponseCode::NoError) })
+        Some(matching.map(|data| Record::from_rdata(name.clone(), TTL, data)).collect())
     }
 }
 

@@ -190,8 +190,12 @@ impl Responder {
             .resolve(name, kind)
             .or_else(|| zone.load().as_ref()?.nodes.resolve(name, kind))
             .or_else(|| hosts_file.load().resolve(name, kind));
-        if local.is_some() {
-            return local;
+        if let Some(answers) = local {
+            return Some(ResponseSections {
+                authoritative: true,
+                answers,
+                ..ResponseSections::empty(ResponseCode::NoError)
+            });
         }
         let forwarder =
             overrides.stub_domain(name).map_or_else(|| upstream.load_full(), |stub| stub.forwarder.clone())?;

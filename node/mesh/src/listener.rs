@@ -15,7 +15,6 @@ use std::{
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
-use bytes::Bytes;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, TokioRuntime};
 use quorate_proto::{
     clock::{Clock, Timestamp},
@@ -89,10 +88,10 @@ pub trait Handler: Send + Sync + 'static {
     async fn stream(&self, caller: Caller, stream: Stream);
 }
 
-/// Receives the packets that members send with [`Mesh::send_packets`](crate::Mesh::send_packets).
+/// Receives the packets that members send with [`Mesh::send_packet`](crate::Mesh::send_packet).
 pub trait PacketSink: Send + Sync + 'static {
-    /// Processes a batch of packets. It runs on the packet runtime and must not block.
-    fn deliver(&self, from: NodeId, packets: &[Bytes]);
+    /// Processes a packet. It runs on the packet runtime and must not block.
+    fn deliver(&self, from: NodeId, packet: &[u8]);
 }
 
 /// The handlers for incoming streams. An ALPN without a handler is not offered.
@@ -236,7 +235,7 @@ impl QuicListener {
         let tls_state = build_tls_state(&config, identity, &clock)?;
         let listen = config.listen;
         let failed = |source| PortError::Bind { listen, source };
-        let socket: Arc<dyn AsyncUdpSocket> = Arc::new(QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?);
+        let socket: Arc<dyn AsyncUdpSocket> = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
         let in_use = PortInUse::new(&socket);
         let endpoint = tls_state.endpoint_on(socket).map_err(failed)?;
         let packet_runtime =
@@ -270,7 +269,7 @@ impl QuicListener {
     /// Rebinds to another local address. Dialled connections migrate, but accepted ones do not.
     pub(crate) fn rebind(&self, listen: SocketAddr) -> Result<(), PortError> {
         let failed = |source| PortError::Bind { listen, source };
-        let socket: Arc<dyn AsyncUdpSocket> = Arc::new(QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?);
+        let socket: Arc<dyn AsyncUdpSocket> = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
         self.endpoint.rebind_abstract(Arc::clone(&socket)).map_err(failed)?;
         self.in_use.set_socket(&socket);
         Ok(())

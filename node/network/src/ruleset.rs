@@ -22,12 +22,11 @@ pub(crate) use self::{
     services::Frontend,
 };
 use crate::{
-    kernel::tun,
     proxy::{
         ListenAddr,
         kernel::{SERVICE_MARK, SERVICE_MARK_MASK, redirect::PodNetwork},
     },
-    topology::{Mode, NodeInfo, gateway},
+    topology::{Mode, NodeInfo, TUN_DEVICE, gateway},
 };
 
 /// The chain that translates the destination of new connections.
@@ -131,7 +130,7 @@ fn add_nat_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, gateway }
 }
 
 fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: Ranges, bridge: &str) {
-    let (ip, port, tun) = (keyword(ruleset.family), services::port_key(ruleset.family), tun::NAME);
+    let (ip, port) = (keyword(ruleset.family), services::port_key(ruleset.family));
     let before_translation = vec![
         format!("iif != lo {ip} saddr {pods} fib saddr . iif oif missing drop"),
         // Policies name the public ports of DNS and the API server, not the private ones.
@@ -139,7 +138,7 @@ fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: 
     ];
     ruleset.add_base_chain("filter_prerouting", "type filter hook prerouting priority -110", before_translation);
     let mut forward = vec![
-        format!("oifname {tun} tcp flags & syn == syn tcp option maxseg size set rt mtu"),
+        format!("oifname {TUN_DEVICE} tcp flags & syn == syn tcp option maxseg size set rt mtu"),
         "ct state established,related accept".to_owned(),
     ];
     let mut input = vec!["ct state established,related accept".to_owned()];

@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use quorate_proto::ids::NodeId;
 
+/// The name of the device that leads to the tunnel.
+pub(crate) const TUN_DEVICE: &str = "quoratetun";
+
 /// The way in which a node exchanges pod traffic with other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {

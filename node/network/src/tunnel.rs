@@ -1,7 +1,8 @@
 //! The tunnel: carries IP packets between the TUN device and other nodes.
 //!
-//! The kernel hands over up to 64 KiB of one flow in a single read, which the tunnel splits into
-//! packets. It coalesces received packets in the same way before it writes them.
+//! The kernel hands over up to 64 KiB of one TCP connection as a single packet, behind a virtio header
+//! that describes its segments and its pending checksum. The tunnel carries both unchanged, so neither
+//! node has to segment, coalesce or checksum anything.
 //!
 //! Invariant: a packet from another node enters the kernel only if its source is in that node's pod
 //! CIDR, and its destination is in this node's.
@@ -15,7 +16,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use ipnet::Ipv4Net;
 use quorate_objects::dual_stack::DualStack;
 use quorate_proto::ids::NodeId;
@@ -25,7 +25,7 @@ use tokio::{
     task::yield_now,
     time::{Instant, sleep},
 };
-use tun_rs::{GROTable, VIRTIO_NET_HDR_LEN};
+use tun_rs::{VIRTIO_NET_HDR_GSO_UDP_L4, VIRTIO_NET_HDR_LEN, VirtioNetHdr, gso_split};
 
 use crate::{
     kernel::tun::TunDevice,
@@ -34,11 +34,9 @@ use crate::{
 
 /// Maximum size of an IP packet, including one that the kernel has not segmented yet.
 const MAX_PACKET: usize = 65_535;
-/// Maximum number and size of the segments of one such packet.
-const MAX_SEGMENTS: usize = 128;
-const MAX_SEGMENT: usize = 1500;
-/// Number of packets after which the reader lets the transport send them.
-const BATCH: usize = 64;
+/// Number of bytes after which the reader lets the transport send them.
+const BATCH: usize = 128 << 10;
+const UDP_HEADER: u16 = 8;
 
 /// Delay after a failed read, so that a removed device does not cause a busy loop.
 const ERROR_DELAY: Duration = Duration::from_millis(1);
@@ -48,8 +46,8 @@ const HEARTBEAT: &[u8] = &[0];
 
 /// Sends packets to other nodes, encrypted and without retransmission.
 pub trait PacketTransport: Send + Sync + 'static {
-    /// Queues packets for a node. They are dropped if it is not connected.
-    fn send(&self, to: NodeId, packets: &[&[u8]]);
+    /// Queues a packet for a node. It is dropped if the node is not connected.
+    fn send(&self, to: NodeId, packet: &[u8]);
 }
 
 /// The pod CIDRs of the nodes that use the tunnel, by their first address.
@@ -62,16 +60,8 @@ pub struct Tunnel {
     dual_stack: DualStack,
     transport: Box<dyn PacketTransport>,
     routes: watch::Sender<Routes>,
-    writer: Mutex<Writer>,
     /// The time of each node's last heartbeat.
     heartbeats: Mutex<BTreeMap<NodeId, Instant>>,
-}
-
-/// The buffers for coalescing, which are allocated at first use.
-#[derive(Default)]
-struct Writer {
-    table: Option<GROTable>,
-    buffers: Vec<Vec<u8>>,
 }
 
 impl Tunnel {
@@ -83,8 +73,8 @@ impl Tunnel {
         dual_stack: DualStack,
         transport: Box<dyn PacketTransport>,
     ) -> Arc<Self> {
-        let (routes, writer, heartbeats) = Default::default();
-        Arc::new(Self { device, own_range, dual_stack, transport, routes, writer, heartbeats })
+        let (routes, heartbeats) = Default::default();
+        Arc::new(Self { device, own_range, dual_stack, transport, routes, heartbeats })
     }
 
     pub(crate) fn set_nodes(&self, nodes: &[NodeInfo]) {
@@ -92,30 +82,14 @@ impl Tunnel {
         self.routes.send_replace(peers.map(|node| (node.pod_range.network(), (node.pod_range, node.id))).collect());
     }
 
-    /// Passes packets from an authenticated node to the kernel.
-    pub fn deliver(&self, from: NodeId, packets: &[Bytes]) {
-        let mut writer = lock(&self.writer);
-        let Writer { table, buffers } = &mut *writer;
-        let mut count = 0;
-        let routes = self.routes.borrow();
-        for packet in packets {
-            if packet == HEARTBEAT {
-                lock(&self.heartbeats).insert(from, Instant::now());
-            } else if is_authorized(&routes, self.own_range, from, addresses(packet, &self.dual_stack)) {
-                if count == buffers.len() {
-                    buffers.push(Vec::with_capacity(2 * VIRTIO_NET_HDR_LEN + MAX_PACKET));
-                }
-                buffers[count].clear();
-                buffers[count].resize(VIRTIO_NET_HDR_LEN, 0);
-                buffers[count].extend_from_slice(packet);
-                count += 1;
-            }
-        }
-        drop(routes);
-        let written =
-            self.device.0.send_multiple(table.get_or_insert_default(), &mut buffers[..count], VIRTIO_NET_HDR_LEN);
-        if let Err(error) = written {
-            tracing::debug!(%from, %error, "failed to write packets to the TUN device");
+    /// Passes a packet from an authenticated node to the kernel.
+    pub fn deliver(&self, from: NodeId, packet: &[u8]) {
+        if packet == HEARTBEAT {
+            lock(&self.heartbeats).insert(from, Instant::now());
+        } else if is_authorized(&self.routes.borrow(), self.own_range, from, addresses(packet, &self.dual_stack))
+            && let Err(error) = self.device.0.send(packet)
+        {
+            tracing::debug!(%from, %error, "failed to write a packet to the TUN device");
         }
     }
 
@@ -123,22 +97,17 @@ impl Tunnel {
     #[expect(deprecated, reason = "the replacement is unsafe, and the device outlives its descriptor here")]
     pub(crate) async fn forward(&self) -> io::Result<()> {
         let descriptor = AsyncFd::with_interest(self.device.0.as_raw_fd(), Interest::READABLE)?;
-        let mut unsegmented = vec![0; VIRTIO_NET_HDR_LEN + MAX_PACKET];
-        let (mut segments, mut sizes) = (vec![[0; MAX_SEGMENT]; MAX_SEGMENTS], [0; MAX_SEGMENTS]);
+        let mut buffer = vec![0; VIRTIO_NET_HDR_LEN + MAX_PACKET];
         loop {
             let (mut readable, mut queued) = (descriptor.readable().await?, 0);
             while queued < BATCH {
-                match self.device.0.recv_multiple(&mut unsegmented, &mut segments, &mut sizes, 0) {
-                    Ok(count) => {
-                        queued += count.max(1);
-                        let destination =
-                            addresses(&segments[0][..sizes[0]], &self.dual_stack).map(|[_, destination]| destination);
-                        let node = destination.and_then(|address| node_of(&self.routes.borrow(), address));
-                        let packets = segments.iter().zip(&sizes).take(count).map(|(segment, size)| &segment[..*size]);
-                        if let Some(node) = node {
-                            self.transport.send(node, &packets.collect::<Vec<_>>());
-                        }
-                    }
+                match self
+                    .device
+                    .0
+                    .recv(&mut buffer)
+                    .and_then(|length| self.send(&mut buffer[..length]).map(|()| length))
+                {
+                    Ok(length) => queued += length,
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                         readable.clear_ready();
                         break;
@@ -156,8 +125,23 @@ impl Tunnel {
         }
     }
 
+    fn send(&self, packet: &mut [u8]) -> io::Result<()> {
+        let destination = addresses(packet, &self.dual_stack).map(|[_, destination]| destination);
+        let Some(node) = destination.and_then(|address| node_of(&self.routes.borrow(), address)) else { return Ok(()) };
+        let header = VirtioNetHdr::decode(packet)?;
+        // A kernel before 6.2 would reject an unsegmented UDP packet.
+        if header.gso_type == VIRTIO_NET_HDR_GSO_UDP_L4 {
+            segment_udp(header, &mut packet[VIRTIO_NET_HDR_LEN..])?
+                .iter()
+                .for_each(|segment| self.transport.send(node, segment));
+        } else {
+            self.transport.send(node, packet);
+        }
+        Ok(())
+    }
+
     pub(crate) fn send_heartbeat(&self, to: NodeId) {
-        self.transport.send(to, &[HEARTBEAT]);
+        self.transport.send(to, HEARTBEAT);
     }
 
     pub(crate) fn last_heartbeat(&self, from: NodeId) -> Option<Instant> {
@@ -165,14 +149,27 @@ impl Tunnel {
     }
 }
 
+/// Splits a UDP packet into its datagrams, each behind an empty virtio header.
+fn segment_udp(mut header: VirtioNetHdr, packet: &mut [u8]) -> io::Result<Vec<Vec<u8>>> {
+    header.hdr_len = header.csum_start.saturating_add(UDP_HEADER);
+    let (headers, payload) = (usize::from(header.hdr_len), usize::from(header.gso_size.max(1)));
+    let count = packet.len().saturating_sub(headers).div_ceil(payload);
+    let (mut segments, mut sizes) = (vec![vec![0; VIRTIO_NET_HDR_LEN + headers + payload]; count], vec![0; count]);
+    let is_ipv6 = packet.first().is_some_and(|first| first >> 4 == 6);
+    gso_split(packet, header, &mut segments, &mut sizes, VIRTIO_NET_HDR_LEN, is_ipv6)?;
+    segments.iter_mut().zip(sizes).for_each(|(segment, size)| segment.truncate(VIRTIO_NET_HDR_LEN + size));
+    Ok(segments)
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // The contents stay valid even if another thread panicked while holding the lock.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the source and the destination of a packet. IPv6 addresses are converted to IPv4, so that
-/// one table routes both.
+/// Returns the source and the destination of a packet with its virtio header. IPv6 addresses are
+/// converted to IPv4, so that one table routes both.
 fn addresses(packet: &[u8], dual_stack: &DualStack) -> Option<[Ipv4Addr; 2]> {
+    let packet = packet.get(VIRTIO_NET_HDR_LEN..)?;
     let ipv4 = |at: usize| Some(Ipv4Addr::from(*packet.get(at..)?.first_chunk::<4>()?));
     let ipv6 = |at: usize| dual_stack.to_ipv4((*packet.get(at..)?.first_chunk::<16>()?).into());
     match packet.first()? >> 4 {
@@ -197,12 +194,37 @@ mod tests {
     use super::*;
 
     #[test]
+    fn unsegmented_udp_is_split_into_datagrams() {
+        let header = VirtioNetHdr {
+            flags: 1,
+            gso_type: VIRTIO_NET_HDR_GSO_UDP_L4,
+            hdr_len: 0,
+            gso_size: 1000,
+            csum_start: 20,
+            csum_offset: 6,
+        };
+        let mut packet = [&[0x45, 0, 0, 0, 0, 0, 0, 0, 64, 17][..], &[0; 18], &[7; 2500]].concat();
+        let segments = segment_udp(header, &mut packet).unwrap();
+        assert!(segments.iter().map(|segment| segment.len() - VIRTIO_NET_HDR_LEN).eq([1028, 1028, 528]));
+        assert!(
+            segments
+                .iter()
+                .all(|segment| segment.starts_with(&[0; VIRTIO_NET_HDR_LEN]) && segment.ends_with(&[7; 500]))
+        );
+    }
+
+    #[test]
     fn node_may_send_only_from_its_own_range_to_local_pods() {
         let range = |number: u8| Ipv4Net::new([10, 214, number, 0].into(), 24).unwrap();
         let routes = [2, 3].map(|number| (range(number).network(), (range(number), NodeId(number.into())))).into();
         let accepts = |version: u8, source: [u8; 4], destination: [u8; 4]| {
-            let packet = [&[version][..], &[0; 11], &source, &destination].concat();
-            assert!(!is_authorized(&routes, range(1), NodeId(2), addresses(&packet[..19], &DualStack::default())));
+            let packet = [&[0; VIRTIO_NET_HDR_LEN][..], &[version], &[0; 11], &source, &destination].concat();
+            assert!(!is_authorized(
+                &routes,
+                range(1),
+                NodeId(2),
+                addresses(&packet[..packet.len() - 1], &DualStack::default())
+            ));
             is_authorized(&routes, range(1), NodeId(2), addresses(&packet, &DualStack::default()))
         };
         assert!(accepts(0x45, [10, 214, 2, 9], [10, 214, 1, 5]));

@@ -5,7 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
 use quorate_mesh::{Mesh, PacketSink, WeakMesh};
 use quorate_network::{
     DaemonListeners, Mode, PacketTransport, Tunnel,
@@ -143,9 +142,9 @@ pub(super) async fn release(
 struct MeshPackets(Arc<SetOnce<WeakMesh>>);
 
 impl PacketTransport for MeshPackets {
-    fn send(&self, to: NodeId, packets: &[&[u8]]) {
+    fn send(&self, to: NodeId, packet: &[u8]) {
         if let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) {
-            mesh.send_packets(to, packets);
+            mesh.send_packet(to, packet);
         }
     }
 }
@@ -154,9 +153,9 @@ impl PacketTransport for MeshPackets {
 struct TunnelSink(Option<Arc<Tunnel>>);
 
 impl PacketSink for TunnelSink {
-    fn deliver(&self, from: NodeId, packets: &[Bytes]) {
+    fn deliver(&self, from: NodeId, packet: &[u8]) {
         if let Some(tunnel) = &self.0 {
-            tunnel.deliver(from, packets);
+            tunnel.deliver(from, packet);
         }
     }
 }

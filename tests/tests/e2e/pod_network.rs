@@ -82,7 +82,7 @@ fn pods_reach_each_other_without_translation() {
     }
     restart_daemons(&cluster);
     let pods = start_pods(&cluster, ["n1", "n1", "n2", "n3"]);
-    assert_eq!(cluster.run_ok("exec web-0 -- busybox ip link show eth0").split(' ').nth(4), Some("1310"));
+    assert_eq!(cluster.run_ok("exec web-0 -- busybox ip link show eth0").split(' ').nth(4), Some("1300"));
 
     for enabled in ["0", "1"] {
         for host in HOSTS {

@@ -460,7 +460,8 @@ fn referenced_commands_and_flags_exist() {
         violations.extend(commands.map(|command| format!("{path}:{number}: `{command}`")));
         // A literal without spaces is an argument for another program.
         let sentences = strip_comment(line).split('"').skip(1).step_by(2).filter(|text| text.contains(' '));
-        let words = sentences.flat_map(|text| text.split(|letter: char| letter != '-' && !letter.is_ascii_lowercase()));
+        let words = sentences
+            .flat_map(|text| text.split(|letter: char| letter != '-' && !matches!(letter, 'a'..='z' | '0'..='9')));
         let flags = words.filter_map(|word| word.strip_prefix("--")).filter(|flag| !flag.is_empty() && !is_flag(flag));
         violations.extend(flags.map(|flag| format!("{path}:{number}: --{flag}")));
     }

@@ -314,8 +314,8 @@ fn service_families_follow_the_cluster_and_the_policy() {
         let stored = world.apply(&manifest).map_err(|error| error.because)?.object;
         Ok::<_, String>(json!([stored.items(&["spec", "ipFamilies"]), stored.items(&["spec", "clusterIPs"])]))
     };
-    let prefer = json!({"ipFamilyPolicy": "PreferDualStack", "clusterIP": "10.213.0.20"});
-    assert_eq!(apply(&mut world, "a", prefer.clone()), Ok(json!([["IPv4"], ["10.213.0.20"]])));
+    let prefer = |address: &str| json!({"ipFamilyPolicy": "PreferDualStack", "clusterIP": address});
+    assert_eq!(apply(&mut world, "single", prefer("10.213.0.19")), Ok(json!([["IPv4"], ["10.213.0.19"]])));
     for fields in [json!({"ipFamilyPolicy": "RequireDualStack"}), json!({"ipFamilies": ["IPv6"]})] {
         assert!(apply(&mut world, "b", fields).unwrap_err().contains("founded without IPv6 ranges"));
     }
@@ -326,7 +326,10 @@ fn service_families_follow_the_cluster_and_the_policy() {
     world.put(
         json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": "cluster"}, "spec": spec}),
     );
-    assert_eq!(apply(&mut world, "a", prefer), Ok(json!([["IPv4", "IPv6"], ["10.213.0.20", "fd00:1::14"]])));
+    assert_eq!(
+        apply(&mut world, "a", prefer("10.213.0.20")),
+        Ok(json!([["IPv4", "IPv6"], ["10.213.0.20", "fd00:1::14"]]))
+    );
     assert_eq!(
         apply(&mut world, "a", json!({"ipFamilyPolicy": "SingleStack"})),
         Ok(json!([["IPv4"], ["10.213.0.20"]]))

@@ -3,7 +3,7 @@
 //! Invariant: a superseded connection opens no new local streams, and is closed only after its
 //! streams have finished.
 
-use std::{net::SocketAddr, sync::atomic::AtomicU16, time::Duration};
+use std::{net::SocketAddr, sync::atomic::AtomicU32, time::Duration};
 
 use quorate_proto::ids::NodeId;
 use tokio_util::task::TaskTracker;
@@ -27,8 +27,8 @@ pub(crate) struct Link {
     pub(crate) rank: Rank,
     pub(crate) connection: quinn::Connection,
     pub(crate) streams: TaskTracker,
-    /// Counts the packets that were sent in two datagrams.
-    pub(crate) split_packets: AtomicU16,
+    /// The sequence number of the next fragment of a packet.
+    pub(crate) next_fragment: AtomicU32,
 }
 
 impl Link {

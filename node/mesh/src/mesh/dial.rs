@@ -391,7 +391,7 @@ impl Inner {
             rank: Rank::new(theirs.incarnation, theirs.dial, dialler),
             connection: connection.clone(),
             streams: TaskTracker::new(),
-            split_packets: 0.into(),
+            next_fragment: 0.into(),
         })
     }
 

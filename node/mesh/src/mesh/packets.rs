@@ -1,15 +1,13 @@
 //! Packets between nodes, in the QUIC datagrams (RFC 9221) of `quorate-packet/1`.
 //!
-//! A datagram starts with a byte that marks it as a whole packet, a first half or a second half.
-//! Halves follow that byte with a 16-bit ID. They are needed while QUIC discovers the path MTU, and on
-//! paths that are narrower than the host's interface.
+//! A datagram starts with a byte that marks it as a whole packet, or as the first, a middle or the last
+//! fragment of one. A fragment follows that byte with a 32-bit sequence number.
 //!
 //! Invariant: a packet is delivered whole or not at all.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use bytes::{Buf as _, Bytes, BytesMut};
-use futures_util::FutureExt as _;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quorate_proto::ids::NodeId;
 use tokio::runtime::Handle;
 
@@ -17,29 +15,27 @@ use super::{Mesh, Slot};
 use crate::{alpn::Alpn, listener::PacketSink};
 
 const WHOLE: u8 = 0;
-const FIRST_HALF: u8 = 1;
-const SECOND_HALF: u8 = 2;
+const FIRST: u8 = 1;
+const MIDDLE: u8 = 2;
+const LAST: u8 = 3;
 
-/// The bytes that the headers of two halves add to a packet.
-const MAX_OVERHEAD: usize = 6;
+/// The length of a fragment's header.
+const HEADER: usize = 5;
 
-/// Maximum number of packets that the sink receives at once.
-const BATCH: usize = 64;
+/// Maximum length of a packet: the largest IP packet, and room for its sender's own header.
+const MAX_PACKET: usize = 65_536 + 64;
 
 impl Mesh {
-    /// Queues packets for a member. They are dropped while there is no connection to it, or if the
+    /// Queues a packet for a member. It is dropped while there is no connection to it, or if the
     /// queue is full.
-    pub fn send_packets(&self, to: NodeId, packets: &[&[u8]]) {
+    pub fn send_packet(&self, to: NodeId, packet: &[u8]) {
         let link = self.0.table().slots.get(&(to, Alpn::Packet)).and_then(Slot::link);
         let Some(link) = link else { return self.0.maintain_packet_link(to) };
         let limit = link.connection.max_datagram_size().unwrap_or_default();
-        let next_id = || link.split_packets.fetch_add(1, Ordering::Relaxed);
-        // The datagrams share one allocation.
-        let mut buffer = BytesMut::with_capacity(packets.iter().map(|packet| packet.len() + MAX_OVERHEAD).sum());
-        for datagram in packets.iter().flat_map(|packet| encode(packet, limit, next_id, &mut buffer)).flatten() {
-            if let Err(error) = link.connection.send_datagram(datagram) {
-                return tracing::debug!(%to, %error, "failed to send a packet");
-            }
+        let sent =
+            encode(packet, limit, &link.next_fragment).try_for_each(|datagram| link.connection.send_datagram(datagram));
+        if let Err(error) = sent {
+            tracing::debug!(%to, %error, "failed to send a packet");
         }
     }
 
@@ -53,50 +49,60 @@ impl Mesh {
 
 /// Passes the packets of a connection to the sink, until the connection closes.
 pub(super) async fn receive(connection: &quinn::Connection, from: NodeId, sink: &dyn PacketSink) {
-    let (mut decoder, mut packets) = (Decoder::default(), Vec::new());
-    while let Ok(first) = connection.read_datagram().await {
-        let queued = std::iter::from_fn(|| connection.read_datagram().now_or_never()?.ok());
-        packets.extend([first].into_iter().chain(queued).take(BATCH).filter_map(|datagram| decoder.decode(datagram)));
-        sink.deliver(from, &packets);
-        packets.clear();
-        tokio::task::coop::consume_budget().await;
+    let mut decoder = Decoder::default();
+    while let Ok(datagram) = connection.read_datagram().await {
+        if let Some(packet) = decoder.decode(&datagram) {
+            sink.deliver(from, packet);
+            tokio::task::coop::consume_budget().await;
+        }
     }
 }
 
-/// Encodes a packet as one datagram of at most `limit` bytes, or else as two.
-fn encode(packet: &[u8], limit: usize, next_id: impl Fn() -> u16, buffer: &mut BytesMut) -> [Option<Bytes>; 2] {
-    let mut datagram = |header: &[u8], payload: &[u8]| {
-        buffer.extend_from_slice(header);
-        buffer.extend_from_slice(payload);
-        Some(buffer.split().freeze())
-    };
-    if packet.len() < limit {
-        return [datagram(&[WHOLE], packet), None];
-    }
-    let ((first, second), [high, low]) = (packet.split_at(packet.len() / 2), next_id().to_be_bytes());
-    [datagram(&[FIRST_HALF, high, low], first), datagram(&[SECOND_HALF, high, low], second)]
+/// Encodes a packet as datagrams of at most `limit` bytes. They share one allocation.
+fn encode(packet: &[u8], limit: usize, next_fragment: &AtomicU32) -> impl Iterator<Item = Bytes> {
+    let chunks = packet.chunks(if packet.len() < limit { limit } else { limit.saturating_sub(HEADER).max(1) });
+    let count = chunks.len();
+    let mut buffer = BytesMut::with_capacity(packet.len() + count * HEADER);
+    chunks.zip(1..).map(move |(chunk, number)| {
+        let kind = match (number == 1, number == count) {
+            (true, true) => WHOLE,
+            (true, false) => FIRST,
+            (false, false) => MIDDLE,
+            (false, true) => LAST,
+        };
+        buffer.put_u8(kind);
+        if kind != WHOLE {
+            buffer.put_u32(next_fragment.fetch_add(1, Ordering::Relaxed));
+        }
+        buffer.put_slice(chunk);
+        buffer.split().freeze()
+    })
 }
 
-/// Holds the latest first half, with its ID.
+/// Reassembles one packet at a time, from fragments that arrive in order.
 #[derive(Default)]
-struct Decoder(Option<(u16, Bytes)>);
+struct Decoder {
+    packet: Vec<u8>,
+    /// The sequence number that continues `packet`.
+    expected: Option<u32>,
+}
 
 impl Decoder {
     /// Returns the packet that a datagram completes.
-    fn decode(&mut self, mut datagram: Bytes) -> Option<Bytes> {
-        match datagram.try_get_u8().ok()? {
-            WHOLE => Some(datagram),
-            FIRST_HALF => {
-                self.0 = Some((datagram.try_get_u16().ok()?, datagram));
-                None
-            }
-            SECOND_HALF => {
-                let id = datagram.try_get_u16().ok()?;
-                let (_, first) = self.0.take_if(|(pending, _)| *pending == id)?;
-                Some([first, datagram].concat().into())
-            }
-            _ => None,
+    fn decode<'a>(&'a mut self, mut datagram: &'a [u8]) -> Option<&'a [u8]> {
+        let kind = datagram.try_get_u8().ok()?;
+        if kind == WHOLE {
+            return Some(datagram);
         }
+        let (sequence, expected) = (datagram.try_get_u32().ok()?, self.expected.take());
+        match kind {
+            FIRST => self.packet.clear(),
+            MIDDLE | LAST if expected == Some(sequence) && self.packet.len() + datagram.len() <= MAX_PACKET => {}
+            _ => return None,
+        }
+        self.packet.extend_from_slice(datagram);
+        self.expected = (kind != LAST).then(|| sequence.wrapping_add(1));
+        (kind == LAST).then_some(&self.packet)
     }
 }
 
@@ -106,17 +112,26 @@ mod tests {
 
     #[test]
     fn any_loss_of_datagrams_delivers_only_whole_packets() {
-        let packets = [vec![1; 1410], vec![2; 1161], vec![3; 1162], vec![4; 1500]];
-        let encoded =
-            packets.iter().zip(0..).flat_map(|(packet, id)| encode(packet, 1162, move || id, &mut BytesMut::new()));
-        let datagrams: Vec<Bytes> = encoded.flatten().collect();
-        assert!(datagrams.len() == 7 && datagrams.iter().all(|datagram| datagram.len() <= 1162));
+        let packets = [vec![1; 1410], vec![2; 1161], vec![3; 1162], vec![4; 4000]];
+        let next_fragment = AtomicU32::new(u32::MAX - 4);
+        let datagrams: Vec<Bytes> = packets.iter().flat_map(|packet| encode(packet, 1162, &next_fragment)).collect();
+        assert!(datagrams.len() == 9 && datagrams.iter().all(|datagram| datagram.len() <= 1162));
         for lost in 0..1_u32 << datagrams.len() {
             let mut decoder = Decoder::default();
             let arrived = datagrams.iter().enumerate().filter(|(index, _)| lost >> index & 1 == 0);
-            let delivered: Vec<_> = arrived.filter_map(|(_, datagram)| decoder.decode(datagram.clone())).collect();
-            assert!(delivered.iter().all(|packet| packets.contains(&packet.to_vec())));
+            let delivered: Vec<_> =
+                arrived.filter_map(|(_, datagram)| Some(decoder.decode(datagram)?.to_vec())).collect();
+            assert!(delivered.iter().all(|packet| packets.contains(packet)));
             assert_eq!(delivered.len() == packets.len(), lost == 0);
+        }
+    }
+
+    #[test]
+    fn oversized_packet_is_dropped() {
+        for (length, count) in [(MAX_PACKET, 1), (MAX_PACKET + 1, 0)] {
+            let (mut decoder, packet, next_fragment) = (Decoder::default(), vec![0; length], AtomicU32::new(0));
+            let datagrams = encode(&packet, 1200, &next_fragment);
+            assert_eq!(datagrams.filter(|datagram| decoder.decode(datagram).is_some()).count(), count);
         }
     }
 }

@@ -99,7 +99,7 @@ impl Outbound {
         let other = |error: &dyn std::fmt::Display| DialError::Other(error.to_string());
         let any: SocketAddr = if address.is_ipv4() { ([0_u8; 4], 0).into() } else { ([0_u16; 8], 0).into() };
         let socket = bind::bind(any).map_err(|error| other(&error))?;
-        let socket = Arc::new(QuicUdpSocket::new(socket).map_err(|error| other(&error))?);
+        let socket = QuicUdpSocket::new(socket).map_err(|error| other(&error))?;
         let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, socket, runtime);
         let endpoint = endpoint.map_err(|error| other(&error))?;

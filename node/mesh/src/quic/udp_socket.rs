@@ -10,12 +10,13 @@
 //! so data that arrives during it still counts.
 
 use std::{
+    cell::RefCell,
     fmt,
     io::{self, ErrorKind, IoSliceMut},
     net::{SocketAddr, UdpSocket},
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, ready},
@@ -30,6 +31,8 @@ use tokio::{
     task::yield_now,
 };
 
+use super::send_batch::SendBatch;
+
 /// A UDP socket for QUIC.
 #[derive(Debug)]
 pub(crate) struct QuicUdpSocket {
@@ -37,14 +40,40 @@ pub(crate) struct QuicUdpSocket {
     state: UdpSocketState,
     /// Whether a send failed because the send buffer was full.
     full: AtomicBool,
+    this: Weak<Self>,
 }
 
 impl QuicUdpSocket {
     /// Takes over a socket. Needs a tokio runtime.
-    pub(crate) fn new(socket: UdpSocket) -> io::Result<Self> {
+    pub(crate) fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
-        Ok(Self { socket: register(socket, Interest::READABLE)?, state, full: AtomicBool::new(false) })
+        let socket = register(socket, Interest::READABLE)?;
+        Ok(Arc::new_cyclic(|this| Self { socket, state, full: AtomicBool::new(false), this: Weak::clone(this) }))
     }
+
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let sent = self.state.send(self.socket.get_ref().into(), transmit);
+        if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            self.full.store(true, Ordering::Relaxed);
+        }
+        sent
+    }
+}
+
+thread_local! {
+    /// The datagrams that this thread holds, and their socket. `None` unless it calls [`flush_batch`].
+    static BATCH: RefCell<Option<(SendBatch, Weak<QuicUdpSocket>)>> = const { RefCell::new(None) };
+}
+
+/// Sends the datagrams that this thread holds. From its first call on, the thread merges its
+/// transmits, and must call this whenever it is about to sleep.
+pub(crate) fn flush_batch() {
+    BATCH.with_borrow_mut(|batch| {
+        let (batch, owner) = batch.get_or_insert_default();
+        if let Err(error) = batch.flush(|transmit| owner.upgrade().map_or(Ok(()), |socket| socket.send(transmit))) {
+            tracing::debug!(%error, "failed to send a batch of datagrams");
+        }
+    });
 }
 
 /// Registers a socket with the runtime for `interest` only.
@@ -63,11 +92,13 @@ impl AsyncUdpSocket for QuicUdpSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self.state.send(self.socket.get_ref().into(), transmit);
-        if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-            self.full.store(true, Ordering::Relaxed);
-        }
-        sent
+        BATCH.with_borrow_mut(|batch| match batch {
+            Some((batch, owner)) if batch.is_empty() || Weak::ptr_eq(owner, &self.this) => {
+                owner.clone_from(&self.this);
+                batch.push(transmit, |transmit| self.send(transmit))
+            }
+            _ => self.send(transmit),
+        })
     }
 
     fn poll_recv(
@@ -163,7 +194,7 @@ mod tests {
     /// Returns a QUIC socket and a plain peer socket.
     fn pair() -> (Arc<QuicUdpSocket>, UdpSocket) {
         let bind = || UdpSocket::bind(("127.0.0.1", 0)).unwrap();
-        (Arc::new(QuicUdpSocket::new(bind()).unwrap()), bind())
+        (QuicUdpSocket::new(bind()).unwrap(), bind())
     }
 
     /// Waits for datagrams and returns the number of bytes received.

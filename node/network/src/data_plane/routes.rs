@@ -9,10 +9,10 @@ use crate::{
     kernel::{
         interfaces::Interface,
         netlink::{LOOPBACK, Netlink, NextHop},
-        sysctl, tun,
+        sysctl,
     },
     proxy::kernel::redirect::PodNetwork,
-    topology::{Mode, NodeInfo, gateway},
+    topology::{Mode, NodeInfo, TUN_DEVICE, gateway},
 };
 
 /// The state from which the routes are derived.
@@ -27,7 +27,7 @@ pub(super) struct RouteInputs {
 pub(super) async fn sync(node: NodeId, network: &PodNetwork, mtu: u16, inputs: &RouteInputs) -> io::Result<()> {
     let (netlink, source, interfaces) = (Netlink::connect()?, gateway(network.node_range), Interface::list()?);
     let own_addresses: Vec<_> = network.dual_stack.addresses(source).collect();
-    let tunnel = NextHop { interface: netlink.configure_tun(tun::NAME, &own_addresses, mtu).await?, gateway: None };
+    let tunnel = NextHop { interface: netlink.configure_tun(TUN_DEVICE, &own_addresses, mtu).await?, gateway: None };
     let mut routes: BTreeMap<_, _> = network.pod_ranges().map(|range| (range, tunnel)).collect();
     if let Some(services) = network.in_family(Family::Ipv6, network.services) {
         let uplinks = interfaces.iter().filter(|interface| inputs.addresses.contains(&interface.network.addr()));

@@ -10,19 +10,13 @@ use quorate_objects::{endpoints::Protocol, network_policy::PolicyTable};
 
 use crate::{
     error::NetworkError,
-    kernel::{
-        firewalld,
-        interfaces::Interface,
-        netlink::Netlink,
-        nft, sysctl,
-        tun::{self, TunDevice},
-    },
+    kernel::{firewalld, interfaces::Interface, netlink::Netlink, nft, sysctl, tun::TunDevice},
     proxy::{
         Affinity, ListenAddr,
         kernel::{command, redirect::PodNetwork},
     },
     ruleset::{self, Frontend, Inputs},
-    topology::Mode,
+    topology::{Mode, TUN_DEVICE},
 };
 
 /// A directory that exists only if the kernel has bridge netfilter.
@@ -30,8 +24,8 @@ const BRIDGE_SYSCTLS: &str = "/proc/sys/net/bridge";
 
 const ETHERNET_MTU: u16 = 1500;
 const MIN_MTU: u16 = 1280;
-/// The headers of IP, UDP and QUIC, and the precision of QUIC's path MTU discovery, in bytes.
-const TUNNEL_OVERHEAD: u16 = 90;
+/// The headers of IP, UDP, QUIC and virtio, and the precision of QUIC's path MTU discovery, in bytes.
+const TUNNEL_OVERHEAD: u16 = 100;
 /// The bytes by which an IPv6 header is longer.
 const IPV6_OVERHEAD: u16 = 20;
 
@@ -95,7 +89,7 @@ pub async fn release() -> Result<(), NetworkError> {
     let remove = async {
         let netlink = Netlink::connect()?;
         let removed = netlink.sync_routes(BTreeMap::new(), Ipv4Addr::UNSPECIFIED).await?;
-        netlink.remove_link(tun::NAME).await.map(|()| removed)
+        netlink.remove_link(TUN_DEVICE).await.map(|()| removed)
     };
     let ranges =
         remove.await.map_err(NetworkError::kernel("remove the routes and the TUN device of the pod network"))?;

@@ -5,10 +5,7 @@ use std::{fmt, io, time::Duration};
 use tokio::time::{Instant, sleep};
 use tun_rs::{DeviceBuilder, SyncDevice};
 
-use crate::error::NetworkError;
-
-/// The name of the device.
-pub(crate) const NAME: &str = "quoratetun";
+use crate::{error::NetworkError, topology::TUN_DEVICE};
 
 /// Time to wait for a stopping node in this process to close the device.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,7 +18,7 @@ impl TunDevice {
     /// Creates the device with segmentation offloads, or attaches to the existing one.
     pub(crate) async fn open() -> Result<Self, NetworkError> {
         let open = || {
-            let device = DeviceBuilder::new().name(NAME).offload(true).build_sync()?;
+            let device = DeviceBuilder::new().name(TUN_DEVICE).offload(true).build_sync()?;
             device.persist()?;
             device.set_nonblocking(true)?;
             Ok::<_, io::Error>(Self(device))
@@ -39,6 +36,6 @@ impl TunDevice {
 
 impl fmt::Debug for TunDevice {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(NAME)
+        formatter.write_str(TUN_DEVICE)
     }
 }

@@ -234,9 +234,8 @@ fn render_filter(current: &[String], network: &PodNetwork) -> String {
 fn render_forwarding(current: &[String], range: IpNet, services: IpNet, bridge: &str) -> String {
     // Docker has such rules for the bridge only in IPv4.
     let outbound = if range.addr().is_ipv6() {
-        format!(
-            "-A {CHAIN} -i {bridge} -j ACCEPT\n-A {CHAIN} -o {bridge} -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT\n"
-        )
+        let responses = ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"].join(" ");
+        format!("-A {CHAIN} -i {bridge} -j ACCEPT\n-A {CHAIN} -o {bridge} {responses} -j ACCEPT\n")
     } else {
         String::new()
     };
