@@ -184,13 +184,15 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
         let last = last.or_else(|| {
             current.filter(|current| matches!(current.state, RunState::Exited { .. }) && waiting.is_some())
         });
+        // A restart counts once the new container has started, together with its readiness.
+        let counted = current.map(|current| last.filter(|_| current.state == RunState::Created).unwrap_or(current));
         let mut status = json!({
             "name": name,
             "image": current.map_or_else(|| container.image.clone().unwrap_or_default(), |current| current.image.clone()),
             "imageID": current.map_or("", |current| current.image_id.as_str()),
             "ready": ready,
             "started": started,
-            "restartCount": current.map_or_else(|| next_attempt(&bound.status, name), |current| current.attempt),
+            "restartCount": counted.map_or_else(|| next_attempt(&bound.status, name), |counted| counted.attempt),
             "state": state(inputs, current.filter(|_| !starting), waiting),
             "lastState": last.and_then(|last| terminated(inputs, last)).unwrap_or_else(|| json!({})),
         });

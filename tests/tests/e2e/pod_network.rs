@@ -99,10 +99,12 @@ fn pods_reach_each_other_without_translation() {
     // A path that is narrower than the hosts' interfaces, and that reports nothing.
     let (_, stream) = pods[0].connect_within(pods[2].port(PORT), RESPONSE_TIMEOUT).unwrap();
     assert_echoes(&stream, 32 << 20);
+    // As on a real link, the rule must see single datagrams.
+    shell(&cluster, "n1", "ip link set eth0 gso_max_segs 1");
     shell(
         &cluster,
         "n2",
-        "nft 'add table ip narrow { chain in { type filter hook prerouting priority 0; iif eth0 udp dport 7443 udp length 1290-1400 drop; }; }'",
+        "nft 'add table ip narrow { chain in { type filter hook prerouting priority 0; iif eth0 ip saddr 10.99.0.1 udp dport 7443 udp length > 1289 drop; }; }'",
     );
     assert_echoes(&stream, 1 << 20);
     shell(&cluster, "n2", "nft delete table ip narrow");

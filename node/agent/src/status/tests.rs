@@ -105,6 +105,15 @@ fn running_pod_status_matches_kubernetes() {
 }
 
 #[test]
+fn restart_counts_once_the_container_has_started() {
+    for (state, count, ready) in [(RunState::Created, 1, false), (RunState::Running { started: wall(6) }, 2, true)] {
+        let reported = status(&bound("web", spec("Always")), &[web(1, exited(1, false)), web(2, state)], None);
+        let reported = &reported["containerStatuses"][0];
+        assert_eq!((&reported["restartCount"], &reported["ready"]), (&json!(count), &json!(ready)));
+    }
+}
+
+#[test]
 fn host_network_pod_has_node_address() {
     let mut spec = spec("Always");
     spec["hostNetwork"] = json!(true);

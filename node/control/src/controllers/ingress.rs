@@ -1,14 +1,18 @@
 //! Controllers for the built-in Ingress controller's class, and for the status of its Ingresses.
 //! Every node serves the traffic itself.
 
+use std::time::Duration;
+
 use quorate_objects::{
     dual_stack::Family,
     endpoints::{Protocol, load_balancer_port_owners},
     identity, ingress,
     kinds::INGRESSCLASSES,
     network_settings::NetworkSettings,
+    object::Object,
     snapshot::Stored,
 };
+use quorate_proto::clock::Timestamp;
 use serde_json::json;
 
 use super::{identity::ensure, load_balancer};
@@ -16,6 +20,10 @@ use crate::{
     decision::{Decision, ReconcileContext},
     state::ClusterState,
 };
+
+/// Time for which a status that a client wrote stays. Another controller may claim the same Ingress, and
+/// the two must not overwrite each other in a tight loop.
+const STATUS_HOLD: Duration = Duration::from_secs(60);
 
 /// Creates the built-in class if it is missing. Users may edit it, for example to end its role as
 /// the default.
@@ -28,10 +36,18 @@ pub(crate) fn reconcile_class(state: &ClusterState<'_>, context: &ReconcileConte
 }
 
 /// Reconciles `status.loadBalancer` of an Ingress of the built-in controller.
-pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>, stored: &Stored, decision: &mut Decision) {
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    stored: &Stored,
+    decision: &mut Decision,
+) {
     let objects = state.objects;
     if !ingress::is_builtin(&stored.object, objects) {
         return;
+    }
+    if let Some(remaining) = status_hold(&stored.object, context.wall) {
+        return decision.wake_at(context.now + remaining);
     }
     let (settings, owners) = (NetworkSettings::read(objects), load_balancer_port_owners(objects));
     let ports = [settings.ingress_http_port, settings.ingress_https_port];
@@ -44,4 +60,28 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>, stor
         None => load_balancer::node_addresses(objects, &[Family::Ipv4], |_| true),
     };
     load_balancer::publish(stored, addresses, decision);
+}
+
+/// Returns the rest of [`STATUS_HOLD`] after a client's last write to the status.
+fn status_hold(ingress: &Object, now: Timestamp) -> Option<Duration> {
+    let writes = ingress.items(&["metadata", "managedFields"]).iter().filter(|entry| entry["subresource"] == "status");
+    let last: Timestamp = writes.filter_map(|entry| entry["time"].as_str()?.parse().ok()).max()?;
+    STATUS_HOLD.checked_sub(now.duration_since(last).unsigned_abs()).filter(|rest| !rest.is_zero())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_of_another_writer_is_held_for_a_minute() {
+        let hold = |subresource: &str, now: &str| {
+            let entry = json!({"manager": "nginx", "subresource": subresource, "time": "2027-01-15T08:00:00Z"});
+            let metadata = json!({"name": "web", "managedFields": [entry]});
+            let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata});
+            status_hold(&Object::from_value(ingress).unwrap(), format!("2027-01-15T{now}Z").parse().unwrap())
+        };
+        assert_eq!(hold("status", "08:00:10"), Some(Duration::from_secs(50)));
+        assert_eq!([hold("status", "08:01:00"), hold("", "08:00:10")], [None, None]);
+    }
 }
