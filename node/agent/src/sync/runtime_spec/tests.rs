@@ -20,17 +20,15 @@ fn config() -> Config {
     }
 }
 
+fn location() -> PodLocation<'static> {
+    let (ipv6, machine) = (crate::Ipv6Config::default(), MachineCapacity::default());
+    PodLocation { node: "n1", host: "192.0.2.1", address: "10.214.0.2", ipv6, machine }
+}
+
 fn build_spec(spec: Value) -> Result<ContainerSpec, String> {
     let bound = bound("web", spec);
     let volumes = [("data".to_owned(), "/v/data".to_owned()), ("site".to_owned(), "/v/site".to_owned())].into();
-    let location = PodLocation {
-        node: "n1",
-        host: "192.0.2.1",
-        address: "10.214.0.2",
-        ipv6: crate::Ipv6Config::default(),
-        machine: MachineCapacity::default(),
-    };
-    let context = StartContext { sandbox: "h", attempt: 0, devices: vec![], volumes: &volumes, location };
+    let context = StartContext { sandbox: "h", attempt: 0, devices: vec![], volumes: &volumes, location: location() };
     container_spec(&bound, &bound.spec.containers[0], &Snapshot::default(), context)
 }
 
@@ -172,14 +170,7 @@ fn memory_volume_is_capped_at_pod_memory_limit() {
     let size = |limits: [&str; 2], volume: Value| {
         let container = |limit: &str| json!({"name": limit, "resources": {"limits": {"memory": limit}}});
         let spec = json!({"volumes": [{"name": "v", "emptyDir": volume}], "containers": limits.map(container)});
-        let location = PodLocation {
-            node: "n1",
-            host: "192.0.2.1",
-            address: "10.214.0.2",
-            ipv6: crate::Ipv6Config::default(),
-            machine: MachineCapacity::default(),
-        };
-        match volumes(&bound("web", spec), &Snapshot::default(), location).unwrap().remove(0).source {
+        match volumes(&bound("web", spec), &Snapshot::default(), location()).unwrap().remove(0).source {
             VolumeSource::Empty { size, .. } => size.map(|size| size >> 20),
             other => panic!("{other:?}"),
         }
@@ -197,14 +188,7 @@ fn fs_group_change_policy_is_converted() {
     let group = |security: Value| {
         let spec =
             json!({"securityContext": security, "volumes": [{"name": "data", "emptyDir": {}}], "containers": []});
-        let location = PodLocation {
-            node: "n1",
-            host: "192.0.2.1",
-            address: "10.214.0.2",
-            ipv6: crate::Ipv6Config::default(),
-            machine: MachineCapacity::default(),
-        };
-        volumes(&bound("web", spec), &Snapshot::default(), location).unwrap()[0].group
+        volumes(&bound("web", spec), &Snapshot::default(), location()).unwrap()[0].group
     };
     assert_eq!(group(json!({"fsGroup": 3000})), Some(FsGroup { id: 3000, always: true }));
     let seldom = json!({"fsGroup": 3000, "fsGroupChangePolicy": "OnRootMismatch"});
@@ -261,14 +245,7 @@ fn config_map_volume_honours_optional_and_modes() {
     let snapshot = snapshot(&[site]);
     let files = |map: Value| {
         let spec = json!({"volumes": [{"name": "v", "configMap": map}], "containers": []});
-        let location = PodLocation {
-            node: "n1",
-            host: "192.0.2.1",
-            address: "10.214.0.2",
-            ipv6: crate::Ipv6Config::default(),
-            machine: MachineCapacity::default(),
-        };
-        volumes(&bound("web", spec), &snapshot, location).map(|mut volumes| match volumes.remove(0).source {
+        volumes(&bound("web", spec), &snapshot, location()).map(|mut volumes| match volumes.remove(0).source {
             VolumeSource::Files { files, .. } => {
                 files.into_iter().map(|(path, file)| format!("{path} {:o}", file.mode)).collect::<Vec<_>>()
             }
