@@ -23,6 +23,7 @@ use quorate_agent::{
         simulated::{self, Simulated},
     },
 };
+use quorate_apiserver::rest::Frontend;
 use quorate_mesh::{ClusterKey, Identity, UserIdentity};
 use quorate_objects::dual_stack::{DualStack, Ipv6Ranges};
 use quorate_proto::{
@@ -124,6 +125,8 @@ pub struct Settings {
     pub max_voters: usize,
     /// The Unix socket for root's commands on this machine.
     pub socket: PathBuf,
+    /// The web application to serve on the HTTPS port.
+    pub frontend: Option<Arc<dyn Frontend>>,
 }
 
 /// Returns whether a data directory contains a node or part of one. No cluster is bootstrapped over

@@ -11,6 +11,7 @@ pub(crate) mod access;
 mod conversion;
 mod discovery;
 mod encoding;
+mod frontend;
 mod handler;
 mod health;
 mod negotiation;
@@ -27,5 +28,6 @@ mod verbs;
 
 pub use self::{
     access::Client,
+    frontend::{Authenticator, Frontend, UserHandler},
     server::{Backend, serve},
 };

@@ -52,6 +52,7 @@ pub(super) fn settings(data: &Path) -> Settings {
         zone: "cluster.local".to_owned(),
         max_voters: MAX_VOTERS,
         socket: data.join("api.sock"),
+        frontend: None,
     }
 }
 

@@ -23,7 +23,7 @@ use ipnet::Ipv4Net;
 use quorate_agent::InputStream;
 use quorate_apiserver::{
     Caller, StatusError, WriteResult,
-    rest::{Backend, Client},
+    rest::{Backend, Client, Frontend},
 };
 use quorate_mesh::{Https, HttpsUser};
 use quorate_proto::{
@@ -114,6 +114,7 @@ pub(crate) struct HttpsServer {
     uncertified: FairShareLimiter,
     /// The service range. Only its first address is meant for the API.
     services: Ipv4Net,
+    frontend: Option<Arc<dyn Frontend>>,
 }
 
 impl HttpsServer {
@@ -136,7 +137,13 @@ impl HttpsServer {
             connections,
             uncertified,
             services,
+            frontend: None,
         }
+    }
+
+    /// Also serves a web application.
+    pub(crate) fn with_frontend(self, frontend: Option<Arc<dyn Frontend>>) -> Self {
+        Self { frontend, ..self }
     }
 
     /// Serves connections until the token is cancelled.
@@ -197,7 +204,7 @@ impl HttpsServer {
         let client = SocketAddr::new(from.ip().to_canonical(), 0);
         let certificate = user.as_ref().map(|user| credential(user.subject.clone()));
         let peer = Client { access: Arc::clone(self.pods.api.access()), certificate, address: Some(client.ip()) };
-        let requests = ConnectionBackend { pods: self.pods, watching: self.watching, client };
+        let requests = ConnectionBackend { pods: self.pods, watching: self.watching, client, frontend: self.frontend };
         let expired = OptionFuture::from(user.as_ref().map(HttpsUser::expired));
         tokio::select! {
             () = quorate_apiserver::rest::serve(stream, peer, Arc::new(requests), self.clock, self.random, shutdown) => {}
@@ -220,11 +227,16 @@ struct ConnectionBackend {
     watching: WatchLimiter,
     /// The client's address. All connections from one address count as one client.
     client: SocketAddr,
+    frontend: Option<Arc<dyn Frontend>>,
 }
 
 impl Backend for ConnectionBackend {
     fn api(&self) -> &quorate_apiserver::Api {
         &self.pods.api
+    }
+
+    fn frontend(&self) -> Option<&dyn Frontend> {
+        self.frontend.as_deref()
     }
 
     fn registry(&self) -> Arc<quorate_apiserver::ResourceRegistry> {
@@ -327,7 +339,7 @@ mod tests {
         let (pods, watching) = (alone.node.services.pods.clone(), WatchLimiter::new(MAX_WATCHES));
         let connection = || {
             let client = ([10, 0, 0, 1], 0).into();
-            ConnectionBackend { pods: pods.clone(), watching: watching.clone(), client }
+            ConnectionBackend { pods: pods.clone(), watching: watching.clone(), client, frontend: None }
         };
         let mut watches: Vec<_> =
             (0..MAX_WATCHES).map(|_| connection().handle(&Caller::local("ada"), watch())).collect();

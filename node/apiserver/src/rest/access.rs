@@ -83,6 +83,25 @@ impl RestHandler {
 }
 
 impl Client {
+    /// Returns the user who sent a request, who may be anonymous.
+    async fn authenticate(&self, headers: &HeaderMap) -> Result<User, ApiError> {
+        let credential = match (&self.certificate, bearer_token(headers)) {
+            (Some(certificate), _) => certificate.clone(),
+            (None, Some(token)) => self.access.verify_token(&token, &[])?.0,
+            (None, None) => Credential::Anonymous,
+        };
+        self.access.authenticate_user(credential, self.address).await
+    }
+
+    /// Returns the user who sent a request. Refuses anonymous requests and impersonation.
+    pub(super) async fn require_user(&self, headers: &HeaderMap) -> Result<User, ApiError> {
+        if !matches!(impersonation(headers), Ok(None)) {
+            return Err(unauthorized("this path does not support impersonation"));
+        }
+        let user = self.authenticate(headers).await?;
+        if user.credential == Credential::Anonymous { Err(no_credentials()) } else { Ok(user) }
+    }
+
     /// Returns the user that a request is authorized for, and the request's attributes.
     async fn admit(
         &self,
@@ -90,18 +109,12 @@ impl Client {
         uri: &Uri,
         headers: &HeaderMap,
     ) -> Result<(Arc<User>, Attributes), HttpError> {
-        let credential = match (&self.certificate, bearer_token(headers)) {
-            (Some(certificate), _) => certificate.clone(),
-            (None, Some(token)) => self.access.verify_token(&token, &[])?.0,
-            (None, None) => Credential::Anonymous,
-        };
-        let mut user = self.access.authenticate_user(credential, self.address).await?;
+        let mut user = self.authenticate(headers).await?;
         let attributes = attributes(method, uri)?;
         let is_public = attributes.verb == "get" && PUBLIC_PATHS.contains(&uri.path().trim_end_matches('/'));
         if user.credential == Credential::Anonymous {
             if !is_public {
-                let error = unauthorized("the request has neither a client certificate nor a bearer token");
-                return Err(error.hint("`quorate kubeconfig` prints credentials for `kubectl`").into());
+                return Err(no_credentials().into());
             }
         } else {
             let impersonation = impersonation(headers)?;
@@ -129,6 +142,11 @@ impl Client {
         }
         if is_public { Ok(()) } else { self.access.authorize(&user.info, attributes).await }
     }
+}
+
+fn no_credentials() -> ApiError {
+    unauthorized("the request has neither a client certificate nor a bearer token")
+        .hint("`quorate kubeconfig` prints credentials for `kubectl`")
 }
 
 fn path_and_query(uri: &Uri) -> &str {
@@ -201,6 +219,9 @@ fn header_text(value: &HeaderValue) -> Result<&str, HttpError> {
 pub(crate) fn attributes(method: &Method, uri: &Uri) -> Result<Attributes, HttpError> {
     let segments: Vec<String> = uri.path().trim_matches('/').split('/').map(percent_decode).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    if let Some(subresource) = crate::backend::NodeReport::at_path(uri.path()).and_then(|report| report.subresource()) {
+        return Ok(Attributes { subresource: subresource.to_owned(), ..Attributes::new("get", "", "nodes") });
+    }
     let (group, path) = match segments.as_slice() {
         ["api", _, path @ ..] if !path.is_empty() => ("", path),
         ["apis", group, _, path @ ..] if !path.is_empty() => (*group, path),

@@ -12,6 +12,7 @@ mod write_timeout;
 
 use std::{
     convert::Infallible,
+    ops::ControlFlow,
     pin::pin,
     sync::{Arc, PoisonError},
     time::Duration,
@@ -48,6 +49,7 @@ use crate::{
     registry::ResourceRegistry,
     rest::{
         access::Client,
+        frontend::{Authenticator, Frontend},
         handler::{RestHandler, UpgradedConnection},
         streaming::{pump, response_relay},
     },
@@ -73,6 +75,11 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 pub trait Backend: Send + Sync + 'static {
     /// Returns the API server, through which requests are proxied to pods and aggregated APIs.
     fn api(&self) -> &Api;
+
+    /// Returns the web application that shares the port, if any.
+    fn frontend(&self) -> Option<&dyn Frontend> {
+        None
+    }
 
     /// Returns the kinds that are currently served.
     fn registry(&self) -> Arc<ResourceRegistry>;
@@ -136,7 +143,16 @@ pub async fn serve<C>(
     let service = service_fn(move |request: HttpRequest<Incoming>| {
         let handler = Arc::clone(&shared);
         first_request.cancel();
-        async move { Ok::<_, Infallible>(handler.authorize_and_handle(request).await) }
+        let routed = match handler.backend.frontend() {
+            Some(frontend) => frontend.intercept(request, Authenticator(Arc::clone(&handler))),
+            None => ControlFlow::Continue(request),
+        };
+        async move {
+            Ok::<_, Infallible>(match routed {
+                ControlFlow::Break(reply) => reply.await,
+                ControlFlow::Continue(request) => handler.authorize_and_handle(request).await,
+            })
+        }
     });
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http2()

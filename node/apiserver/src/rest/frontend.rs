@@ -1,0 +1,46 @@
+//! The extension point for a web application that shares the REST API's port.
+//!
+//! Invariant: a frontend reaches the cluster only as an authenticated user, and each of its
+//! requests is authorized and audited like one that arrives over QUIC.
+
+use std::{fmt::Debug, ops::ControlFlow, sync::Arc};
+
+use futures_util::{future::BoxFuture, stream::BoxStream};
+use hyper::{HeaderMap, Request as HttpRequest, body::Incoming};
+use quorate_proto::{
+    error::ApiError,
+    rpc::{Request, Response},
+};
+
+use crate::{
+    backend::Caller,
+    rest::{handler::RestHandler, response::Reply},
+};
+
+/// Delivers one user's requests to the API server and returns their responses.
+pub type UserHandler = Box<dyn Fn(Request) -> BoxStream<'static, Response> + Send + Sync>;
+
+/// A web application that sees every HTTP request before the REST API does.
+pub trait Frontend: Debug + Send + Sync + 'static {
+    /// Responds to a request, or passes it on to the REST API, possibly with other headers.
+    fn intercept(
+        &self,
+        request: HttpRequest<Incoming>,
+        authenticator: Authenticator,
+    ) -> ControlFlow<BoxFuture<'static, Reply>, HttpRequest<Incoming>>;
+}
+
+/// Authenticates the requests of one HTTPS connection for a [`Frontend`].
+pub struct Authenticator(pub(super) Arc<RestHandler>);
+
+impl Authenticator {
+    /// Returns the handler of the user whom the client certificate or the bearer token identifies.
+    ///
+    /// # Errors
+    /// Fails if there is no valid credential, or the headers request impersonation.
+    pub async fn authenticate(&self, headers: &HeaderMap) -> Result<UserHandler, ApiError> {
+        let caller = Caller::from(self.0.client.require_user(headers).await?);
+        let backend = Arc::clone(&self.0.backend);
+        Ok(Box::new(move |request| backend.handle(&caller, request)))
+    }
+}
