@@ -47,7 +47,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node/offload",
         ],
     ),
-    ("cli", &["proto", "proto/objects", "node/mesh", "node"]),
+    ("node/dashboard", &["proto", "node/apiserver"]),
+    ("cli/compose", &["proto", "proto/objects"]),
+    ("cli", &["proto", "proto/objects", "node/mesh", "node", "node/dashboard", "cli/compose"]),
     ("tests/bench", &["proto", "proto/objects", "node/control", "node/mesh", "node", "tests"]),
 ];
 

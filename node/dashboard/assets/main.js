@@ -1,0 +1,71 @@
+// @ts-check
+// Entry point: signs in, then renders the page that the URL selects.
+
+import { session, signIn, whoAmI } from "./api/client.js";
+import { useKind } from "./api/kinds.js";
+import { detailPage } from "./pages/detail.js";
+import { applyPage } from "./pages/editor.js";
+import { listPage, workloadsPage } from "./pages/list.js";
+import { overviewPage } from "./pages/overview.js";
+import { applyTheme, shell } from "./pages/shell.js";
+import { signInPage } from "./pages/sign-in.js";
+import { currentRoute, selectNamespace } from "./ui/router.js";
+import { mount, redraw } from "./ui/runtime.js";
+import { failure, loading } from "./ui/widgets.js";
+
+let user = "";
+/** @type {any} The reason why the link or the session was not accepted. */
+let signInError;
+
+/** Redeems the link's one-time code, if there is one. A used link still works in a browser that has a session. */
+async function authenticate() {
+  const { parameters } = currentRoute();
+  const [code, namespace] = [parameters.get("code"), parameters.get("namespace")];
+  if (namespace) selectNamespace(namespace);
+  if (code) {
+    history.replaceState(null, "", "#/");
+    await signIn(code).catch((error) => (signInError = error));
+  }
+  try {
+    user = await whoAmI();
+    signInError = undefined;
+  } catch (/** @type {any} */ error) {
+    if (error.code !== 401) signInError = error;
+  }
+}
+
+/** Shows the pages after a sign-in. A reload discards the data of an earlier user. */
+async function enter() {
+  if (user) return location.reload();
+  user = await whoAmI();
+  session.isRefused = false;
+}
+
+function page() {
+  const route = currentRoute();
+  if (route.page === "") return overviewPage();
+  if (route.page === "workloads") return workloadsPage();
+  if (route.page === "apply") return applyPage();
+  const { value: kind, error } = useKind(route.page);
+  if (!kind) return error ? failure(error) : loading();
+  return route.name ? detailPage(kind, route) : listPage(kind);
+}
+
+addEventListener("hashchange", () => {
+  if (currentRoute().parameters.has("code")) location.reload();
+  redraw();
+});
+
+addEventListener("keydown", (event) => {
+  const isTyping = event.target instanceof Element && event.target.matches("input, textarea, select");
+  const search = document.querySelector("input[type=search]");
+  if (event.key !== "/" || isTyping || !(search instanceof HTMLElement)) return;
+  event.preventDefault();
+  search.focus();
+});
+
+applyTheme();
+await authenticate();
+mount(/** @type {Element} */ (document.getElementById("app")), () =>
+  user && !session.isRefused ? shell(user, page) : signInPage(signInError, Boolean(user), enter),
+);

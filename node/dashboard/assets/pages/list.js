@@ -1,0 +1,62 @@
+// @ts-check
+// The searchable lists of objects.
+
+import { useObjects } from "../api/informer.js";
+import { KINDS, WORKLOADS } from "../api/kinds.js";
+import { h } from "../ui/dom.js";
+import { selectedNamespace } from "../ui/router.js";
+import { use } from "../ui/runtime.js";
+import { table } from "../ui/table.js";
+import { button, empty, pageHeader, pending, searchBox, tabs } from "../ui/widgets.js";
+import { addNode } from "./actions.js";
+import { OWN_COLUMNS, newestFirst, serverColumns, workloadColumns } from "./columns.js";
+import { sectionOf } from "./sections.js";
+
+/** @import { Child } from "../ui/dom.js" */
+
+/** Milliseconds for which a list remembers its search. */
+const SEARCH_LINGER = 120_000;
+
+/**
+ * @param {{id: string, title: string, namespaced: boolean}} subject
+ * @param {import("../ui/table.js").Column[]} columns @param {any[]} rows
+ * @param {Child} state The error or loading state that replaces the table.
+ */
+function list({ id, title, namespaced }, columns, rows, state) {
+  const section = sectionOf(id);
+  const pages = section?.pages.includes(id) ? section.pages : [];
+  const filter = use(`search ${id}`, () => ({ search: "" }), SEARCH_LINGER);
+  const scope = namespaced && selectedNamespace() ? ` in namespace ${selectedNamespace()}` : "";
+  const advice = id === "events" ? "Events appear here as they happen." : h("a", { href: "#/apply" }, "Create one from YAML");
+  return [
+    pageHeader(
+      [pages.length ? section?.title : title, !state && h("span.count", null, rows.length.toLocaleString("en"))],
+      [searchBox("Search", filter), id === "nodes" && button("Add a node", addNode, "primary")],
+      !pages.length && section && h("a", { href: `#/${section.pages[0]}` }, section.title),
+    ),
+    pages.length > 1 && tabs(pages.map((page) => [KINDS[page]?.title ?? "Workloads", `#/${page}`, page === id])),
+    h("section.card", null, state || table(id, columns, rows, { search: filter.search, whenEmpty: empty(`No ${title}${scope}`, advice) })),
+  ];
+}
+
+/** @param {import("../api/kinds.js").Kind} kind */
+export function listPage(kind) {
+  const [namespace, own] = [selectedNamespace(), OWN_COLUMNS[kind.id]];
+  const informer = useObjects(kind, { namespace, table: !own });
+  const withNamespace = kind.namespaced && !namespace;
+  const rows = kind === KINDS.events ? newestFirst(informer.items) : informer.items;
+  return list(kind, own?.(withNamespace) ?? serverColumns(informer, withNamespace), rows, pending(informer));
+}
+
+/** Lists the workloads of every kind that the user may read. */
+export function workloadsPage() {
+  const namespace = selectedNamespace();
+  const informers = WORKLOADS.map((kind) => useObjects(kind, { namespace }));
+  const allowed = informers.filter(({ error }) => error?.code !== 403);
+  const state = (allowed.length ? allowed : informers).map(pending).find(Boolean);
+  const refused = informers.filter((informer) => !allowed.includes(informer)).map(({ kind }) => kind.title);
+  return [
+    list({ id: "workloads", title: "workloads", namespaced: true }, workloadColumns(!namespace), allowed.flatMap(({ items }) => items), state),
+    !state && refused.length > 0 && h("p.muted", null, `You do not have permission to list ${refused.join(", ")}.`),
+  ];
+}

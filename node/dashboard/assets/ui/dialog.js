@@ -1,0 +1,91 @@
+// @ts-check
+// The modal dialog that confirms and runs an action, and the notice that reports its success.
+
+import { h } from "./dom.js";
+import { icon } from "./icons.js";
+import { changed } from "./runtime.js";
+import { failure } from "./widgets.js";
+
+/** @import { Child } from "./dom.js" */
+/**
+ * @typedef {object} Action
+ * @property {string} title
+ * @property {() => Child} body
+ * @property {string} verb The label of the confirming button.
+ * @property {boolean} [isDestructive] Whether Cancel has the focus, so that Enter does no harm.
+ * @property {(cancelled: AbortSignal, print: (text: string) => void) => Promise<string | void>} run
+ *   Returns a notice, which closes the dialog, or nothing to leave it open.
+ */
+
+const NOTICE_DURATION = 5000;
+
+/** @type {{id: number, action: Action, stop: AbortController, phase: "asking" | "running" | "done", output: string, error?: Error} | undefined} */
+let dialog;
+let opened = 0;
+let notice = { text: "", until: 0 };
+
+/** @param {Action} action */
+export function ask(action) {
+  dialog = { id: ++opened, action, stop: new AbortController(), phase: "asking", output: "" };
+}
+
+/** @param {string} text */
+export function notify(text) {
+  notice = { text, until: Date.now() + NOTICE_DURATION };
+  changed();
+}
+
+/** @param {NonNullable<typeof dialog>} current @param {HTMLDialogElement} element */
+async function submit(current, element) {
+  Object.assign(current, { phase: "running", output: "", error: undefined });
+  try {
+    const text = await current.action.run(current.stop.signal, (text) => {
+      current.output += text;
+      changed();
+    });
+    current.phase = "done";
+    if (text) {
+      element.close();
+      notify(text);
+    }
+  } catch (error) {
+    Object.assign(current, { phase: "asking", error });
+  }
+  changed();
+}
+
+/** @param {NonNullable<typeof dialog>} current */
+function modal(current) {
+  const { action, phase, output, error } = current;
+  /** @type {HTMLDialogElement} */
+  let element;
+  const ref = (/** @type {HTMLDialogElement} */ created) => {
+    element = created;
+    if (created.dataset.shown) return;
+    created.dataset.shown = "true";
+    created.showModal();
+  };
+  const onclose = () => {
+    current.stop.abort();
+    if (dialog === current) dialog = undefined;
+  };
+  const onsubmit = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    if (phase === "asking") submit(current, element);
+  };
+  const style = action.isDestructive ? "danger solid" : "primary";
+  return h("dialog", { key: current.id, ref, onclose, "aria-labelledby": "dialog-title" },
+    h("form", { onsubmit },
+      h("h2", { id: "dialog-title" }, action.title),
+      action.body(),
+      output && h("pre.output", { ref: (/** @type {Element} */ box) => (box.scrollTop = box.scrollHeight) }, output),
+      error && failure(error),
+      h("footer", null,
+        h("button.button", { key: "close", type: "button", autofocus: action.isDestructive, onclick: () => element.close() }, phase === "done" ? "Close" : "Cancel"),
+        phase !== "done" && h("button.button", { type: "submit", class: style, disabled: phase === "running" }, phase === "running" ? "Working…" : action.verb))));
+}
+
+export const overlays = () => [
+  dialog && modal(dialog),
+  h("div.notices", { role: "status" }, Date.now() < notice.until && h("div.notice", null, icon("check"), notice.text)),
+];

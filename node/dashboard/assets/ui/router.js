@@ -1,0 +1,27 @@
+// @ts-check
+// Routes, which are kept in the URL's fragment: `#/RESOURCE/NAMESPACE/NAME/TAB?PARAMETERS`.
+
+/** @import { Kind } from "../api/kinds.js" */
+
+/** The namespace segment of a cluster-scoped object. */
+const NO_NAMESPACE = "-";
+
+export function currentRoute() {
+  const [path, query] = location.hash.slice(2).split("?");
+  // Unlike `decodeURIComponent`, this decoder accepts any text.
+  const decode = (/** @type {string} */ segment) => new URLSearchParams(`=${segment}`).get("") ?? "";
+  const [page = "", namespace = "", name = "", tab = ""] = path.split("/").map(decode);
+  return { page, namespace: namespace === NO_NAMESPACE ? "" : namespace, name, tab, parameters: new URLSearchParams(query) };
+}
+
+/** @param {Kind} kind @param {{namespace?: string, name: string}} metadata */
+export function linkTo(kind, { namespace, name }, tab = "") {
+  const segments = [kind.id, (kind.namespaced && namespace) || NO_NAMESPACE, name, ...(tab ? [tab] : [])];
+  return `#/${segments.map(encodeURIComponent).join("/")}`;
+}
+
+/** The namespace that lists are limited to, or an empty string. Each tab has its own. */
+export const selectedNamespace = () => sessionStorage.getItem("namespace") ?? "";
+
+/** @param {string} namespace */
+export const selectNamespace = (namespace) => sessionStorage.setItem("namespace", namespace);

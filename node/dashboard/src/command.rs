@@ -1,0 +1,232 @@
+//! Operations that the dashboard shares with the CLI, and the streaming of their output.
+//!
+//! A command runs on a blocking thread, so that it cannot delay Raft. Its response has one JSON
+//! object per line: `out` and `err` for printed text, then `errors`, which is empty on success.
+//!
+//! Invariant: a command is cancelled when its client disconnects.
+
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::{
+    StatusCode,
+    body::{Body as _, Frame, Incoming},
+};
+use quorate_apiserver::rest::UserHandler;
+use quorate_proto::error::{ApiError, Reason};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::{
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+};
+
+use crate::http::{self, REQUEST_FAILED, Reply};
+
+/// Maximum number of concurrent commands on one node.
+const MAX_COMMANDS: u32 = 8;
+
+/// Maximum size of a command in bytes.
+const MAX_BODY: usize = 1 << 20;
+
+/// A larger command takes half of all slots, because parsed YAML is many times larger than its text.
+const LARGE_BODY: u64 = 64 << 10;
+
+/// Maximum size of each of a command's two output streams in bytes.
+const MAX_OUTPUT: usize = 4 << 20;
+
+/// An operation of the CLI. It is typed, so text from a browser never becomes a flag or a file name.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub enum Command {
+    /// `quorate explain why`.
+    Explain(Target),
+    /// `quorate rollout restart`.
+    Restart(Target),
+    /// `quorate rollout undo`.
+    Undo {
+        /// The workload.
+        target: Target,
+        /// The revision to roll back to.
+        revision: i64,
+    },
+    /// `quorate drain`, ignoring the pods of DaemonSets.
+    Drain {
+        /// The node's name.
+        node: String,
+        /// Whether to evict pods that no controller will recreate.
+        force: bool,
+        /// Whether to evict pods with `emptyDir` volumes.
+        delete_empty_dir_data: bool,
+    },
+    /// `quorate token create`, for one node and one hour.
+    JoinToken {},
+    /// `quorate diff`.
+    Diff(Manifests),
+    /// `quorate apply` or `quorate replace`.
+    Apply(Manifests),
+}
+
+/// An object of a built-in kind.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Target {
+    /// Any name of the kind.
+    pub kind: String,
+    /// The namespace, unless the kind is cluster-scoped.
+    pub namespace: Option<String>,
+    /// The object's name.
+    pub name: String,
+}
+
+/// Manifests from the editor.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Manifests {
+    /// The YAML or JSON documents.
+    pub text: String,
+    /// The namespace of objects that name none.
+    pub namespace: Option<String>,
+    /// Whether the objects replace existing ones instead of being merged into them.
+    pub replace: bool,
+}
+
+/// Executes commands. The CLI implements it.
+#[async_trait(?Send)]
+pub trait CommandRunner: Send + Sync + 'static {
+    /// Runs a command as the user of `handler`, and returns its errors. The command must not access
+    /// the node's files.
+    async fn run(
+        &self,
+        command: Command,
+        handler: UserHandler,
+        out: &mut dyn Write,
+        err: &mut dyn Write,
+    ) -> Vec<ApiError>;
+}
+
+/// Runs commands within the limits of one node.
+#[derive(Clone)]
+pub(crate) struct Executor {
+    runner: Arc<dyn CommandRunner>,
+    slots: Arc<Semaphore>,
+}
+
+impl Executor {
+    pub(crate) fn new(runner: Arc<dyn CommandRunner>) -> Self {
+        Self { runner, slots: Arc::new(Semaphore::new(MAX_COMMANDS as usize)) }
+    }
+
+    /// Starts the command in `body` and returns the response that streams its output.
+    pub(crate) async fn execute(&self, body: Incoming, handler: UserHandler) -> Result<Reply, ApiError> {
+        let permit = self.reserve(body.size_hint().upper())?;
+        Ok(self.start(http::read_json(body, MAX_BODY).await?, handler, permit))
+    }
+
+    fn reserve(&self, size: Option<u64>) -> Result<OwnedSemaphorePermit, ApiError> {
+        let slots = if size.is_some_and(|size| size <= LARGE_BODY) { 1 } else { MAX_COMMANDS / 2 };
+        Arc::clone(&self.slots).try_acquire_many_owned(slots).map_err(|_| {
+            let because = format!("the node has reached its limit of {MAX_COMMANDS} concurrent dashboard commands");
+            ApiError::new(Reason::TooManyRequests, REQUEST_FAILED, because).hint("try again")
+        })
+    }
+
+    fn start(&self, command: Command, handler: UserHandler, permit: OwnedSemaphorePermit) -> Reply {
+        let (lines, mut receiver) = mpsc::unbounded_channel();
+        let (runner, runtime) = (Arc::clone(&self.runner), Handle::current());
+        tokio::task::spawn_blocking(move || {
+            let [mut out, mut err] = ["out", "err"].map(|name| OutputStream { name, lines: &lines, written: 0 });
+            let errors = runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    () = lines.closed() => Vec::new(),
+                    errors = runner.run(command, handler, &mut out, &mut err) => errors,
+                }
+            });
+            drop(permit);
+            if let Err(error) = send(&lines, &json!({"errors": errors.iter().map(http::message).collect::<Vec<_>>()})) {
+                tracing::debug!(%error, "failed to report the outcome of a dashboard command");
+            }
+        });
+        let frames = stream::poll_fn(move |context| {
+            receiver.poll_recv(context).map(|line| line.map(|line| Ok::<_, io::Error>(Frame::data(line))))
+        });
+        http::reply(StatusCode::OK, "application/x-ndjson", StreamBody::new(frames).boxed_unsync())
+    }
+}
+
+fn send(lines: &mpsc::UnboundedSender<Bytes>, line: &Value) -> io::Result<()> {
+    lines.send(format!("{line}\n").into()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+}
+
+/// A command's stdout or stderr.
+struct OutputStream<'a> {
+    name: &'static str,
+    lines: &'a mpsc::UnboundedSender<Bytes>,
+    written: usize,
+}
+
+impl Write for OutputStream<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.written += bytes.len();
+        if self.written > MAX_OUTPUT {
+            return Err(io::Error::other(format!("the output exceeds the limit of {MAX_OUTPUT} bytes")));
+        }
+        send(self.lines, &json!({self.name: String::from_utf8_lossy(bytes)}))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt as _;
+
+    use super::*;
+
+    /// Prints a line. Then a drain waits indefinitely, and any other command fails.
+    struct FakeRunner;
+
+    #[async_trait(?Send)]
+    impl CommandRunner for FakeRunner {
+        async fn run(&self, command: Command, _: UserHandler, out: &mut dyn Write, _: &mut dyn Write) -> Vec<ApiError> {
+            out.write_all(b"started\n").unwrap();
+            if matches!(command, Command::Drain { .. }) {
+                std::future::pending::<()>().await;
+            }
+            vec![ApiError::new(Reason::Forbidden, "failed to run", "not allowed")]
+        }
+    }
+
+    fn start(executor: &Executor, command: &str, size: Option<u64>) -> Result<Reply, ApiError> {
+        let handler: UserHandler = Box::new(|_| stream::empty().boxed());
+        Ok(executor.start(serde_json::from_str(command).unwrap(), handler, executor.reserve(size)?))
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn output_is_followed_by_the_errors() {
+        let reply = start(&Executor::new(Arc::new(FakeRunner)), r#"{"joinToken": {}}"#, Some(20)).unwrap();
+        let lines = reply.into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(lines, "{\"out\":\"started\\n\"}\n{\"errors\":[\"failed to run: not allowed\"]}\n");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn disconnect_cancels_a_command_and_frees_its_slots() {
+        let executor = Executor::new(Arc::new(FakeRunner));
+        let drain = r#"{"drain": {"node": "n1", "force": false, "deleteEmptyDirData": false}}"#;
+        let large = [None, Some(LARGE_BODY + 1)].map(|size| start(&executor, drain, size).unwrap());
+        assert_eq!(start(&executor, drain, Some(80)).unwrap_err().reason, Reason::TooManyRequests);
+        drop(large);
+        let all = executor.slots.acquire_many(MAX_COMMANDS);
+        assert!(tokio::time::timeout(std::time::Duration::from_secs(60), all).await.is_ok());
+    }
+}

@@ -1,0 +1,119 @@
+//! The dashboard on a node's HTTPS port.
+//!
+//! A request with a session continues as if it had sent the session's bearer token. Requests of
+//! other clients reach the REST API unchanged.
+
+use std::{fmt, future::ready, ops::ControlFlow, sync::Arc};
+
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture};
+use hyper::{
+    HeaderMap, Request as HttpRequest, StatusCode,
+    body::Incoming,
+    header::{AUTHORIZATION, HeaderValue},
+};
+use quorate_apiserver::rest::{Authenticator, Frontend, UserHandler};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    random::Random,
+    rpc::{Request, Response, cluster_status::ClusterHealth},
+};
+
+use crate::{
+    assets,
+    command::{CommandRunner, Executor},
+    http::{self, JSON, Reply},
+    route::Route,
+    session::{self, Origin, SIGN_IN_FAILED, Scheme},
+};
+
+/// The dashboard of one node. It holds no state for a browser.
+#[derive(Clone)]
+pub struct Dashboard {
+    executor: Executor,
+    random: Arc<dyn Random>,
+}
+
+impl Dashboard {
+    /// Creates a dashboard whose commands `runner` executes.
+    #[must_use]
+    pub fn new(runner: Arc<dyn CommandRunner>, random: Arc<dyn Random>) -> Self {
+        Self { executor: Executor::new(runner), random }
+    }
+
+    async fn respond(
+        self,
+        route: Route,
+        request: HttpRequest<Incoming>,
+        authenticator: Authenticator,
+    ) -> Result<Reply, ApiError> {
+        let origin = Origin::check(&request, Scheme::Https)?;
+        let (head, body) = request.into_parts();
+        match route {
+            Route::Redirect | Route::Api => Ok(http::redirect_to_index()),
+            Route::Asset(name) => assets::serve(&name, &head.headers),
+            Route::SignIn => {
+                let token = session::read_token(body).await?;
+                let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer(&token)?)]);
+                authenticator.authenticate(&headers).await.map(drop)?;
+                origin.start_session(&token, &*self.random)
+            }
+            Route::SignOut => origin.end_session(),
+            Route::Health => health(authenticator.authenticate(&head.headers).await?).await,
+            Route::Command => self.executor.execute(body, authenticator.authenticate(&head.headers).await?).await,
+        }
+    }
+}
+
+impl fmt::Debug for Dashboard {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Dashboard").finish_non_exhaustive()
+    }
+}
+
+impl Frontend for Dashboard {
+    fn intercept(
+        &self,
+        mut request: HttpRequest<Incoming>,
+        authenticator: Authenticator,
+    ) -> ControlFlow<BoxFuture<'static, Reply>, HttpRequest<Incoming>> {
+        if let Err(error) = resume_session(&mut request) {
+            return ControlFlow::Break(ready(http::error_status(&error)).boxed());
+        }
+        match Route::of(&request) {
+            Route::Api => ControlFlow::Continue(request),
+            route => {
+                let reply = self.clone().respond(route, request, authenticator);
+                ControlFlow::Break(reply.map(|reply| reply.unwrap_or_else(|error| http::error_status(&error))).boxed())
+            }
+        }
+    }
+}
+
+/// Replaces the session of a request, if it has one, by the session's bearer token.
+fn resume_session(request: &mut HttpRequest<Incoming>) -> Result<(), ApiError> {
+    if session::key(request.headers()).is_some() {
+        let token = Origin::check(request, Scheme::Https)?.take_token(request.headers_mut())?;
+        request.headers_mut().insert(AUTHORIZATION, bearer(&token)?);
+    }
+    Ok(())
+}
+
+fn bearer(token: &str) -> Result<HeaderValue, ApiError> {
+    HeaderValue::try_from(format!("Bearer {token}"))
+        .map_err(|_| ApiError::new(Reason::Unauthorized, SIGN_IN_FAILED, "the token contains control characters"))
+}
+
+/// Returns the [`ClusterHealth`] that `quorate status` shows. The status code is 503 while this
+/// node cannot reach a leader, which makes a gateway try another node.
+async fn health(handler: UserHandler) -> Result<Reply, ApiError> {
+    let failed = |because: String| ApiError::new(Reason::Internal, "failed to read the cluster's health", because);
+    let mut responses = handler(Request::Overview { forwarded: false });
+    let document = match responses.next().await {
+        Some(Response::Overview(document)) => document,
+        Some(Response::Error(error)) => return Err(error),
+        _ => return Err(failed("the API server returned an unexpected response".to_owned())),
+    };
+    let health: ClusterHealth = serde_json::from_slice(&document.0).map_err(|error| failed(error.to_string()))?;
+    let has_leader = health.leader.is_some() && health.problem.is_none();
+    Ok(http::buffered(if has_leader { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, JSON, document.0))
+}

@@ -1,0 +1,55 @@
+//! The dashboard's routes. All other paths belong to the REST API.
+
+use hyper::{Method, Request, header::ACCEPT};
+
+/// The path of the cluster's health.
+pub(crate) const HEALTH_PATH: &str = "/dashboard/health";
+
+/// The handler of a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// A browser has requested the root, and is redirected.
+    Redirect,
+    /// An embedded file.
+    Asset(String),
+    SignIn,
+    SignOut,
+    Health,
+    Command,
+    /// The REST API.
+    Api,
+}
+
+impl Route {
+    pub(crate) fn of<Body>(request: &Request<Body>) -> Self {
+        let wants_page =
+            || request.headers().get(ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/html"));
+        match (request.method(), request.uri().path()) {
+            (&Method::GET, "/") if wants_page() => Self::Redirect,
+            (&Method::GET, "/dashboard") => Self::Redirect,
+            (&Method::GET, "/dashboard/") => Self::Asset("index.html".to_owned()),
+            (&Method::GET, HEALTH_PATH) => Self::Health,
+            (&Method::POST, "/dashboard/session") => Self::SignIn,
+            (&Method::DELETE, "/dashboard/session") => Self::SignOut,
+            (&Method::POST, "/dashboard/command") => Self::Command,
+            (&Method::GET, path) => {
+                path.strip_prefix("/dashboard/").map_or(Self::Api, |name| Self::Asset(name.to_owned()))
+            }
+            _ => Self::Api,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_browsers_are_redirected_from_the_root() {
+        let route = |path: &str, accept: &str| Route::of(&Request::get(path).header(ACCEPT, accept).body(()).unwrap());
+        assert_eq!(route("/", "text/html,*/*"), Route::Redirect);
+        assert_eq!(route("/", "application/json"), Route::Api);
+        assert_eq!(route("/api/v1/pods", "text/html"), Route::Api);
+        assert_eq!(route("/dashboard/main.js", "*/*"), Route::Asset("main.js".to_owned()));
+    }
+}
