@@ -10,50 +10,18 @@ use std::{
     sync::Arc,
 };
 
-use async_trait::async_trait;
-use futures_util::{StreamExt as _, stream::BoxStream};
-use quorate_proto::{
-    clock::Clock,
-    error::{ApiError, Reason},
-    random::Random,
-    rpc::{
-        Request, Response,
-        streaming::{Connect, StreamKind},
-    },
-};
+use quorate_proto::{clock::Clock, random::Random};
 
 use crate::{
     args::{self, Arguments},
-    client::{Client, InputSender, ResponseStream, Transport},
+    client::{
+        Client,
+        in_process::{InProcessTransport, RequestHandler},
+    },
     dispatch,
     output::Console,
     session::Session,
 };
-
-/// Delivers a request to a node and returns its responses.
-pub type RequestHandler = Box<dyn Fn(Request) -> BoxStream<'static, Response> + Send + Sync>;
-
-struct InProcessTransport(RequestHandler);
-
-#[async_trait]
-impl Transport for InProcessTransport {
-    async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError> {
-        Ok((self.0)(request.clone()).map(Ok).boxed())
-    }
-
-    async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError> {
-        let Request::Connect(Connect { purpose: StreamKind::Exec { stdin: false, .. }, .. }) = request else {
-            let because = "interactive connections are not supported in process";
-            return Err(ApiError::new(Reason::BadRequest, "failed to connect to the pod", because));
-        };
-        // The command has no stdin, so input is discarded.
-        Ok((InputSender::new(tokio::io::sink()), self.send(request).await?))
-    }
-
-    fn add_endpoints(&self, _endpoints: &[String]) -> Option<String> {
-        None
-    }
-}
 
 /// Captures stdout and stderr in the order of writing.
 #[derive(Default, Clone)]
@@ -100,9 +68,12 @@ pub async fn run_in_process(
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
+    use futures_util::{StreamExt as _, stream};
     use quorate_node::clock::{SystemClock, SystemRandom};
-    use quorate_proto::rpc::{ChangeKind, Table};
+    use quorate_proto::{
+        error::{ApiError, Reason},
+        rpc::{ChangeKind, Request, Response, Table},
+    };
     use serde_json::json;
 
     use super::*;

@@ -19,5 +19,6 @@ mod session;
 mod socket_url;
 mod terminal;
 
+pub use client::in_process::RequestHandler;
 pub use dispatch::run;
-pub use in_process::{RequestHandler, run_in_process};
+pub use in_process::run_in_process;

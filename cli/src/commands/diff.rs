@@ -40,10 +40,10 @@ const IGNORED_FIELDS: [&[&str]; 7] = [
 
 pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn Read) -> Result<(), CliError> {
     let (mut errors, mut differs) = (Vec::new(), false);
-    let manifests = manifests::collect(&files, stdin, "compare")?;
+    let manifests = manifests::collect_with_compose(&files, stdin, "compare", session.console.err)?;
     let kinds = custom_kinds::for_manifests(session, &manifests).await?;
     for manifest in manifests {
-        match difference(session, kinds, &manifest).await {
+        match difference(session, kinds, WriteMode::Apply, &manifest).await {
             Ok(difference) => {
                 differs |= !difference.is_empty();
                 session.console.out.write_all(difference.as_bytes())?;
@@ -55,9 +55,14 @@ pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn
     if differs { Err(CliError::Exit(1)) } else { Ok(()) }
 }
 
-/// Returns the unified diff for applying a manifest, or an empty string if nothing would change.
-async fn difference(session: &Session<'_>, kinds: &Registry, manifest: &ManifestObject) -> Result<String, ApiError> {
-    let WriteResult { change, object: after, .. } = write(session, kinds, WriteMode::Apply, manifest, true).await?;
+/// Returns the unified diff for writing a manifest, or an empty string if nothing would change.
+pub(super) async fn difference(
+    session: &Session<'_>,
+    kinds: &Registry,
+    mode: WriteMode,
+    manifest: &ManifestObject,
+) -> Result<String, ApiError> {
+    let WriteResult { change, object: after, .. } = write(session, kinds, mode, manifest, true).await?;
     let before = match change {
         ChangeKind::Created => None,
         _ => {

@@ -50,7 +50,37 @@ pub(crate) async fn run(
     output: &impl AsFd,
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
-    let config = Config::read(path).map_err(|error| error.to_api_error(EXPORT_FAILED))?;
+    let HttpsAccess { name, context, user, nodes } = https_access(global, path, socket, EXPORT_FAILED).await?;
+    let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+    let namespace = global.namespace.as_deref().or(context.namespace.as_deref());
+    restrict_to_owner(output)?;
+    console.out.write_all(kubeconfig(&name, &nodes, namespace, &user).as_bytes())?;
+    writeln!(
+        console.err,
+        "note: the credentials expire at {}; generate a new kubeconfig before then",
+        user.credentials.not_after
+    )?;
+    Ok(())
+}
+
+/// The credentials and addresses with which an HTTPS client reaches the cluster.
+pub(super) struct HttpsAccess {
+    /// The name of the context.
+    name: String,
+    pub(super) context: Context,
+    pub(super) user: UserIdentity,
+    /// The nodes as `host:port`, at least one.
+    pub(super) nodes: Vec<String>,
+}
+
+/// Selects the context for an HTTPS client. `what` is the summary line of errors.
+pub(super) async fn https_access(
+    global: &Global,
+    path: &Path,
+    socket: &Path,
+    what: &str,
+) -> Result<HttpsAccess, CliError> {
+    let config = Config::read(path).map_err(|error| error.to_api_error(what))?;
     let socket = global.endpoint.iter().find_map(|endpoint| socket_url::path(endpoint)).unwrap_or(socket);
     let (name, context) = match config.select(global.context()) {
         Ok((name, stored)) => {
@@ -62,26 +92,17 @@ pub(crate) async fn run(
         Err(error) => return Err(error.into()),
     };
     let user = UserIdentity::from_pem(&context.identity).map_err(|error| {
-        ApiError::new(Reason::Invalid, EXPORT_FAILED, format!("invalid `identity` in the context: {}", chain(&error)))
+        ApiError::new(Reason::Invalid, what, format!("invalid `identity` in the context: {}", chain(&error)))
             .hint("run `quorate context renew` as root on a node to reissue it")
     })?;
     let names_nodes = global.endpoint.iter().any(|endpoint| !endpoint.starts_with(socket_url::SCHEME));
     let known = if names_nodes { &global.endpoint } else { &context.endpoints };
-    let nodes: Vec<&str> =
-        known.iter().map(String::as_str).filter(|node| !node.starts_with(socket_url::SCHEME)).collect();
+    let nodes: Vec<String> = known.iter().filter(|node| !node.starts_with(socket_url::SCHEME)).cloned().collect();
     if nodes.is_empty() {
-        let api_error = ApiError::new(Reason::Invalid, EXPORT_FAILED, "no node endpoint has a network address");
+        let api_error = ApiError::new(Reason::Invalid, what, "no node endpoint has a network address");
         return Err(api_error.hint("specify one with --endpoint HOST:PORT").into());
     }
-    let namespace = global.namespace.as_deref().or(context.namespace.as_deref());
-    restrict_to_owner(output)?;
-    console.out.write_all(kubeconfig(name, &nodes, namespace, &user).as_bytes())?;
-    writeln!(
-        console.err,
-        "note: the credentials expire at {}; generate a new kubeconfig before then",
-        user.credentials.not_after
-    )?;
-    Ok(())
+    Ok(HttpsAccess { name: name.to_owned(), context, user, nodes })
 }
 
 /// Builds a context from the local node. It keeps the namespace and the unexpired credentials of

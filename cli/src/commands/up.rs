@@ -20,7 +20,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_subscriber::{EnvFilter, filter::ParseError};
 
 use crate::{
-    args::{FlagValues, Global, Join, Node, Up},
+    args::{FlagValues, Global, Join, LogFormat, Node, Up},
     config::{self, Config, Context},
     error::CliError,
     service::config_file::{self, ConfigFile},
@@ -34,7 +34,7 @@ const BOOTSTRAP_FAILED: &str = "failed to bootstrap the cluster";
 const CLUSTER_DOMAIN: &str = "cluster.local";
 
 pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), CliError> {
-    init_logging(&arguments.node.log)?;
+    init_logging(&arguments.node)?;
     let named = global.context();
     let settings = bootstrap_settings(arguments)?;
     if !daemon::contains_node(&settings.data) {
@@ -55,16 +55,18 @@ fn config_path() -> Result<PathBuf, ApiError> {
 }
 
 pub(crate) fn join(arguments: Join) -> Result<(), CliError> {
-    init_logging(&arguments.node.parsed.log)?;
+    init_logging(&arguments.node.parsed)?;
     let settings = settings(arguments.node.parsed)?;
     run(async |shutdown| Ok(daemon::join(settings, &arguments.token, arguments.fresh, shutdown).await?))
 }
 
 /// Initializes logging to stderr.
-pub(super) fn init_logging(filter: &str) -> Result<(), CliError> {
-    let filter = parse_log_filter(filter)?;
-    let terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(terminal).init();
+pub(super) fn init_logging(node: &Node) -> Result<(), CliError> {
+    let log = tracing_subscriber::fmt().with_env_filter(parse_log_filter(&node.log)?).with_writer(std::io::stderr);
+    match node.log_format {
+        LogFormat::Text => log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init(),
+        LogFormat::Json => log.json().flatten_event(true).with_span_list(false).init(),
+    }
     Ok(())
 }
 
@@ -137,6 +139,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         zone: CLUSTER_DOMAIN.to_owned(),
         max_voters: MAX_VOTERS,
         socket,
+        frontend: Some(super::dashboard::frontend()),
     })
 }
 

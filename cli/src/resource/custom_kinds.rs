@@ -20,23 +20,27 @@ const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of a new CRD.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Like [`load`], for a command that refers to kinds until its process exits.
+pub(crate) async fn fetch(session: &Session<'_>) -> Result<&'static Registry, ApiError> {
+    Ok(Box::leak(Box::new(load(session).await?)))
+}
+
 /// Returns the built-in kinds and the cluster's custom kinds. Waits for new CRDs to be established,
 /// so that one `apply` can create a CRD and its objects.
-pub(crate) async fn fetch(session: &Session<'_>) -> Result<&'static Registry, ApiError> {
+pub(crate) async fn load(session: &Session<'_>) -> Result<Registry, ApiError> {
     let deadline = Instant::now() + ESTABLISH_TIMEOUT;
     let is_new = |crd: &Object| crd.condition("Established").is_none() && !crd.is_terminating();
     let definitions = loop {
         match session.list(&CUSTOMRESOURCEDEFINITIONS, &Filter::default()).await {
             // A node of release 0.1 has no CRDs.
-            Err(error) if error.reason == Reason::BadRequest => return Ok(Registry::builtin()),
+            Err(error) if error.reason == Reason::BadRequest => return Ok(Registry::default()),
             Ok((_, found)) if found.iter().any(is_new) && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             result => break result?.1,
         }
     };
     let mut registry = Registry::default();
     definitions.iter().for_each(|crd| registry.set(crd.name(), Definition::established(crd.as_map())));
-    // Commands refer to kinds until the process exits.
-    Ok(Box::leak(Box::new(registry)))
+    Ok(registry)
 }
 
 /// Returns the kinds that are needed for some manifests.

@@ -1,0 +1,155 @@
+//! The dashboard's commands, which run inside the daemon with the CLI's own code.
+//!
+//! Invariant: a command reads no file, and retains no memory after it ends.
+
+use std::{io::Write, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use quorate_dashboard::{Command, CommandRunner, Manifests, Target};
+use quorate_node::clock::{SystemClock, SystemRandom};
+use quorate_objects::{kinds::Registry, manifest};
+use quorate_proto::error::{ApiError, Reason};
+
+use crate::{
+    args::{Drain, DryRunArgs, Explain, ExplainCommand, Rollout, RolloutTarget},
+    client::{
+        Client,
+        in_process::{InProcessTransport, RequestHandler},
+    },
+    commands::{
+        apply::{self, WriteMode},
+        diff, drain, explain, rollout, token,
+    },
+    error::CliError,
+    output::{Console, object_name},
+    resource::{custom_kinds, manifests},
+    session::Session,
+};
+
+/// Time for which each request is retried.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time after which a drain gives up.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// Seconds after its grace period for which a drain waits for a pod, whose node may be lost.
+const DRAIN_OVERDUE_SECONDS: u32 = 30;
+
+/// Lifetime of a join token.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(60 * 60);
+
+/// The file name of the editor's text in messages.
+const EDITOR: &str = "editor";
+
+/// Executes the dashboard's commands.
+pub(super) struct CliRunner;
+
+#[async_trait(?Send)]
+impl CommandRunner for CliRunner {
+    async fn run(
+        &self,
+        command: Command,
+        handler: RequestHandler,
+        out: &mut dyn Write,
+        err: &mut dyn Write,
+    ) -> Vec<ApiError> {
+        let mut session = Session {
+            client: Client::new(Arc::new(InProcessTransport(handler)), Arc::new(SystemRandom), REQUEST_TIMEOUT),
+            named_namespace: None,
+            default_namespace: "default".to_owned(),
+            clock: Arc::new(SystemClock::start()),
+            console: Console { out, err },
+        };
+        match Box::pin(execute(&mut session, command)).await {
+            Ok(()) => Vec::new(),
+            Err(CliError::Api(errors)) => errors,
+            Err(CliError::Usage(error)) => vec![error],
+            Err(error) => vec![ApiError::new(Reason::Internal, "failed to run the command", error.cause())],
+        }
+    }
+}
+
+async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliError> {
+    match command {
+        Command::Explain(target) => {
+            let story = Some(ExplainCommand::Why { what: select(session, target), from: None });
+            explain::run(session, Explain { story, field: None }).await
+        }
+        Command::Restart(target) => {
+            let what = select(session, target);
+            rollout::run(session, Rollout::Restart { what, selector: String::new() }).await
+        }
+        Command::Undo { target, revision } => {
+            let (what, trial) = (RolloutTarget { what: select(session, target) }, DryRunArgs { dry_run: false });
+            rollout::run(session, Rollout::Undo { what, to_revision: Some(revision), trial }).await
+        }
+        Command::Drain { node, force, delete_empty_dir_data } => {
+            let arguments = Drain {
+                names: vec![node],
+                selector: None,
+                pod_selector: String::new(),
+                ignore_daemonsets: true,
+                delete_emptydir_data: delete_empty_dir_data,
+                force,
+                disable_eviction: false,
+                grace_period: None,
+                skip_wait_for_delete_timeout: DRAIN_OVERDUE_SECONDS,
+                timeout: DRAIN_TIMEOUT,
+                dry_run: false,
+            };
+            drain::run(session, arguments).await
+        }
+        Command::JoinToken {} => {
+            let token = token::create(&session.client, TOKEN_LIFETIME, 1).await?;
+            Ok(writeln!(session.console.out, "{token}")?)
+        }
+        Command::Diff(manifests) => write_manifests(session, manifests, true).await,
+        Command::Apply(manifests) => write_manifests(session, manifests, false).await,
+    }
+}
+
+/// Selects the target's namespace and returns its resource argument. The `KIND/NAME` form can name
+/// only one object, and only one of a built-in kind.
+fn select(session: &mut Session<'_>, Target { kind, namespace, name }: Target) -> Vec<String> {
+    session.named_namespace = namespace;
+    vec![format!("{kind}/{name}")]
+}
+
+/// Writes the editor's objects, or prints their diff. It does not call `apply::run`, which also
+/// accepts input that refers to local files.
+async fn write_manifests(session: &mut Session<'_>, given: Manifests, only_diff: bool) -> Result<(), CliError> {
+    let mode = if given.replace { WriteMode::Replace } else { WriteMode::Apply };
+    if let Some(namespace) = given.namespace {
+        session.default_namespace = namespace;
+    }
+    let mut objects = manifest::read(given.text.as_bytes(), EDITOR).map_err(|error| error.to_api_error("read"))?;
+    if objects.is_empty() {
+        return Err(CliError::usage(
+            "failed to read the manifests",
+            "the text contains no objects",
+            "paste YAML or JSON",
+        ));
+    }
+    manifests::sort_by_dependency(&mut objects);
+    let first_custom = objects.iter().position(|manifest| manifest.object.is_custom());
+    let (mut errors, mut kinds) = (Vec::new(), Registry::default());
+    for (index, manifest) in objects.iter().enumerate() {
+        if Some(index) == first_custom {
+            kinds = custom_kinds::load(session).await?;
+        }
+        for warning in &manifest.warnings {
+            writeln!(session.console.err, "warning: {}: {}", manifest.locate(&warning.path), warning.message)?;
+        }
+        let printed = if only_diff {
+            diff::difference(session, &kinds, mode, manifest).await
+        } else {
+            let written = apply::write(session, &kinds, mode, manifest, false).await;
+            written.map(|written| format!("{} {}\n", object_name(&written.object), apply::change_label(written.change)))
+        };
+        match printed {
+            Ok(text) => session.console.out.write_all(text.as_bytes())?,
+            Err(error) => errors.push(error),
+        }
+    }
+    CliError::if_any(errors)
+}
