@@ -1,1 +1,34 @@
-//! Compose files as Kubernetes objects.
+//! Conversion of Compose files to Kubernetes objects, following the Compose Specification.
+//!
+//! `load` parses, interpolates and merges the files into one tree whose values keep their file and
+//! line. `convert` turns that tree into objects. The crate does no I/O: files come through
+//! [`FileSystem`].
+//!
+//! Invariant: every key of an enabled service is converted, or reported with its file and line.
+
+mod convert;
+mod diagnostic;
+mod dotenv;
+mod files;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod interpolate;
+mod load;
+mod merge;
+mod names;
+mod node;
+mod project;
+#[cfg(test)]
+mod tests;
+mod units;
+mod yaml;
+
+pub use convert::convert;
+pub use diagnostic::{Diagnostic, Location};
+pub use files::{FileKind, FileSystem, MAX_FILE_BYTES, Metadata};
+pub use load::{Options, identify};
+pub use names::dns_label;
+pub use project::{
+    Build, Condition, Dependency, PROJECT_LABEL, Project, ProjectId, Resource, SERVICE_LABEL, Service, VolumeCopy,
+};
+pub use yaml::is_compose_file;

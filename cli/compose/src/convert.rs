@@ -1,0 +1,170 @@
+//! Conversion of a loaded project to objects.
+//!
+//! Each service becomes a workload, Services for its names and published ports, a NetworkPolicy,
+//! and the ConfigMaps, Secrets and Ingresses that it needs.
+
+mod build;
+mod container;
+mod context;
+mod discovery;
+mod file_mount;
+mod graph;
+mod keys;
+mod mounts;
+mod network;
+mod placement;
+mod pod;
+mod ports;
+mod security;
+mod storage;
+mod traefik;
+mod workload;
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+
+use self::{
+    context::Context,
+    graph::Group,
+    mounts::Mount,
+    pod::Pod,
+    ports::{Port, Publication},
+    storage::Storage,
+    workload::{Controller, Replication},
+};
+use crate::{
+    diagnostic::{Diagnostic, Result},
+    files::{FileSystem, Files},
+    load::{self, Document, Options},
+    project::{Project, Resource, Service},
+};
+
+/// Loads a project and converts it.
+///
+/// # Errors
+/// Returns the first problem that would make a service run incorrectly: an unreadable or invalid
+/// file, an exceeded limit, or a key that can be neither converted nor safely ignored.
+pub fn convert(options: &Options, system: &dyn FileSystem) -> std::result::Result<Project, Diagnostic> {
+    let Document { id, root, directory, variables, budget, warnings } = load::load(options, system)?;
+    let files = Files { system, working_directory: &options.working_directory };
+    let mut context = Context::new(id, &root, &directory, files, &variables, budget, warnings);
+    keys::check(&root)?;
+    let (groups, disabled) = graph::resolve(&mut context, options)?;
+    let plans = groups.iter().map(|group| Plan::new(&mut context, group, &groups)).collect::<Result<Vec<_>>>()?;
+    let mut storage = Storage::new(plans.iter().map(|plan| (plan.group, plan.mounts.concat(), &plan.replication)));
+    let mut services = Vec::new();
+    for plan in &plans {
+        services.push(plan.convert(&mut context, &mut storage, &groups)?);
+    }
+    // A process that resolved a headless dependency at startup would keep its old address.
+    let is_headless: BTreeMap<_, _> = plans.iter().map(|plan| (plan.group.name(), plan.is_headless)).collect();
+    for dependency in services.iter_mut().flat_map(|service| &mut service.dependencies) {
+        let is_job = plans.iter().any(|it| it.group.name() == dependency.service && it.replication.is_job());
+        dependency.restarts_dependent |= !is_job && is_headless.get(dependency.service.as_str()) == Some(&true);
+    }
+    if plans.iter().any(|plan| !plan.routes.is_empty()) {
+        let ports = plans.iter().flat_map(|plan| plan.ports.iter().flatten()).filter(|port| port.protocol == "TCP");
+        for port in ports.filter(|port| matches!(port.publication, Publication::Cluster(80 | 443))) {
+            let warning =
+                port.node.problem("takes a port from the Ingress controller, which serves the Traefik labels");
+            context.warn(warning.hint("remove the project's own proxy"));
+        }
+    }
+    keys::warn_unread(&mut context, &groups)?;
+
+    let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": context.id.namespace}});
+    let Context { id, warnings, manifest_warnings, .. } = context;
+    Ok(Project {
+        id,
+        namespace: Resource { object, location: root.location.clone() },
+        volumes: storage.into_resources(),
+        services,
+        disabled,
+        warnings: without_repetitions(warnings),
+        manifest_warnings: without_repetitions(manifest_warnings),
+    })
+}
+
+/// Sorts warnings by location, and drops those that an anchor or a variable repeats.
+fn without_repetitions(mut warnings: Vec<Diagnostic>) -> Vec<Diagnostic> {
+    warnings.sort();
+    warnings.dedup();
+    warnings
+}
+
+/// The facts about a service that the conversion of other services depends on.
+struct Plan<'a> {
+    group: &'a Group<'a>,
+    /// The ports and the mounts of each member.
+    ports: Vec<Vec<Port<'a>>>,
+    mounts: Vec<Vec<Mount<'a>>>,
+    routes: Vec<traefik::Route>,
+    replication: Replication,
+    is_headless: bool,
+}
+
+impl<'a> Plan<'a> {
+    fn new(context: &mut Context<'a>, group: &'a Group<'a>, groups: &'a [Group<'a>]) -> Result<Self> {
+        let (mut ports, mut mounts, mut routes) = (Vec::new(), Vec::new(), Vec::new());
+        for member in &group.members {
+            let own = ports::parse(context, member.node)?;
+            routes.extend(traefik::routes(context, member, &own)?);
+            ports.push(own);
+            mounts.push(mounts::parse(context, member, groups)?);
+        }
+        let is_server = ports.iter().any(|ports| !ports.is_empty()) || !routes.is_empty();
+        let replication = workload::replication(context, group, groups, is_server)?;
+        let is_headless = discovery::is_headless(context, group, &ports.concat())?;
+        Ok(Self { group, ports, mounts, routes, replication, is_headless })
+    }
+
+    fn convert(&self, context: &mut Context<'a>, storage: &mut Storage, groups: &[Group<'a>]) -> Result<Service> {
+        let Self { group, replication, .. } = self;
+        let mut pod = Pod::new(context, group)?;
+        placement::apply(context, &mut pod, group)?;
+        let (mut images, mut builds, mut copies) = (Vec::new(), Vec::new(), Vec::new());
+        for ((member, ports), mounts) in group.members.iter().zip(&self.ports).zip(&self.mounts) {
+            let (image, build) = build::image(context, member)?;
+            let mut container = container::convert(context, &mut pod, member, &image, ports)?;
+            security::apply(context, &mut pod, &mut container, member.node)?;
+            copies.push((
+                member,
+                storage.mount(context, &mut pod, &mut container, mounts, replication)?,
+                image.clone(),
+            ));
+            context::push(&mut pod.spec["containers"], container);
+            images.push(image);
+            builds.extend(build);
+        }
+        storage.pin(context, &mut pod, group)?;
+        let mut volume_copies = Vec::new();
+        for (member, targets, image) in copies {
+            volume_copies.extend(storage::volume_copy(context, &pod, member, &image, &targets)?);
+        }
+
+        let ports = self.ports.concat();
+        // Docker resolves a name as soon as its container starts. Swarm balances over healthy tasks.
+        let includes_unready = replication.replicas == 1 && replication.controller != Controller::DaemonSet;
+        let endpoints = discovery::Endpoints {
+            ports: &ports,
+            routed_ports: self.routes.iter().map(|route| route.port).collect(),
+            is_headless: self.is_headless,
+            includes_unready: includes_unready && !replication.starts_first,
+        };
+        let mut resources = discovery::services(context, group, groups, &endpoints)?;
+        resources.extend(network::policy(context, &mut pod, group, groups, &ports)?);
+        resources.extend(traefik::ingresses(context, group, &self.routes)?);
+        resources.append(&mut pod.resources);
+        Ok(Service {
+            name: group.name().to_owned(),
+            is_selected: group.is_selected,
+            resources,
+            workload: workload::convert(context, group, pod, replication)?,
+            images,
+            builds,
+            dependencies: group.dependencies.clone(),
+            volume_copies,
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! A service's image, and the options of `docker build` that produce it.
+
+use super::{context::Context, graph::Member};
+use crate::{diagnostic::Result, files::resolve, node::Node, project::Build};
+
+/// Returns the name of a service's image, and its build if it has one.
+pub(super) fn image(context: &mut Context<'_>, member: &Member<'_>) -> Result<(String, Option<Build>)> {
+    let named = member.node.text_of("image")?;
+    let Some(node) = member.node.get("build") else {
+        return Ok((named.ok_or_else(|| member.node.problem("needs `image` or `build`"))?.to_owned(), None));
+    };
+    let image = named.map_or_else(|| format!("{}-{}", context.id.name, member.label), str::to_owned);
+    if let Some(inline) = node.get("dockerfile_inline") {
+        return Err(inline.problem("is not supported").hint("move the instructions to a Dockerfile"));
+    }
+    let given = node.text_of("context")?.unwrap_or(".");
+    let is_url = given.contains("://") || given.starts_with("git@");
+    let directory = if is_url { given.into() } else { resolve(&node.get("context").unwrap_or(node).directory, given) };
+
+    let mut flags = Vec::new();
+    if let Some(file) = node.text_of("dockerfile")? {
+        flags.push((
+            "file",
+            Some(if is_url { file.to_owned() } else { resolve(&directory, file).display().to_string() }),
+        ));
+    }
+    for (key, flag) in [("target", "target"), ("network", "network"), ("shm_size", "shm-size")] {
+        flags.extend(node.text_of(key)?.map(|value| (flag, Some(value.to_owned()))));
+    }
+    flags.extend(member.node.text_of("platform")?.map(|value| ("platform", Some(value.to_owned()))));
+    for (key, flag) in [("no_cache", "no-cache"), ("pull", "pull")] {
+        flags.extend(node.flag(key)?.then_some((flag, None)));
+    }
+    for (key, flag) in [("cache_from", "cache-from"), ("ssh", "ssh"), ("tags", "tag")] {
+        flags.extend(node.texts_of(key)?.into_iter().map(|value| (flag, Some(value.to_owned()))));
+    }
+    for (key, flag) in [("args", "build-arg"), ("labels", "label")] {
+        for (name, value) in node.entries_of(key)? {
+            flags.extend(value_or_variable(context, name, value)?.map(|value| (flag, Some(format!("{name}={value}")))));
+        }
+    }
+    for (name, value) in node.entries_of("additional_contexts")? {
+        let path = value.text()?;
+        let path = if path.contains(':') { path.into() } else { resolve(&value.directory, path) };
+        flags.push(("build-context", Some(format!("{name}={}", path.display()))));
+    }
+    let warning = node.problem(format!("is run only by `quorate compose up`; these objects expect the image {image}"));
+    context.manifest_warnings.push(warning);
+    Ok((image.clone(), Some(Build { image, context: directory, flags, location: node.location.clone() })))
+}
+
+/// Returns the value of an entry of `environment` or `args`. An entry without one takes that of the
+/// project's variable, if it is set.
+pub(super) fn value_or_variable<'a>(context: &Context<'a>, name: &str, value: &'a Node) -> Result<Option<&'a str>> {
+    if value.is_null() { Ok(context.variables.get(name).map(String::as_str)) } else { value.text().map(Some) }
+}

@@ -1,0 +1,270 @@
+//! A service's container: command, environment, health check, hooks and resources.
+
+use data_encoding::BASE64;
+use serde_json::{Map, Value, json};
+
+use super::{
+    build::value_or_variable,
+    context::{Context, push},
+    graph::Member,
+    pod::Pod,
+    ports::{Port, Publication},
+};
+use crate::{
+    diagnostic::Result,
+    dotenv::EnvFile,
+    files::{INVALID, resolve},
+    interpolate::Variables,
+    names::dns_label,
+    node::{self, Node},
+    units,
+};
+
+/// Interval in seconds between health checks until the first succeeds.
+const START_INTERVAL: u32 = 2;
+
+/// A failure threshold that a startup probe does not reach. Compose never restarts an unhealthy
+/// container.
+const UNLIMITED_FAILURES: u32 = 1_000_000;
+
+pub(super) fn convert<'a>(
+    context: &mut Context<'a>,
+    pod: &mut Pod,
+    member: &Member<'a>,
+    image: &str,
+    ports: &[Port<'_>],
+) -> Result<Value> {
+    let service = member.node;
+    let mut container = json!({
+        "name": member.label,
+        "image": image,
+        "imagePullPolicy": pull_policy(context, service)?,
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    });
+    let words_of = |key| service.get(key).map(words).transpose();
+    let (command, arguments) = match (words_of("entrypoint")?, words_of("command")?) {
+        // An empty entrypoint removes that of the image, which only a `command` can do.
+        (Some(empty), command) if empty.is_empty() => {
+            if let Some(node) = service.get("entrypoint").filter(|_| command.is_none()) {
+                context.ignore(node, "an empty entrypoint needs a `command`");
+            }
+            (command, None)
+        }
+        both => both,
+    };
+    for (field, words) in [("command", command), ("args", arguments)] {
+        if let Some(words) = words.filter(|words| !words.is_empty()) {
+            container[field] = words.iter().map(|word| escape(word)).collect();
+        }
+    }
+    if let Some(directory) = service.text_of("working_dir")? {
+        container["workingDir"] = json!(directory);
+    }
+    for (key, field) in [("stdin_open", "stdin"), ("tty", "tty")] {
+        if service.flag(key)? {
+            container[field] = json!(true);
+        }
+    }
+    for port in ports {
+        let mut entry = json!({"containerPort": port.target, "protocol": port.protocol});
+        if let Publication::Host { port, address } = port.publication {
+            entry["hostPort"] = json!(port);
+            if let Some(address) = address {
+                entry["hostIP"] = json!(address.to_string());
+            }
+            push(&mut container["ports"], entry);
+        }
+    }
+    environment(context, pod, &mut container, member)?;
+    if let Some(check) = service.get("healthcheck") {
+        health_check(context, &mut container, check)?;
+    }
+    lifecycle(context, pod, &mut container, service)?;
+    resources(context, &mut container, service)?;
+    Ok(container)
+}
+
+/// Escapes text against Kubernetes' expansion of `$(NAME)` and `$$`.
+pub(super) fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for (at, letter) in text.char_indices() {
+        if letter == '$' && text[at + 1..].starts_with(['$', '(']) {
+            escaped.push('$');
+        }
+        escaped.push(letter);
+    }
+    escaped
+}
+
+/// Returns the words of a command, which is a list or a string with shell quoting.
+fn words(node: &Node) -> Result<Vec<String>> {
+    Ok(match &node.value {
+        node::Value::Scalar(_) => {
+            // `shlex` would drop a word that starts with `#` as a comment, which Compose keeps. Decoded
+            // text cannot contain the placeholder.
+            let words = shlex::split(&node.text()?.replace('#', &INVALID.to_string()));
+            let words = words.ok_or_else(|| node.problem("has an unclosed quote"))?;
+            words.iter().map(|word| word.replace(INVALID, "#")).collect()
+        }
+        _ => node.items()?.iter().map(|word| Ok(word.text()?.to_owned())).collect::<Result<Vec<_>>>()?,
+    })
+}
+
+fn pull_policy(context: &mut Context<'_>, service: &Node) -> Result<&'static str> {
+    let Some(node) = service.get("pull_policy") else { return Ok("IfNotPresent") };
+    Ok(match node.text()? {
+        "always" if service.get("build").is_none() => "Always",
+        "never" if service.get("build").is_none() => "Never",
+        "always" | "never" | "missing" | "if_not_present" | "build" => "IfNotPresent",
+        _ => {
+            context.ignore(node, "only `always`, `never`, `missing` and `build` are supported");
+            "IfNotPresent"
+        }
+    })
+}
+
+/// Converts `environment` to literal variables, and `env_file` to a Secret.
+fn environment<'a>(context: &mut Context<'a>, pod: &mut Pod, container: &mut Value, member: &Member<'a>) -> Result<()> {
+    let mut from_files = Variables::new();
+    for item in member.node.items_of("env_file")? {
+        let path = if item.is_map() { item.require("path")? } else { item };
+        let path = resolve(&path.directory, path.text()?);
+        let is_raw =
+            item.get("format").map(|it| it.parse("`raw`", |text| (text == "raw").then_some(()))).transpose()?;
+        if !item.get("required").map_or(Ok(true), Node::boolean)? && context.files.find(&path)?.is_none() {
+            continue;
+        }
+        let text = context.files.read_text(&path).map_err(|error| error.at(&item.location))?;
+        context.budget.charge(text.len()).map_err(|error| error.at(&item.location))?;
+        let file = EnvFile { name: &context.files.display(&path), text: &text, is_raw: is_raw.is_some() };
+        file.read(&mut from_files, context.variables, &mut context.budget, &mut context.warnings)?;
+    }
+    let mut variables = Vec::new();
+    for (name, node) in member.node.entries_of("environment")? {
+        let value = value_or_variable(context, name, node)?;
+        if name.is_empty() || !name.bytes().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'=') {
+            return Err(node.report("a variable's name must be printable ASCII without `=`"));
+        }
+        if let Some(value) = value {
+            from_files.remove(name);
+            variables.push(json!({"name": name, "value": escape(value)}));
+        }
+    }
+    if !variables.is_empty() {
+        container["env"] = json!(variables);
+    }
+    if let Some(node) = member.node.get("env_file").filter(|_| !from_files.is_empty()) {
+        let name = dns_label(&format!("{}-env", member.label));
+        let data: Map<_, _> =
+            from_files.into_iter().map(|(key, it)| (key, json!(BASE64.encode(it.as_bytes())))).collect();
+        let secret = context.object("Secret", &name, Some(&pod.service), &node.location, json!({"data": data}))?;
+        pod.resources.push(secret);
+        container["envFrom"] = json!([{"secretRef": {"name": name}}]);
+    }
+    Ok(())
+}
+
+/// Converts a health check to a readiness probe, and a startup probe that checks more often.
+fn health_check(context: &mut Context<'_>, container: &mut Value, check: &Node) -> Result<()> {
+    if check.flag("disable")? {
+        check.mark_read();
+        return Ok(());
+    }
+    let Some(test) = check.get("test") else {
+        context.ignore(check, "it has no `test`, and an image's HEALTHCHECK is not run");
+        return Ok(());
+    };
+    let shell = |script: &str| vec!["/bin/sh".to_owned(), "-c".to_owned(), script.to_owned()];
+    let command = match (&test.value, check.texts_of("test")?.as_slice()) {
+        (node::Value::Scalar(script), _) => shell(script),
+        (_, ["CMD-SHELL", script @ ..]) if !script.is_empty() => {
+            [shell(script[0]), script[1..].iter().map(|word| (*word).to_owned()).collect()].concat()
+        }
+        (_, ["CMD", words @ ..]) if !words.is_empty() => words.iter().map(|word| (*word).to_owned()).collect(),
+        (_, ["NONE", ..]) => {
+            check.mark_read();
+            return Ok(());
+        }
+        _ => return Err(test.problem("must be a string, or a list of `CMD` or `CMD-SHELL` and a command")),
+    };
+    let exec = json!({"command": command.iter().map(|word| escape(word)).collect::<Vec<_>>()});
+    // As in Docker, zero selects the default.
+    let seconds = |key, default| -> Result<u32> {
+        Ok(check.get(key).map(units::seconds).transpose()?.filter(|seconds| *seconds > 0).unwrap_or(default))
+    };
+    let (interval, timeout) = (seconds("interval", 30)?, seconds("timeout", 30)?);
+    let retries = check.get("retries").map(Node::number::<u16>).transpose()?.filter(|it| *it > 0).unwrap_or(3);
+    // Failures never count before the first success, which covers any start period.
+    seconds("start_period", 0)?;
+    let probe = |period: u32, failures: u32| json!({"exec": exec, "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
+    container["startupProbe"] = probe(seconds("start_interval", START_INTERVAL.min(interval))?, UNLIMITED_FAILURES);
+    container["readinessProbe"] = probe(interval, retries.into());
+    Ok(())
+}
+
+fn lifecycle(context: &mut Context<'_>, pod: &mut Pod, container: &mut Value, service: &Node) -> Result<()> {
+    if let Some(signal) = service.text_of("stop_signal")? {
+        let signal = signal.to_ascii_uppercase();
+        container["lifecycle"]["stopSignal"] = json!(format!("SIG{}", signal.trim_start_matches("SIG")));
+        // Kubernetes accepts a stop signal only for a pod that names its operating system.
+        pod.spec["os"] = json!({"name": "linux"});
+    }
+    for (key, field) in [("post_start", "postStart"), ("pre_stop", "preStop")] {
+        if let [first, others @ ..] = service.items_of(key)? {
+            container["lifecycle"][field] = json!({"exec": {"command": words(first.require("command")?)?}});
+            others.iter().for_each(|hook| context.ignore(hook, "only the first hook runs"));
+        }
+    }
+    Ok(())
+}
+
+fn resources(context: &mut Context<'_>, container: &mut Value, service: &Node) -> Result<()> {
+    type Parse = fn(&Node) -> Result<String>;
+    let deployed = |section, key| service.at(&["deploy", "resources", section, key]);
+    let rows: [(_, _, _, Parse); 2] = [
+        ("cpu", deployed("limits", "cpus").or(service.get("cpus")), deployed("reservations", "cpus"), units::cpus),
+        (
+            "memory",
+            deployed("limits", "memory").or(service.get("mem_limit")),
+            deployed("reservations", "memory").or(service.get("mem_reservation")),
+            units::size,
+        ),
+    ];
+    for (resource, limit, reservation, parse) in rows {
+        let limit = limit.map(parse).transpose()?.filter(|limit| limit != "0");
+        // Kubernetes would reserve the whole limit if there were no request.
+        let request = reservation.map(parse).transpose()?.or_else(|| limit.as_ref().map(|_| "0".to_owned()));
+        for (section, amount) in [("limits", limit), ("requests", request)] {
+            if let Some(amount) = amount {
+                container["resources"][section][resource] = json!(amount);
+            }
+        }
+    }
+    let mut gpus = 0_u64;
+    for device in deployed("reservations", "devices").map_or(Ok([].as_slice()), Node::items)? {
+        match device.text_of("driver")? == Some("nvidia") || device.texts_of("capabilities")?.contains(&"gpu") {
+            true => gpus += gpu_count(context, device)?,
+            false => context.ignore(device, "only GPUs can be reserved"),
+        }
+    }
+    for device in service.items_of("gpus")? {
+        gpus += gpu_count(context, device)?;
+    }
+    if gpus > 0 {
+        container["resources"]["limits"]["nvidia.com/gpu"] = json!(gpus.to_string());
+    }
+    Ok(())
+}
+
+fn gpu_count(context: &mut Context<'_>, device: &Node) -> Result<u64> {
+    device.mark_read();
+    let ids = device.texts_of("device_ids")?.len() as u64;
+    match device.get("count") {
+        Some(count) if !matches!(count.text()?, "all" | "-1") => count.number::<u16>().map(u64::from),
+        _ => {
+            let count = ids.max(1);
+            context.warn(device.problem(format!("reserves {count} of a node's GPUs")).hint("set `count`"));
+            Ok(count)
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The state of one conversion, and the construction of objects.
+
+use std::{collections::BTreeMap, path::Path};
+
+use serde_json::{Value, json};
+
+use crate::{
+    diagnostic::{Diagnostic, Location, Result},
+    files::Files,
+    interpolate::Variables,
+    node::{Budget, Node},
+    project::{PROJECT_LABEL, ProjectId, Resource, SERVICE_LABEL},
+};
+
+pub(super) struct Context<'a> {
+    pub(super) id: ProjectId,
+    pub(super) root: &'a Node,
+    /// The project directory.
+    pub(super) directory: &'a Path,
+    pub(super) files: Files<'a>,
+    pub(super) variables: &'a Variables,
+    pub(super) budget: Budget,
+    pub(super) warnings: Vec<Diagnostic>,
+    pub(super) manifest_warnings: Vec<Diagnostic>,
+    /// The origin of each object, by kind and name.
+    objects: BTreeMap<(&'static str, String), Location>,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(
+        id: ProjectId,
+        root: &'a Node,
+        directory: &'a Path,
+        files: Files<'a>,
+        variables: &'a Variables,
+        budget: Budget,
+        warnings: Vec<Diagnostic>,
+    ) -> Self {
+        let (manifest_warnings, objects) = (Vec::new(), BTreeMap::new());
+        Self { id, root, directory, files, variables, budget, warnings, manifest_warnings, objects }
+    }
+
+    pub(super) fn warn(&mut self, warning: Diagnostic) {
+        self.warnings.push(warning);
+    }
+
+    /// Warns that a key has no effect.
+    pub(super) fn ignore(&mut self, node: &Node, reason: &str) {
+        node.mark_read();
+        self.warn(node.problem(format!("is ignored: {reason}")));
+    }
+
+    /// Returns the labels that select a service's pods.
+    pub(super) fn selector(&self, service: &str) -> Value {
+        json!({PROJECT_LABEL: self.id.name, SERVICE_LABEL: service})
+    }
+
+    pub(super) fn has_object(&self, kind: &'static str, name: &str) -> bool {
+        self.objects.contains_key(&(kind, name.to_owned()))
+    }
+
+    /// Completes `body` with its type, name, namespace and labels. Fails if the name is taken.
+    pub(super) fn object(
+        &mut self,
+        kind: &'static str,
+        name: &str,
+        service: Option<&str>,
+        location: &Location,
+        mut body: Value,
+    ) -> Result<Resource> {
+        if let Some(first) = self.objects.insert((kind, name.to_owned()), location.clone()) {
+            let message = format!("this definition and the one in {first} both become the {kind} `{name}`");
+            return Err(Diagnostic::new(message).at(location).hint("rename one of them"));
+        }
+        body["apiVersion"] = json!(match kind {
+            "Deployment" | "DaemonSet" => "apps/v1",
+            "Job" => "batch/v1",
+            "Ingress" | "NetworkPolicy" => "networking.k8s.io/v1",
+            _ => "v1",
+        });
+        body["kind"] = json!(kind);
+        let metadata = &mut body["metadata"];
+        metadata["name"] = json!(name);
+        metadata["labels"] = service.map_or_else(|| json!({PROJECT_LABEL: self.id.name}), |name| self.selector(name));
+        if kind != "PersistentVolume" {
+            metadata["namespace"] = json!(self.id.namespace);
+        }
+        Ok(Resource { object: body, location: location.clone() })
+    }
+}
+
+/// Appends an item to a list that may still be null, unless the list contains it.
+pub(super) fn push(list: &mut Value, item: Value) {
+    match list {
+        Value::Array(items) if items.contains(&item) => {}
+        Value::Array(items) => items.push(item),
+        _ => *list = json!([item]),
+    }
+}

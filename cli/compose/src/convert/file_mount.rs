@@ -1,0 +1,253 @@
+//! Files of the project as ConfigMaps and Secrets: relative bind mounts, `configs` and `secrets`.
+//!
+//! The nodes do not share the client's file system, so the files travel inside the objects.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    rc::Rc,
+};
+
+use data_encoding::BASE64;
+use serde_json::{Value, json};
+
+use super::{
+    context::{Context, push},
+    mounts::Source,
+    network::external_name,
+    pod::Pod,
+};
+use crate::{
+    diagnostic::{Diagnostic, Result},
+    files::{FileKind, Metadata, resolve},
+    names::dns_label,
+    node::Node,
+    units,
+};
+
+/// Maximum size of the files of one mount in bytes. A ConfigMap holds 1 MiB.
+const MAX_BYTES: usize = 900 << 10;
+
+/// Maximum number of files and directories in one mount.
+const MAX_ENTRIES: usize = 500;
+
+/// Files that only keep an empty directory in version control.
+const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
+
+/// The mode of a config or a secret that sets none.
+const DEFAULT_MODE: u32 = 0o444;
+
+/// A file, or the files of a directory.
+#[derive(Debug)]
+pub(super) struct Content {
+    /// The name of the file, directory, config or secret.
+    name: String,
+    is_directory: bool,
+    is_secret: bool,
+    /// The contents and mode of each file, by its relative path.
+    files: BTreeMap<String, (Vec<u8>, u32)>,
+}
+
+/// Resolves a bind mount of a path that is relative to the project or to the home directory.
+pub(super) fn bind<'a>(
+    context: &mut Context<'_>,
+    given: &str,
+    is_read_only: bool,
+    node: &'a Node,
+) -> Result<Source<'a>> {
+    let path = local_path(context, given, node)?;
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let mut content = Content { name, is_directory: false, is_secret: false, files: BTreeMap::new() };
+    if let Some(metadata) = context.files.find(&path).map_err(|error| error.at(&node.location))? {
+        content.is_directory = metadata.kind == FileKind::Directory;
+        collect(context, &mut content, &path, metadata).map_err(|error| error.at(&node.location))?;
+    }
+    if content.files.keys().all(|file| content.is_directory && PLACEHOLDERS.contains(&file.as_str())) {
+        let relative = path.strip_prefix(context.directory).unwrap_or(&path);
+        let name = dns_label(&format!("bind-{}", relative.display()));
+        let warning =
+            node.report(format!("`{given}` is missing or empty, so it becomes the volume `{name}` in the cluster"));
+        context.warn(warning);
+        return Ok(Source::Claim { name, origin: context.files.display(&path), definition: node, nfs: None });
+    }
+    if !is_read_only {
+        let warning = node.report(format!("`{given}` is copied to the cluster, where it is read-only"));
+        context.warn(warning.hint("add `:ro`, or use a named volume if the service writes to it"));
+    }
+    Ok(Source::Files(Rc::new(content)))
+}
+
+fn local_path(context: &Context<'_>, given: &str, node: &Node) -> Result<PathBuf> {
+    match given.strip_prefix('~').filter(|rest| rest.is_empty() || rest.starts_with('/')) {
+        Some(rest) => {
+            let home = context.variables.get("HOME").ok_or_else(|| node.problem("uses `~`, but HOME is not set"))?;
+            Ok(resolve(Path::new(home), rest.trim_start_matches('/')))
+        }
+        None => Ok(resolve(&node.directory, given)),
+    }
+}
+
+/// Reads a file, or a directory recursively.
+fn collect(context: &mut Context<'_>, content: &mut Content, root: &Path, metadata: Metadata) -> Result<()> {
+    let files = context.files;
+    let too_large = || {
+        let limit = format!("the limit of {} KiB or {MAX_ENTRIES} files", MAX_BYTES >> 10);
+        Diagnostic::new(format!("{} exceeds {limit} for a mount from this machine", files.display(root)))
+            .hint("build it into the image, use a named volume, or mount an absolute path of a node")
+    };
+    let (mut pending, mut entries, mut bytes) = (vec![(root.to_owned(), metadata)], 0, 0);
+    while let Some((path, metadata)) = pending.pop() {
+        // Docker would resolve the link inside the container, so its target must not be uploaded.
+        let kind = if metadata.is_symlink && path != root { FileKind::Other } else { metadata.kind };
+        match kind {
+            FileKind::Directory => {
+                for entry in files.system.list(&path).map_err(|error| files.error(&path, &error))? {
+                    entries += 1;
+                    if entries > MAX_ENTRIES {
+                        return Err(too_large());
+                    }
+                    // A dangling link has no metadata.
+                    let dangling = Metadata { is_symlink: true, ..metadata };
+                    pending.push((entry.clone(), files.find(&entry)?.unwrap_or(dangling)));
+                }
+            }
+            FileKind::File => {
+                let data = files.read(&path, MAX_BYTES - bytes)?;
+                bytes += data.len();
+                if bytes > MAX_BYTES {
+                    return Err(too_large());
+                }
+                context.budget.charge(data.len())?;
+                content.is_secret |= is_sensitive(&path, metadata, &data);
+                // The copy belongs to root. Any user must be able to read what another owner could.
+                let owner = metadata.mode >> 6 & 0o5;
+                let mode = if metadata.uid == 0 { metadata.mode } else { metadata.mode | owner << 3 | owner };
+                let relative = path.strip_prefix(root).ok().filter(|_| content.is_directory);
+                let name = relative.map_or_else(|| key_for(&content.name), |path| path.display().to_string());
+                content.files.insert(name, (data, mode));
+            }
+            FileKind::Other => {
+                let error = Diagnostic::new(format!("{} is a link, a socket or a device", files.display(&path)));
+                return Err(error.hint("only regular files can be copied to the cluster"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a file belongs in a Secret, which fewer users can read than a ConfigMap.
+fn is_sensitive(path: &Path, metadata: Metadata, data: &[u8]) -> bool {
+    let is_env_file = path.file_name().is_some_and(|name| name.to_string_lossy().contains(".env"));
+    metadata.mode & 0o004 == 0 || is_env_file || String::from_utf8_lossy(data).contains("PRIVATE KEY-----")
+}
+
+/// Resolves a service's reference to a top-level config or secret.
+pub(super) fn definition<'a>(
+    context: &mut Context<'a>,
+    section: &str,
+    name: &'a str,
+    node: &'a Node,
+) -> Result<Source<'a>> {
+    let missing = || node.report(format!("`{name}` is not defined under the top-level `{section}`"));
+    let definition = context.root.definition(section, name).ok_or_else(missing)?;
+    let is_secret = section == "secrets";
+    let mut mode = node.get("mode").map_or(Ok(DEFAULT_MODE), units::mode)?;
+    for owner in ["uid", "gid"].iter().filter_map(|key| node.get(key)) {
+        if owner.text()? != "0" {
+            context.ignore(owner, "the file belongs to root, and every user in the container can read it");
+            mode |= DEFAULT_MODE;
+        }
+    }
+    if let Some(key) = external_name(name, definition)? {
+        return Ok(Source::ExternalFile { is_secret, name: dns_label(key), key, mode });
+    }
+    // The name matters only to other projects, which cannot use objects of this namespace.
+    definition.text_of("name")?;
+    let mut content = Content { name: name.to_owned(), is_directory: false, is_secret, files: BTreeMap::new() };
+    let text = if let Some(file) = definition.get("file") {
+        let path = local_path(context, file.text()?, file)?;
+        let metadata = context.files.system.metadata(&path).map_err(|error| context.files.error(&path, &error));
+        let metadata = metadata.map_err(|error| error.at(&file.location))?;
+        content.is_directory = metadata.kind == FileKind::Directory;
+        collect(context, &mut content, &path, metadata).map_err(|error| error.at(&file.location))?;
+        // Compose bind-mounts the file, so a script stays executable.
+        let keeps_execute = node.get("mode").is_none();
+        content.files.values_mut().for_each(|file| file.1 = if keeps_execute { mode | file.1 & 0o111 } else { mode });
+        return Ok(Source::Files(Rc::new(content)));
+    } else if let Some(variable) = definition.get("environment") {
+        let unset =
+            || variable.problem("names a variable that is not set").hint("set it in the environment or in .env");
+        context.variables.get(variable.text()?).ok_or_else(unset)?
+    } else {
+        let error = || definition.problem("needs `file`, `environment`, `content` or `external`");
+        definition.get("content").ok_or_else(error)?.text()?
+    };
+    context.budget.charge(text.len()).map_err(|error| error.at(&node.location))?;
+    content.files.insert(key_for(name), (text.as_bytes().to_vec(), mode));
+    Ok(Source::Files(Rc::new(content)))
+}
+
+/// Returns a valid ConfigMap key for a path.
+fn key_for(path: &str) -> String {
+    let replace = |letter: char| if letter.is_ascii_alphanumeric() || "-._".contains(letter) { letter } else { '_' };
+    let key: String = path.chars().take(200).map(replace).collect();
+    if key.starts_with("..") || key.len() < 2 { format!("_{key}") } else { key }
+}
+
+/// Adds the object and the volume for `content` to a pod. Returns the volume's name, and the
+/// `subPath` of a single file. `mount_points` are the paths of other mounts inside this one.
+pub(super) fn add(
+    context: &mut Context<'_>,
+    pod: &mut Pod,
+    content: &Content,
+    mount_points: &[String],
+    node: &Node,
+) -> Result<(String, Option<String>)> {
+    // The runtime cannot create a mount point in a read-only volume.
+    let empty = (Vec::new(), DEFAULT_MODE);
+    let is_missing = |point: &&String| {
+        let directory = point.strip_suffix("/.keep").unwrap_or(point);
+        content.is_directory && !content.files.keys().any(|path| Path::new(path).starts_with(directory))
+    };
+    let mount_points = mount_points.iter().filter(is_missing).map(|point| (point, &empty));
+    let (mut body, mut items, mut keys) = (json!({}), Value::Null, Vec::new());
+    for (path, (bytes, mode)) in content.files.iter().chain(mount_points) {
+        let mut key = key_for(path);
+        while keys.contains(&key) {
+            key = format!("{}_{key}", keys.len());
+        }
+        let is_plain = |text: &&str| {
+            !text.contains(|letter: char| {
+                !letter.is_ascii_graphic() && !" \n\t".contains(letter) && !letter.is_alphanumeric()
+            })
+        };
+        match (content.is_secret, str::from_utf8(bytes).ok().filter(is_plain)) {
+            (true, _) => body["data"][&key] = json!(BASE64.encode(bytes)),
+            (false, Some(text)) => body["data"][&key] = json!(text),
+            (false, None) => body["binaryData"][&key] = json!(BASE64.encode(bytes)),
+        }
+        push(&mut items, json!({"key": key, "path": path, "mode": mode}));
+        keys.push(key);
+    }
+    let kind = if content.is_secret { "Secret" } else { "ConfigMap" };
+    let mut name = dns_label(&format!("{}-{}", pod.service, content.name.trim_start_matches('.')));
+    while context.has_object(kind, &name) || name.ends_with("-env") {
+        name = dns_label(&format!("{name}-{}", pod.resources.len() + 1));
+    }
+    pod.resources.push(context.object(kind, &name, Some(&pod.service), &node.location, body)?);
+    let sub_path = content.files.keys().next().filter(|_| !content.is_directory).cloned();
+    Ok((pod.add_volume(&name, volume_source(content.is_secret, &name, &items)), sub_path))
+}
+
+pub(super) fn volume_source(is_secret: bool, name: &str, items: &Value) -> Value {
+    match is_secret {
+        true => json!({"secret": {"secretName": name, "items": items}}),
+        false => json!({"configMap": {"name": name, "items": items}}),
+    }
+}
+
+impl Content {
+    pub(super) const fn is_directory(&self) -> bool {
+        self.is_directory
+    }
+}

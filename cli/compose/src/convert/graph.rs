@@ -1,0 +1,239 @@
+//! The service graph: profiles, selection, shared network namespaces and start order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::context::Context;
+use crate::{
+    diagnostic::{Diagnostic, Result},
+    load::Options,
+    names::dns_label,
+    node::Node,
+    project::{Condition, Dependency},
+};
+
+/// Maximum number of services in a project.
+const MAX_SERVICES: usize = 500;
+
+/// A Compose service, which becomes one container.
+#[derive(Debug)]
+pub(super) struct Member<'a> {
+    /// The name in the file.
+    pub(super) name: &'a str,
+    /// The name as a DNS label.
+    pub(super) label: String,
+    pub(super) node: &'a Node,
+}
+
+/// The services that share a network namespace, and therefore a pod.
+#[derive(Debug)]
+pub(super) struct Group<'a> {
+    /// The owner of the namespace, followed by the services that join it.
+    pub(super) members: Vec<Member<'a>>,
+    pub(super) dependencies: Vec<Dependency>,
+    pub(super) is_selected: bool,
+}
+
+impl<'a> Group<'a> {
+    pub(super) fn name(&self) -> &str {
+        &self.members[0].label
+    }
+
+    /// Returns the service whose keys configure the pod and its workload.
+    pub(super) fn node(&self) -> &'a Node {
+        self.members[0].node
+    }
+}
+
+type Services<'a> = BTreeMap<&'a str, &'a Node>;
+
+/// A reference from one service to another.
+struct Edge<'a> {
+    target: &'a str,
+    node: &'a Node,
+    condition: Condition,
+    is_required: bool,
+    restarts_dependent: bool,
+}
+
+/// Returns the enabled groups, each after its dependencies, and the labels of the disabled services.
+pub(super) fn resolve<'a>(context: &mut Context<'a>, options: &Options) -> Result<(Vec<Group<'a>>, BTreeSet<String>)> {
+    let services: Services<'a> = context.root.entries_of("services")?.into_iter().collect();
+    if services.len() > MAX_SERVICES {
+        return Err(context.root.report(format!("the project exceeds the limit of {MAX_SERVICES} services")));
+    }
+    let mut edges = BTreeMap::new();
+    for (name, node) in &services {
+        edges.insert(*name, references(node, &services)?);
+    }
+    let mut requested = Vec::new();
+    for name in &options.services {
+        let missing = || Diagnostic::new(format!("the project has no service `{name}`"));
+        requested.push(*services.get_key_value(name.as_str()).ok_or_else(missing)?.0);
+    }
+    let enabled = with_dependencies([by_profile(context, options, &services)?, requested.clone()].concat(), &edges);
+    let selected = if requested.is_empty() { enabled.clone() } else { with_dependencies(requested, &edges) };
+
+    let mut owners = BTreeMap::new();
+    for name in &enabled {
+        owners.insert(*name, namespace_owner(name, &services)?);
+    }
+    let mut groups = Vec::new();
+    for owner in enabled.iter().filter(|name| owners.get(*name) == Some(name)) {
+        let joined = owners.iter().filter(|(name, it)| *it == owner && *name != owner).map(|(name, _)| name);
+        let member = |name: &&'a str| Member { name, label: dns_label(name), node: services[name] };
+        let members: Vec<_> = [owner].into_iter().chain(joined).map(member).collect();
+        let mut dependencies = Vec::new();
+        for edge in members.iter().flat_map(|member| &edges[member.name]) {
+            let Some(target) = owners.get(edge.target) else { continue };
+            dependencies.extend(dependency(context, edge, owner, target, &services));
+        }
+        let is_selected = members.iter().any(|member| selected.contains(member.name));
+        groups.push(Group { members, dependencies, is_selected });
+    }
+    if groups.is_empty() {
+        return Err(context.root.report("no service is enabled").hint("enable a profile with --profile"));
+    }
+    let disabled = services.keys().filter(|name| !enabled.contains(*name)).map(|name| dns_label(name));
+    Ok((in_start_order(groups)?, disabled.collect()))
+}
+
+fn by_profile<'a>(context: &Context<'_>, options: &Options, services: &Services<'a>) -> Result<Vec<&'a str>> {
+    let active: Vec<&str> = match (options.profiles.as_slice(), context.variables.get("COMPOSE_PROFILES")) {
+        ([], Some(list)) => list.split(',').map(str::trim).collect(),
+        (profiles, _) => profiles.iter().map(String::as_str).collect(),
+    };
+    let mut enabled = Vec::new();
+    for (name, node) in services {
+        let own = node.texts_of("profiles")?;
+        if own.is_empty() || active.iter().any(|profile| *profile == "*" || own.contains(profile)) {
+            enabled.push(*name);
+        }
+    }
+    Ok(enabled)
+}
+
+fn with_dependencies<'a>(mut pending: Vec<&'a str>, edges: &BTreeMap<&'a str, Vec<Edge<'a>>>) -> BTreeSet<&'a str> {
+    let mut found = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        if found.insert(name) {
+            pending.extend(edges[name].iter().filter(|edge| edge.is_required).map(|edge| edge.target));
+        }
+    }
+    found
+}
+
+/// Returns the references of `depends_on`, `links`, `volumes_from` and `network_mode`.
+fn references<'a>(service: &'a Node, services: &Services<'a>) -> Result<Vec<Edge<'a>>> {
+    let mut edges = Vec::new();
+    for (target, node) in service.entries_of("depends_on")? {
+        let expected = "`service_started`, `service_healthy` or `service_completed_successfully`";
+        let condition = node.get("condition").map(|condition| {
+            condition.parse(expected, |text| match text {
+                "service_started" => Some(Condition::Started),
+                "service_healthy" => Some(Condition::Healthy),
+                "service_completed_successfully" => Some(Condition::Completed),
+                _ => None,
+            })
+        });
+        edges.push(Edge {
+            target,
+            node,
+            condition: condition.transpose()?.unwrap_or(Condition::Started),
+            is_required: node.get("required").map_or(Ok(true), Node::boolean)?,
+            restarts_dependent: node.flag("restart")?,
+        });
+    }
+    let implied = |target, node| Edge {
+        target,
+        node,
+        condition: Condition::Started,
+        is_required: true,
+        restarts_dependent: false,
+    };
+    for node in service.items_of("links")?.iter().chain(service.items_of("volumes_from")?) {
+        edges.push(implied(node.text()?.split(':').next().unwrap_or_default(), node));
+    }
+    if let (Some(target), Some(node)) = (joined_service(service, services)?, service.get("network_mode")) {
+        edges.push(implied(target, node));
+    }
+    match edges.iter().find(|edge| edge.is_required && !services.contains_key(edge.target)) {
+        Some(edge) => Err(edge.node.report(format!("the project has no service `{}`", edge.target))),
+        None => Ok(edges),
+    }
+}
+
+/// Returns the service whose network namespace `service` joins.
+fn joined_service<'a>(service: &'a Node, services: &Services<'a>) -> Result<Option<&'a str>> {
+    let Some(mode) = service.get("network_mode") else { return Ok(None) };
+    match mode.text()?.split_once(':') {
+        Some(("service", name)) => Ok(Some(name)),
+        Some(("container", container)) => {
+            for (name, other) in services {
+                if other.text_of("container_name")? == Some(container) {
+                    return Ok(Some(name));
+                }
+            }
+            Err(mode.problem("names a container of another project").hint("move that service into this file"))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn namespace_owner<'a>(name: &'a str, services: &Services<'a>) -> Result<&'a str> {
+    let mut owner = name;
+    for _ in 0..services.len() {
+        match joined_service(services[owner], services)? {
+            Some(next) => owner = next,
+            None => return Ok(owner),
+        }
+    }
+    Err(services[name].problem("is part of a cycle of `network_mode`"))
+}
+
+/// Converts an edge from the group of `owner` to that of `target`.
+fn dependency(
+    context: &mut Context<'_>,
+    edge: &Edge<'_>,
+    owner: &str,
+    target: &str,
+    services: &Services<'_>,
+) -> Option<Dependency> {
+    let Edge { node, condition, is_required, restarts_dependent, .. } = *edge;
+    if owner == target {
+        if condition != Condition::Started {
+            context.ignore(node, "services that share a network namespace start together");
+        }
+        return None;
+    }
+    if condition == Condition::Healthy && services[edge.target].get("healthcheck").is_none() {
+        let warning = node.problem("has no `healthcheck`, so it counts as healthy once it has started");
+        context.warn(warning.hint("an image's HEALTHCHECK is not run; repeat it in the Compose file"));
+    }
+    let warning = node.report("only `quorate compose up` waits for dependencies; these objects start together");
+    if context.manifest_warnings.iter().all(|other| other.message != warning.message) {
+        context.manifest_warnings.push(warning);
+    }
+    Some(Dependency { service: dns_label(target), condition, is_required, restarts_dependent })
+}
+
+/// Sorts the groups topologically, and selects the dependencies of the selected ones.
+fn in_start_order(mut pending: Vec<Group<'_>>) -> Result<Vec<Group<'_>>> {
+    let (mut ordered, mut started) = (Vec::new(), BTreeSet::new());
+    while !pending.is_empty() {
+        let (ready, blocked): (Vec<_>, Vec<_>) =
+            pending.into_iter().partition(|group| group.dependencies.iter().all(|it| started.contains(&it.service)));
+        if let ([], [first, ..]) = (ready.as_slice(), blocked.as_slice()) {
+            let names: Vec<_> = blocked.iter().map(|group| group.members[0].name).collect();
+            return Err(first.node().report(format!("the dependencies of {} form a cycle", names.join(", "))));
+        }
+        started.extend(ready.iter().map(|group| group.name().to_owned()));
+        ordered.extend(ready);
+        pending = blocked;
+    }
+    let mut needed = BTreeSet::new();
+    for group in ordered.iter_mut().rev() {
+        group.is_selected |= needed.contains(group.name());
+        needed.extend(group.dependencies.iter().filter(|_| group.is_selected).map(|it| it.service.clone()));
+    }
+    Ok(ordered)
+}

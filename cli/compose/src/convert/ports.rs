@@ -1,0 +1,147 @@
+//! Parser for `ports` and `expose`, in the short and the long syntax.
+
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+
+use super::context::Context;
+use crate::{diagnostic::Result, node::Node};
+
+/// Maximum number of ports of a service. Each port of a range is a separate entry in a Service.
+const MAX_PORTS: usize = 1024;
+
+/// The way in which clients outside the cluster reach a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Publication {
+    /// The port is only listed in `expose`.
+    None,
+    /// This port of a load balancer.
+    Cluster(u16),
+    /// A node port that the cluster chooses.
+    Random,
+    /// A port of the pod's own node.
+    Host { port: u16, address: Option<IpAddr> },
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Port<'a> {
+    /// The port in the container.
+    pub(super) target: u16,
+    /// `TCP` or `UDP`.
+    pub(super) protocol: &'static str,
+    pub(super) publication: Publication,
+    pub(super) node: &'a Node,
+}
+
+/// The parts of one entry, as text. An absent part is empty.
+#[derive(Default)]
+struct Entry<'a> {
+    address: &'a str,
+    published: &'a str,
+    target: &'a str,
+    protocol: &'a str,
+    is_host_mode: bool,
+}
+
+pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node) -> Result<Vec<Port<'a>>> {
+    let mut ports = Vec::new();
+    let mut published = service.items_of("ports")?;
+    if let Some(node) = service.get("ports")
+        && service.text_of("network_mode")? == Some("host")
+    {
+        context.ignore(node, "a service on the host's network listens on the node itself");
+        published = &[];
+    }
+    let exposed = service.items_of("expose")?.iter().map(|node| (node, false));
+    for (node, is_published) in published.iter().map(|node| (node, true)).chain(exposed) {
+        let entry = if node.is_map() { long_syntax(node)? } else { short_syntax(node.text()?.trim()) };
+        let protocol = match entry.protocol.to_ascii_lowercase().as_str() {
+            "" | "tcp" => "TCP",
+            "udp" => "UDP",
+            _ => return Err(node.problem("must use the protocol `tcp` or `udp`")),
+        };
+        let targets = range(node, entry.target)?;
+        if ports.len() + targets.len() > MAX_PORTS {
+            let error = node.problem(format!("exceeds the limit of {MAX_PORTS} ports per service"));
+            return Err(error.hint("use `network_mode: host` for a large range"));
+        }
+        for target in targets.clone() {
+            let publication = match is_published {
+                true => publication(context, node, &entry, &targets, target)?,
+                false => Publication::None,
+            };
+            ports.push(Port { target, protocol, publication, node });
+        }
+    }
+    let mut seen = BTreeSet::new();
+    ports.retain(|port| seen.insert((port.target, port.protocol, port.publication)));
+    Ok(ports)
+}
+
+/// Splits `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`.
+fn short_syntax(text: &str) -> Entry<'_> {
+    let (ports, protocol) = text.split_once('/').unwrap_or((text, ""));
+    let mut parts = ports.rsplitn(3, ':');
+    let mut next = || parts.next().unwrap_or_default();
+    Entry { target: next(), published: next(), address: next(), protocol, is_host_mode: false }
+}
+
+fn long_syntax(node: &Node) -> Result<Entry<'_>> {
+    let text = |key| node.text_of(key).map(Option::unwrap_or_default);
+    // These two only describe the port.
+    text("name")?;
+    text("app_protocol")?;
+    Ok(Entry {
+        address: text("host_ip")?,
+        published: text("published")?,
+        target: node.require("target")?.text()?,
+        protocol: text("protocol")?,
+        is_host_mode: text("mode")? == "host",
+    })
+}
+
+fn range(node: &Node, text: &str) -> Result<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.parse::<u16>(), last.parse::<u16>()) {
+        (Ok(first), Ok(last)) if 0 < first && first <= last => Ok(first..=last),
+        _ => Err(node.problem(format!("has `{text}`, which is not a port from 1 to 65535 or a range of them"))),
+    }
+}
+
+fn publication(
+    context: &mut Context<'_>,
+    node: &Node,
+    entry: &Entry<'_>,
+    targets: &RangeInclusive<u16>,
+    target: u16,
+) -> Result<Publication> {
+    let address = match entry.address.trim_matches(['[', ']']) {
+        "" => None,
+        text => Some(
+            text.parse::<IpAddr>().map_err(|_| node.problem(format!("has `{text}`, which is not an IP address")))?,
+        ),
+    };
+    let address = address.filter(|address| !address.is_unspecified());
+    let port = match entry.published {
+        "" | "0" => None,
+        text => {
+            let published = range(node, text)?;
+            if published.len() != targets.len() {
+                if targets.len() > 1 {
+                    return Err(node.problem("maps ranges of different lengths"));
+                }
+                context
+                    .warn(node.problem(format!("publishes only {}, the first port of the range", published.start())));
+            }
+            Some(published.start() + (target - targets.start()))
+        }
+    };
+    // A load balancer listens on all addresses, which would expose a port that is meant for loopback.
+    Ok(match (address.is_some() || entry.is_host_mode, port) {
+        (false, Some(port)) => Publication::Cluster(port),
+        (false, None) => Publication::Random,
+        (true, Some(port)) => Publication::Host { port, address },
+        (true, None) => {
+            context.warn(node.problem("publishes the container's port number, because host ports are not allocated"));
+            Publication::Host { port: target, address }
+        }
+    })
+}

@@ -1,0 +1,141 @@
+//! File access through the caller, and text decoding.
+
+use std::{
+    io,
+    path::{Component, Path, PathBuf},
+    str::Utf8Chunk,
+};
+
+use crate::diagnostic::{Diagnostic, Result};
+
+/// Maximum size of a Compose file or an env file in bytes.
+pub const MAX_FILE_BYTES: usize = 4 << 20;
+
+/// A private-use character that stands for invalid bytes. U+FFFD can occur in a valid file.
+pub(crate) const INVALID: char = '\u{10fffd}';
+
+/// The type of a file, after following symbolic links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileKind {
+    /// A regular file.
+    File,
+    /// A directory.
+    Directory,
+    /// A socket, a pipe or a device.
+    Other,
+}
+
+/// The attributes of a file.
+#[derive(Debug, Clone, Copy)]
+pub struct Metadata {
+    /// The type.
+    pub kind: FileKind,
+    /// The permission bits.
+    pub mode: u32,
+    /// The owner.
+    pub uid: u32,
+    /// Whether the path is a symbolic link. The other fields describe its target.
+    pub is_symlink: bool,
+}
+
+/// The files of a project. All paths are absolute.
+pub trait FileSystem {
+    /// Returns the attributes of a file.
+    ///
+    /// # Errors
+    /// Returns `NotFound` if the file does not exist.
+    fn metadata(&self, path: &Path) -> io::Result<Metadata>;
+
+    /// Returns at most the first `limit` bytes of a file.
+    ///
+    /// # Errors
+    /// Fails if the file is not readable.
+    fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>>;
+
+    /// Returns the paths of a directory's entries, in any order.
+    ///
+    /// # Errors
+    /// Fails if the directory is not readable.
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
+}
+
+/// The file system, as seen from the working directory.
+#[derive(Clone, Copy)]
+pub(crate) struct Files<'a> {
+    pub(crate) system: &'a dyn FileSystem,
+    pub(crate) working_directory: &'a Path,
+}
+
+impl Files<'_> {
+    /// Returns a path as messages show it.
+    pub(crate) fn display(&self, path: &Path) -> String {
+        let relative = path.strip_prefix(self.working_directory).ok().filter(|path| !path.as_os_str().is_empty());
+        relative.unwrap_or(path).display().to_string()
+    }
+
+    pub(crate) fn error(&self, path: &Path, error: &io::Error) -> Diagnostic {
+        Diagnostic::new(format!("failed to read {}: {error}", self.display(path)))
+    }
+
+    /// Returns the attributes of a file, or `None` if it does not exist.
+    pub(crate) fn find(&self, path: &Path) -> Result<Option<Metadata>> {
+        match self.system.metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found.map(Some).map_err(|error| self.error(path, &error)),
+        }
+    }
+
+    /// Reads one byte more than `limit` at most, which is enough to detect an oversized file.
+    pub(crate) fn read(&self, path: &Path, limit: usize) -> Result<Vec<u8>> {
+        self.system.read(path, limit + 1).map_err(|error| self.error(path, &error))
+    }
+
+    pub(crate) fn read_text(&self, path: &Path) -> Result<String> {
+        decode(&self.read(path, MAX_FILE_BYTES)?, &self.display(path))
+    }
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, and normalises line endings. Invalid bytes become
+/// [`INVALID`], so that they are harmless in comments.
+pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<String> {
+    if bytes.len() > MAX_FILE_BYTES {
+        return Err(Diagnostic::new(format!("{name} exceeds the limit of {} MiB", MAX_FILE_BYTES >> 20)));
+    }
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        char::decode_utf16(bytes.as_chunks::<2>().0.iter().copied().map(unit)).map(|it| it.unwrap_or(INVALID)).collect()
+    };
+    let utf8 = |chunk: Utf8Chunk<'_>| {
+        chunk.valid().chars().chain((!chunk.invalid().is_empty()).then_some(INVALID)).collect::<String>()
+    };
+    let text: String = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        _ => bytes.utf8_chunks().map(utf8).collect(),
+    };
+    if text.contains('\0') {
+        return Err(Diagnostic::new(format!("{name} contains NUL bytes")).hint(SAVE_AS_UTF8));
+    }
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+const SAVE_AS_UTF8: &str = "save the file as UTF-8";
+
+/// Rejects a value in which [`decode`] has replaced bytes.
+pub(crate) fn check_decoded(value: &str) -> Result<()> {
+    match value.contains(INVALID) {
+        true => Err(Diagnostic::new("the value contains bytes that are not UTF-8").hint(SAVE_AS_UTF8)),
+        false => Ok(()),
+    }
+}
+
+/// Joins a path to a directory, and resolves `.` and `..` lexically, as Compose does.
+pub(crate) fn resolve(directory: &Path, path: impl AsRef<Path>) -> PathBuf {
+    let mut resolved = PathBuf::new();
+    for component in directory.join(path).components() {
+        match component {
+            Component::ParentDir => drop(resolved.pop()),
+            component => resolved.push(component),
+        }
+    }
+    resolved
+}

@@ -1,0 +1,114 @@
+//! Tests of volumes, bind mounts, configs and secrets.
+
+use serde_json::json;
+
+use super::*;
+
+fn with_files(keys: &str, files: &[(&str, &str)]) -> Result<Project, String> {
+    convert_files(&options(), &[&[("compose.yaml", keys)], files].concat())
+}
+
+/// Returns the services that are pinned to the project's node.
+fn pinned(services: &str) -> String {
+    let project =
+        project(&format!("services: {{{}}}\nvolumes: {{x: , y: , z: }}", services.replace('{', "{image: i, ")));
+    let is_pinned = |name: &&str| pod(&project, name)["volumes"].to_string().contains("compose-node");
+    project.services.iter().map(|service| service.name.as_str()).filter(is_pinned).collect()
+}
+
+#[test]
+fn services_are_pinned_only_if_no_claim_does_it() {
+    assert_eq!(pinned("a: {volumes: ['x:/x', 'y:/y']}, b: {volumes: ['x:/x']}"), "");
+    assert_eq!(
+        pinned(
+            "a: {volumes: ['x:/x']}, b: {volumes: ['y:/y']}, c: {volumes: ['x:/x', 'y:/y']}, d: {volumes: ['z:/z']}"
+        ),
+        "abc"
+    );
+    assert_eq!(pinned("a: {volumes: ['/srv/a:/a', 'x:/x']}, b: {volumes: ['x:/x']}"), "ab");
+    assert_eq!(pinned("a: {volumes: ['/etc/localtime:/etc/localtime:ro']}"), "");
+    let placed = project(&web("volumes: ['/srv:/a']\ndeploy: {placement: {constraints: [node.hostname == n1]}}"));
+    assert!(placed.volumes.is_empty() && placed.warnings.is_empty());
+}
+
+#[test]
+fn directory_becomes_a_config_map_with_its_mount_points() {
+    let files = [("site/index.html", "<p>é</p>\n"), ("site/img/a b.png", "\u{1}")];
+    let project = with_files(&web("volumes: ['./site:/www:ro', /www/cache]"), &files).unwrap();
+    let map = object(&project, "ConfigMap", "web-site");
+    assert_eq!(map["data"], json!({"index.html": "<p>é</p>\n", "cache_.keep": ""}));
+    assert_eq!(map["binaryData"], json!({"img_a_b.png": "AQ=="}));
+    let paths =
+        pod(&project, "web")["volumes"][0]["configMap"]["items"].as_array().unwrap().iter().map(|it| &it["path"]);
+    assert_eq!(paths.collect::<Vec<_>>(), ["img/a b.png", "index.html", "cache/.keep"]);
+    assert_eq!(project.services[0].volume_copies[0].claims, ["web-www-cache"]);
+    assert!(project.warnings.is_empty());
+}
+
+#[test]
+fn sensitive_files_become_secrets() {
+    for (file, text) in [("private", "a"), ("prod.env", "A=1"), ("home/key", "-----BEGIN EC PRIVATE KEY-----")] {
+        let source = file.strip_prefix("home").map_or(format!("./{file}"), |rest| format!("~{rest}"));
+        let project = with_files(&web(&format!("volumes: ['{source}:/a:ro']")), &[(file, text)]).unwrap();
+        let volume = &pod(&project, "web")["volumes"][0];
+        assert_eq!(volume["secret"]["items"][0]["mode"], 0o644, "{file}");
+        assert_eq!(container(&project)["volumeMounts"][0]["subPath"], volume["secret"]["items"][0]["path"]);
+    }
+}
+
+#[test]
+fn missing_or_empty_directory_becomes_a_claim() {
+    let project = with_files(&web("volumes: ['./data:/a', './logs:/b']"), &[("logs/.gitkeep", "")]).unwrap();
+    let claims: Vec<_> = project.volumes.iter().map(|claim| &claim.object["metadata"]["name"]).collect();
+    assert_eq!(claims, ["bind-data", "bind-logs"]);
+    assert_eq!((project.warnings.len(), project.services[0].volume_copies.len()), (2, 0));
+}
+
+#[test]
+fn invalid_mounts_are_rejected() {
+    let large = "a".repeat(1 << 20);
+    for (volumes, expected) in [
+        ("./large:/a", "large exceeds the limit of 900 KiB or 500 files for a mount from this machine"),
+        ("other:/a", "volume `other` is not defined under the top-level `volumes`"),
+        ("${EMPTY}:/a", "`volumes` has an empty source"),
+        ("a_b:data", "`volumes` has the target `data`, which is not an absolute path below `/`"),
+        ("C:\\data:/a", "`volumes` has a Windows path, but nodes run Linux"),
+    ] {
+        let text = web(&format!("volumes: ['{volumes}']")) + "volumes: {a_b: }";
+        assert_eq!(with_files(&text, &[("large", &large)]).unwrap_err(), format!("compose.yaml:4: {expected}"));
+    }
+    let message = error(&(web("volumes: ['a_b:/a', 'a-b:/b']") + "volumes: {a_b: , a-b: }"));
+    assert_eq!(message, "compose.yaml:5: `a-b` and `a_b` both become the volume `a-b`");
+}
+
+#[test]
+fn volume_definitions_select_the_storage() {
+    let source = |definition: &str| {
+        let project = project(&(web("volumes: ['v:/v']") + &format!("volumes: {{v: {definition}}}")));
+        let kinds: Vec<_> = project.volumes.iter().map(|it| it.object["kind"].as_str().unwrap()).collect();
+        format!("{} {}", pod(&project, "web")["volumes"][0], kinds.join(" ")).replace('"', "")
+    };
+    assert_eq!(source("{external: true, name: my_data}"), "{name:my-data,persistentVolumeClaim:{claimName:my-data}} ");
+    assert_eq!(
+        source("{driver_opts: {type: tmpfs, o: size=1g}}"),
+        "{emptyDir:{medium:Memory,sizeLimit:1Gi},name:tmpfs-v} "
+    );
+    assert!(source("{driver_opts: {type: none, o: bind, device: /srv}}").starts_with("{hostPath:{path:/srv}"));
+    let nfs = source("{driver_opts: {type: nfs, o: 'addr=nas,ro', device: ':/media'}}");
+    assert!(nfs.ends_with("{claimName:v}} PersistentVolume PersistentVolumeClaim"), "{nfs}");
+}
+
+#[test]
+fn secrets_are_mounted_as_files() {
+    let text = web("secrets: [a, {source: b, target: key, mode: 0400}, c]")
+        + "secrets: {a: {file: a.txt}, b: {environment: SET}, c: {external: true, name: my_c}}";
+    let project = with_files(&text, &[("a.txt", "1")]).unwrap();
+    let mounts = container(&project)["volumeMounts"].as_array().unwrap().iter().map(|it| &it["mountPath"]);
+    assert_eq!(mounts.collect::<Vec<_>>(), ["/run/secrets/a", "/run/secrets/c", "/run/secrets/key"]);
+    assert_eq!(object(&project, "Secret", "web-a")["data"], json!({"_a": "MQ=="}));
+    let volumes = &pod(&project, "web")["volumes"];
+    assert_eq!(
+        (&volumes[1]["secret"]["secretName"], &volumes[2]["secret"]["items"][0]["mode"]),
+        (&json!("my-c"), &json!(0o400))
+    );
+}

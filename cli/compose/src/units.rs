@@ -1,0 +1,68 @@
+//! Durations, byte sizes and file modes in Compose's notation.
+
+use crate::{diagnostic::Result, node::Node};
+
+/// Splits off the decimal number at the start of `text`.
+fn split_number(text: &str) -> Option<(f64, &str)> {
+    let end = text.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(text.len());
+    Some((text[..end].parse().ok()?, &text[end..]))
+}
+
+/// Parses a duration such as `1m30s`, and rounds it up to seconds.
+pub(crate) fn seconds(node: &Node) -> Result<u32> {
+    const UNITS: [(&str, f64); 8] = [
+        ("ns", 1e-9),
+        ("us", 1e-6),
+        ("µs", 1e-6),
+        ("ms", 1e-3),
+        ("s", 1.0),
+        ("m", 60.0),
+        ("h", 3600.0),
+        ("d", 86400.0),
+    ];
+    node.parse("a duration such as `30s` or `1m30s`", |text| {
+        let (mut total, mut rest) = (0.0, text);
+        while !rest.is_empty() && text != "0" {
+            let (number, unit) = split_number(rest)?;
+            let (after, scale) = UNITS.iter().find_map(|(name, scale)| Some((unit.strip_prefix(name)?, scale)))?;
+            (total, rest) = (total + number * scale, after);
+        }
+        (!text.is_empty() && total <= f64::from(i32::MAX)).then(|| total.ceil() as u32)
+    })
+}
+
+/// Converts a size such as `512m` to a Kubernetes quantity. Docker's units are binary.
+pub(crate) fn parse_size(text: &str) -> Option<String> {
+    let (number, unit) = split_number(text)?;
+    let unit = unit.trim_start().to_ascii_lowercase();
+    let prefix = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(&unit);
+    let power = ["", "k", "m", "g", "t"].iter().position(|name| *name == prefix)?;
+    let bytes = Some(number * (1_u64 << (10 * power)) as f64).filter(|bytes| *bytes < 1e18)? as u64;
+    let unit =
+        [(30, "Gi"), (20, "Mi"), (10, "Ki")].into_iter().find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
+    Some(unit.map_or_else(|| bytes.to_string(), |(bits, name)| format!("{}{name}", bytes >> bits)))
+}
+
+pub(crate) fn size(node: &Node) -> Result<String> {
+    node.parse("a size such as `512m` or `2g`", parse_size)
+}
+
+/// Converts a number of CPUs to a Kubernetes quantity.
+pub(crate) fn cpus(node: &Node) -> Result<String> {
+    node.parse("a number of CPUs such as `0.5`", |text| match split_number(text)? {
+        (0.0, "") => Some("0".to_owned()),
+        (number, "") if number < 1e6 => Some(format!("{}m", (number * 1000.0).round().max(1.0))),
+        _ => None,
+    })
+}
+
+/// Parses a file mode, which is octal if it starts with `0`.
+pub(crate) fn mode(node: &Node) -> Result<u32> {
+    node.parse("a file mode such as `0440`", |text| {
+        let mode = match text.starts_with('0') {
+            true => u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8),
+            false => text.parse(),
+        };
+        mode.ok().filter(|mode| *mode <= 0o777)
+    })
+}
