@@ -37,7 +37,7 @@ const KUBE_DNS: [&str; 2] = ["kube-dns", "kube-system"];
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sources<'a> {
     /// All services with their endpoints.
-    pub services: &'a [ServiceEndpoints],
+    pub services: &'a [Arc<ServiceEndpoints>],
     /// Namespace and address of each pod. Pods that are service endpoints may be omitted.
     pub pods: &'a [(String, Ipv4Addr)],
     /// Name and address of all nodes. A node is listed once for each address family.
@@ -271,9 +271,9 @@ impl Zone {
     }
 }
 
-fn hash_cluster_ips(services: &[ServiceEndpoints]) -> u64 {
+fn hash_cluster_ips(services: &[Arc<ServiceEndpoints>]) -> u64 {
     let mut hasher = DefaultHasher::new();
-    for ServiceEndpoints { namespace, name, address, families, ports, .. } in services {
+    for ServiceEndpoints { namespace, name, address, families, ports, .. } in services.iter().map(Arc::as_ref) {
         if let ServiceAddress::Cluster(address) = address {
             (namespace, name, address, families, ports.len()).hash(&mut hasher);
             ports.iter().for_each(|port| (&port.name, port.port, port.protocol == Protocol::Tcp).hash(&mut hasher));

@@ -48,7 +48,7 @@ pub(crate) async fn run(
         }
     };
     if let Some(node) = &node {
-        (settings.service_range, settings.pod_range) = (node.service_range, node.pod_range);
+        (settings.service_range, settings.pod_range, settings.ipv6) = (node.service_range, node.pod_range, node.ipv6);
     }
     let volumes = maintenance::persistent_volumes(&settings.data)?;
     let delete_volumes = confirm(arguments, node.as_ref(), &volumes, stdin, console)?;

@@ -83,14 +83,14 @@ fn zone() -> Zone {
     ];
     let nodes = [("n1".to_owned(), [192, 168, 7, 1].into()), ("n2.rack".to_owned(), [192, 168, 7, 2].into())];
     let pods = [("other".to_owned(), [10, 214, 1, 99].into())];
-    Zone::build(&settings(), &Sources { services: &services, pods: &pods, nodes: &nodes }, 42)
+    Zone::build(&settings(), &Sources { services: &services.map(Arc::new), pods: &pods, nodes: &nodes }, 42)
 }
 
 #[test]
 fn rebuilt_zone_equals_a_new_one() {
     let web = |last: u8, pod_last: u8| {
         let pods = [pod("n1", [10, 214, 1, pod_last], true, Some("web-0"))];
-        [service("web", ServiceAddress::Cluster([10, 213, 0, last].into()), &pods)]
+        [Arc::new(service("web", ServiceAddress::Cluster([10, 213, 0, last].into()), &pods))]
     };
     let queries =
         ["web.shop.svc.cluster.local.", "web-0.web.shop.svc.cluster.local."].map(|name| (name, RecordType::A));
@@ -214,7 +214,7 @@ fn bare_headless_name_has_srv_records() {
     let mut services = ["db", "portless"].map(|name| service(name, ServiceAddress::Headless, &pods));
     services[0].ports.truncate(1);
     services[1].ports.clear();
-    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
     for (name, port) in [("db.shop.svc.cluster.local.", 8080), ("portless.shop.svc.cluster.local.", 0)] {
         let expected = format!("{name} SRV: NoError 0 100 {port} db-0.{name}(5) + 10.214.2.8(5)\n");
         assert_eq!(table(&zone, &[(name, SRV)]), expected);
@@ -225,7 +225,7 @@ fn bare_headless_name_has_srv_records() {
 fn ready_stateful_pod_has_a_name_behind_a_cluster_ip() {
     let pods = [pod("n2", [10, 214, 2, 8], true, Some("db-0")), pod("n2", [10, 214, 2, 9], false, Some("db-1"))];
     let services = [service("db", ServiceAddress::Cluster([10, 213, 0, 20].into()), &pods)];
-    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
     let queries = [("db.shop.svc.", A), ("db-0.db.shop.svc.", A), ("db-1.db.shop.svc.cluster.local.", A)];
     let expected = "db.shop.svc. A: NoError 10.213.0.20(30)\n\
                     db-0.db.shop.svc. A: NoError 10.214.2.8(5)\n\
@@ -236,7 +236,7 @@ fn ready_stateful_pod_has_a_name_behind_a_cluster_ip() {
 #[test]
 fn external_name_with_ip_address_yields_a_record() {
     let services = [service("db", ServiceAddress::Name("192.168.1.20".into()), &[])];
-    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
     let rendered = table(&zone, &[("db.shop.svc.cluster.local.", A)]);
     assert_eq!(rendered, "db.shop.svc.cluster.local. A: NoError 192.168.1.20(30)\n");
 }
@@ -311,7 +311,7 @@ fn kube_dns_name_resolves_unless_a_service_overrides_it() {
     assert_eq!(table(&zone(), &queries), expected("10.213.0.10"));
     let own = service("kube-dns", ServiceAddress::Cluster([10, 213, 0, 77].into()), &[]);
     let services = [ServiceEndpoints { namespace: "kube-system".into(), ..own }];
-    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
     assert_eq!(table(&zone, &queries), expected("10.213.0.77"));
 }
 
@@ -337,7 +337,7 @@ fn local_pods_come_first_and_both_groups_are_shuffled() {
     let far: Vec<Endpoint> = (1..=8).map(|last| pod("n2", [10, 214, 2, last], true, None)).collect();
     let near = [pod("n1", [10, 214, 1, 1], true, None), pod("n1", [10, 214, 1, 2], true, None)];
     let services = [service("db", ServiceAddress::Headless, &[far, near.to_vec()].concat())];
-    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
     let numbers = crate::shuffle::ShuffleRng::new(7);
     let question = Query::query(Name::from_ascii("db.shop.svc.cluster.local.").unwrap(), A);
     let mut firsts = std::collections::BTreeSet::new();

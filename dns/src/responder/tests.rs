@@ -53,7 +53,7 @@ fn build_zone(settings: &Arc<Settings>, web: [u8; 4]) -> Arc<Zone> {
         service("many", ServiceAddress::Headless, &many),
         service("out", ServiceAddress::Name("web.shop.svc.example.com".into()), &[]),
     ];
-    Arc::new(Zone::build(settings, &Sources { services: &services, ..Sources::default() }, 1))
+    Arc::new(Zone::build(settings, &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1))
 }
 
 /// Starts a responder with a test zone. It runs until the guard is dropped.

@@ -48,7 +48,7 @@ pub(crate) struct Router {
     tracker: DependencyTracker<Task>,
     is_initialized: bool,
     endpoints: Endpoints,
-    services: Arc<[ServiceEndpoints]>,
+    services: Arc<[Arc<ServiceEndpoints>]>,
 }
 
 impl Router {
@@ -75,7 +75,7 @@ impl Router {
         }
         let previous = mem::replace(&mut self.services, self.endpoints.apply_changes(snapshot));
         if is_rebuilt || !Arc::ptr_eq(&previous, &self.services) {
-            let services = self.services.iter().map(|service| ((&*service.namespace, &*service.name), service));
+            let services = self.services.iter().map(|service| ((&*service.namespace, &*service.name), &**service));
             let services = services.collect();
             for (key, backend) in &self.table.backends {
                 backend.set_addresses(addresses(key, &services).unwrap_or_default());

@@ -8,8 +8,10 @@
 //! plan lacks, and the plan's policies are enforced.
 
 mod backend;
+mod frontends;
 mod host_listeners;
 mod routes;
+mod service_cache;
 mod setup;
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,8 @@ use quorate_proto::error::chain;
 use tokio::sync::watch;
 
 pub use self::{
-    backend::{DaemonListeners, KernelBackend},
+    backend::KernelBackend,
+    frontends::DaemonListeners,
     setup::{pod_mtu, probe, release},
 };
 use crate::{
@@ -43,7 +46,7 @@ pub struct Desired {
     /// All nodes, including this one.
     pub nodes: Vec<NodeInfo>,
     /// All Services with their endpoints.
-    pub services: Arc<[ServiceEndpoints]>,
+    pub services: Arc<[Arc<ServiceEndpoints>]>,
     /// The host ports of this node's pods.
     pub host_ports: Vec<HostPort>,
     /// The addresses of this node's pods.
@@ -84,15 +87,20 @@ impl DataPlane {
         self.failure.subscribe()
     }
 
-    /// Computes the changes for a state. The time that this takes grows with the number of Services.
+    /// Computes the changes for a state. Its time still grows with the number of Services.
     #[must_use]
     pub fn plan(&mut self, desired: &Desired) -> Plan {
         let zones: BTreeMap<_, _> =
             desired.nodes.iter().filter_map(|node| Some((&*node.name, node.zone.as_deref()?))).collect();
-        let Desired { services, host_ports, addresses, .. } = desired;
-        let mut relayed = ServiceTable::build(self.proxy.config(), &Sources { addresses, services, host_ports, zones });
-        let kernel = self.kernel.as_mut().map(|kernel| kernel.plan(desired, &mut relayed));
-        Plan { relayed, kernel }
+        let build = |services: &[Arc<ServiceEndpoints>], host_ports: &[HostPort]| {
+            let sources = Sources { addresses: &desired.addresses, services, host_ports, zones: &zones };
+            ServiceTable::build(self.proxy.config(), &sources)
+        };
+        let Some(kernel) = &mut self.kernel else {
+            return Plan { relayed: build(&desired.services, &desired.host_ports), kernel: None };
+        };
+        let (relayed, changes) = kernel.plan(desired, build);
+        Plan { relayed, kernel: Some(changes) }
     }
 
     /// Applies the plan for `desired`. Returns `false` if the kernel rejected a part of it, which

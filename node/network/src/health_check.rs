@@ -5,6 +5,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
@@ -31,7 +32,7 @@ pub(crate) struct HealthChecks(BTreeMap<u16, (watch::Sender<String>, JoinSet<()>
 
 impl HealthChecks {
     /// Opens and closes ports, and updates their responses.
-    pub(crate) fn sync(&mut self, services: &[ServiceEndpoints], node: &str) {
+    pub(crate) fn sync(&mut self, services: &[Arc<ServiceEndpoints>], node: &str) {
         let responses = services.iter().filter(|service| service.routing.external_local);
         let responses =
             responses.filter_map(|service| Some((service.load_balancer.health_check_port?, response(service, node))));

@@ -64,7 +64,12 @@ pub(crate) fn build(inputs: &Inputs<'_>) -> Vec<Ruleset> {
 
 /// Returns the script that changes the `installed` tables into `tables`, in one transaction.
 pub(crate) fn script(tables: &[Ruleset], installed: Option<&[Ruleset]>) -> String {
-    tables.iter().enumerate().map(|(index, table)| table.script(installed.and_then(|old| old.get(index)))).collect()
+    let script = |(index, table): (usize, &Ruleset)| {
+        let old = installed.and_then(|old| old.get(index));
+        let before = old.map(|old| services::with_changed_ports(old, Some(table)));
+        services::with_changed_ports(table, old).script(before.as_ref())
+    };
+    tables.iter().enumerate().map(script).collect()
 }
 
 fn build_table(inputs: &Inputs<'_>, family: Family) -> Option<Ruleset> {

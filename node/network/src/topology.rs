@@ -8,6 +8,9 @@ use quorate_proto::ids::NodeId;
 /// The name of the device that leads to the tunnel.
 pub(crate) const TUN_DEVICE: &str = "quoratetun";
 
+/// The index of `lo` in every network namespace. A route to it makes its range local.
+pub(crate) const LOOPBACK: u32 = 1;
+
 /// The way in which a node exchanges pod traffic with other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {

@@ -29,6 +29,7 @@ use tun_rs::{VIRTIO_NET_HDR_GSO_UDP_L4, VIRTIO_NET_HDR_LEN, VirtioNetHdr, gso_sp
 
 use crate::{
     kernel::tun::TunDevice,
+    metrics::{RECEIVED, TRANSMITTED},
     topology::{Mode, NodeInfo},
 };
 
@@ -86,10 +87,13 @@ impl Tunnel {
     pub fn deliver(&self, from: NodeId, packet: &[u8]) {
         if packet == HEARTBEAT {
             lock(&self.heartbeats).insert(from, Instant::now());
-        } else if is_authorized(&self.routes.borrow(), self.own_range, from, addresses(packet, &self.dual_stack))
-            && let Err(error) = self.device.0.send(packet)
-        {
+        } else if !is_authorized(&self.routes.borrow(), self.own_range, from, addresses(packet, &self.dual_stack)) {
+            RECEIVED.dropped.inc();
+        } else if let Err(error) = self.device.0.send(packet) {
+            RECEIVED.dropped.inc();
             tracing::debug!(%from, %error, "failed to write a packet to the TUN device");
+        } else {
+            RECEIVED.record(packet.len().saturating_sub(VIRTIO_NET_HDR_LEN));
         }
     }
 
@@ -127,7 +131,11 @@ impl Tunnel {
 
     fn send(&self, packet: &mut [u8]) -> io::Result<()> {
         let destination = addresses(packet, &self.dual_stack).map(|[_, destination]| destination);
-        let Some(node) = destination.and_then(|address| node_of(&self.routes.borrow(), address)) else { return Ok(()) };
+        let Some(node) = destination.and_then(|address| node_of(&self.routes.borrow(), address)) else {
+            TRANSMITTED.dropped.inc();
+            return Ok(());
+        };
+        TRANSMITTED.record(packet.len().saturating_sub(VIRTIO_NET_HDR_LEN));
         let header = VirtioNetHdr::decode(packet)?;
         // A kernel before 6.2 would reject an unsegmented UDP packet.
         if header.gso_type == VIRTIO_NET_HDR_GSO_UDP_L4 {

@@ -143,7 +143,8 @@ pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -
                 )
             })?;
         }
-        let released = network::release(settings.pod_range, settings.service_range).await;
+        let dual_stack = DualStack::new(settings.service_range, settings.pod_range, settings.ipv6);
+        let released = network::release(settings.pod_range, settings.service_range, dual_stack).await;
         released.map_err(|error| ApiError::new(Reason::Internal, RESET_FAILED, chain(&*error)))?;
     }
     ignore_missing(&settings.socket, fs::remove_file(&settings.socket))?;

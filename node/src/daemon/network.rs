@@ -68,7 +68,7 @@ impl HostNetwork {
         if let Err(because) = &device {
             network.dual_stack = DualStack::default();
             tracing::warn!(because, "relaying pod traffic in userspace; pods with network policies cannot run here");
-            if let Err(error) = quorate_network::release().await {
+            if let Err(error) = quorate_network::release(range, cluster.dual_stack()).await {
                 tracing::debug!(error = %chain(&error), "failed to remove the rules of the kernel data plane");
             }
         }
@@ -126,8 +126,9 @@ impl HostNetwork {
 pub(super) async fn release(
     pods: ipnet::Ipv4Net,
     services: ipnet::Ipv4Net,
+    dual_stack: DualStack,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let kernel = quorate_network::release().await;
+    let kernel = quorate_network::release(pods, dual_stack).await;
     let redirects = redirect::release(pods).await;
     local_route::remove(services).await?;
     kernel?;

@@ -8,6 +8,7 @@
 use std::path::Path;
 
 use ipnet::Ipv4Net;
+use quorate_objects::dual_stack::Ipv6Ranges;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::ClusterId,
@@ -36,6 +37,8 @@ pub struct StoredNode {
     pub service_range: Ipv4Net,
     /// The cluster's pod CIDR.
     pub pod_range: Ipv4Net,
+    /// The IPv6 ranges of a dual-stack cluster.
+    pub ipv6: Option<Ipv6Ranges>,
 }
 
 /// An error from [`resume`].
@@ -62,6 +65,7 @@ pub fn stored_node(data: &Path, what: &str) -> Result<Option<StoredNode>, ApiErr
         members: record.peers.len().max(1),
         service_range: record.cluster.service_range,
         pod_range: record.cluster.pod_range,
+        ipv6: record.cluster.ipv6,
     }))
 }
 

@@ -226,8 +226,8 @@ pub fn has_node_ports(service: &Object) -> bool {
 #[derive(Debug, Default)]
 pub struct Endpoints {
     tracker: DependencyTracker<Key>,
-    services: BTreeMap<Key, ServiceEndpoints>,
-    all: Arc<[ServiceEndpoints]>,
+    services: BTreeMap<Key, Arc<ServiceEndpoints>>,
+    all: Arc<[Arc<ServiceEndpoints>]>,
 }
 
 /// Computes the endpoints of all Services in one snapshot.
@@ -235,13 +235,13 @@ pub struct Endpoints {
 pub fn derive(snapshot: &Snapshot) -> Vec<ServiceEndpoints> {
     let mut endpoints = Endpoints::default();
     endpoints.update(snapshot);
-    endpoints.services.into_values().collect()
+    endpoints.services.into_values().map(Arc::unwrap_or_clone).collect()
 }
 
 impl Endpoints {
     /// Updates to a newer snapshot and returns all endpoints. Returns the same `Arc` if nothing
-    /// changed.
-    pub fn apply_changes(&mut self, snapshot: &Snapshot) -> Arc<[ServiceEndpoints]> {
+    /// changed, and otherwise the same `Arc` for each Service that has not.
+    pub fn apply_changes(&mut self, snapshot: &Snapshot) -> Arc<[Arc<ServiceEndpoints>]> {
         if self.update(snapshot) {
             self.all = self.services.values().cloned().collect();
         }
@@ -253,9 +253,12 @@ impl Endpoints {
         let mut changed = false;
         for key in self.advance(snapshot) {
             let next = self.tracker.run(&key, |objects| derive_service(snapshot.get(&key)?, objects));
-            changed |= self.services.get(&key) != next.as_ref();
+            if self.services.get(&key).map(Arc::as_ref) == next.as_ref() {
+                continue;
+            }
+            changed = true;
             match next {
-                Some(next) => self.services.insert(key, next),
+                Some(next) => self.services.insert(key, Arc::new(next)),
                 None => self.services.remove(&key),
             };
         }
@@ -510,7 +513,11 @@ mod tests {
             put(&mut state, &change);
             let read: Vec<_> = before.advance(&state).iter().map(|key| key.name().to_owned()).collect();
             assert_eq!(
-                endpoints.apply_changes(&state).to_vec(),
+                endpoints
+                    .apply_changes(&state)
+                    .iter()
+                    .map(|service| ServiceEndpoints::clone(service))
+                    .collect::<Vec<_>>(),
                 derive(&state),
                 "must match a full recomputation: {change}"
             );

@@ -74,7 +74,7 @@ impl InvariantChecker {
                 );
             }
             last = snapshot.revision();
-            if *services.apply_changes(&snapshot) != *endpoints::derive(&snapshot) {
+            if !services.apply_changes(&snapshot).iter().map(|service| &**service).eq(&endpoints::derive(&snapshot)) {
                 state.record_violation(now, &node, &format!("incremental endpoints are wrong at revision {last}"));
             }
             state.check(now, &node, &snapshot);

@@ -261,6 +261,7 @@ mod tests {
             members: 3,
             service_range: network,
             pod_range: network,
+            ipv6: None,
         };
         let refused = || ApiError::new(Reason::Unavailable, "failed", "connection refused").hint("start it");
         let in_use = || Err(io::ErrorKind::AddrInUse.into());

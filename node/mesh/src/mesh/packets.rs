@@ -127,6 +127,20 @@ mod tests {
     }
 
     #[test]
+    fn arbitrary_datagrams_stay_within_the_limit() {
+        let random = quorate_proto::testing::SeededRandom::new(1);
+        let mut decoder = Decoder::default();
+        for _ in 0..100_000 {
+            let [kind, step, short, length, ..] = quorate_proto::random::Random::number(&random).to_le_bytes();
+            let sequence = decoder.expected.unwrap_or_default().wrapping_add((step == 0).into());
+            let mut datagram = [&[if kind < 250 { MIDDLE } else { kind - 250 }][..], &sequence.to_be_bytes()].concat();
+            datagram.resize(if short < 5 { short.into() } else { HEADER + usize::from(length) * 5 }, 7);
+            assert!(decoder.decode(&datagram).is_none_or(|packet| packet.len() <= MAX_PACKET));
+            assert!(decoder.packet.len() <= MAX_PACKET);
+        }
+    }
+
+    #[test]
     fn oversized_packet_is_dropped() {
         for (length, count) in [(MAX_PACKET, 1), (MAX_PACKET + 1, 0)] {
             let (mut decoder, packet, next_fragment) = (Decoder::default(), vec![0; length], AtomicU32::new(0));

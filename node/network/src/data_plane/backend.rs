@@ -1,56 +1,43 @@
 //! The kernel backend: remembers what the kernel has, and sends it the differences.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
     sync::Arc,
     time::Duration,
 };
 
-use quorate_objects::{
-    dual_stack::Family,
-    endpoints::{Endpoint, PodPort, Protocol},
-};
+use quorate_objects::endpoints::{HostPort, ServiceEndpoints};
 use quorate_proto::{error::chain, ids::NodeId};
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     Desired,
+    frontends::{DaemonListeners, Routing, Translations, UdpTargets},
     host_listeners::HostListeners,
     routes::{self, RouteInputs},
+    service_cache::ServiceCache,
 };
 use crate::{
     error::NetworkError,
     floating::{Announcer, Candidates},
     kernel::{conntrack, firewalld, netlink::Netlink, nft},
     proxy::{
-        ListenAddr, ServicePort, ServiceTable,
+        ListenAddr, ServiceTable,
         kernel::{
             IptablesRules,
             redirect::{self, PodNetwork},
         },
     },
-    ruleset::{self, Frontend, Inputs, Ruleset},
+    ruleset::{self, Inputs, Ruleset},
     topology::{Mode, NodeInfo, gateway},
     tunnel::Tunnel,
 };
 
 /// Interval for checking that the rules and routes still exist.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
-
-/// The addresses to which each UDP port may deliver.
-type UdpTargets = BTreeMap<SocketAddr, BTreeSet<SocketAddr>>;
-
-/// The daemon's own listeners, to which the kernel translates well-known addresses.
-#[derive(Debug, Clone)]
-pub struct DaemonListeners {
-    /// The Service addresses of DNS and the API server, each with its listener.
-    pub builtin: BTreeMap<ListenAddr, SocketAddr>,
-    /// The daemon's listen address, unless it is a wildcard, which covers a floating address anyway.
-    pub api: Option<SocketAddr>,
-}
 
 /// The settings and the tunnel of a node that uses the kernel data plane.
 pub struct KernelBackend {
@@ -63,6 +50,7 @@ pub struct KernelBackend {
     listeners: DaemonListeners,
     floating: watch::Sender<Candidates>,
     host_listeners: HostListeners,
+    cache: ServiceCache,
     installed: Installed,
     next_repair: Instant,
 }
@@ -99,9 +87,21 @@ impl KernelBackend {
         redirect: SocketAddrV4,
         listeners: DaemonListeners,
     ) -> Self {
-        let (floating, host_listeners, installed) = Default::default();
+        let (floating, host_listeners, cache, installed) = Default::default();
         let next_repair = Instant::now() + REPAIR_INTERVAL;
-        Self { node, network, mtu, tunnel, redirect, listeners, floating, host_listeners, installed, next_repair }
+        Self {
+            node,
+            network,
+            mtu,
+            tunnel,
+            redirect,
+            listeners,
+            floating,
+            host_listeners,
+            cache,
+            installed,
+            next_repair,
+        }
     }
 
     /// Starts forwarding packets and announcing floating addresses, on a runtime that nothing else
@@ -118,64 +118,26 @@ impl KernelBackend {
         tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(announcer.run(self.floating.subscribe())), runtime);
     }
 
-    /// Takes the ports that the kernel can serve out of `table`, and plans the ruleset.
-    pub(super) fn plan(&mut self, desired: &Desired, table: &mut ServiceTable) -> KernelPlan {
-        let others = desired.nodes.iter().filter(|node| node.id != self.node);
-        let relaying: BTreeSet<&str> = others.filter(|node| node.mode == Mode::Relay).map(|node| &*node.name).collect();
-        let target = |listen: &ListenAddr, PodPort { endpoint, port }: &PodPort| {
-            // A pod in the host network is reached at its node's address, whatever the node's mode.
-            let is_routable = !relaying.contains(&*endpoint.node) || !self.network.range.contains(&endpoint.address);
-            let address = match listen.address.ip() {
-                IpAddr::V4(_) => Some(endpoint.address.into()),
-                // The kernel does not route from `::1`.
-                IpAddr::V6(own) => endpoint.ipv6.filter(|_| !own.is_loopback()).map(IpAddr::V6),
-            };
-            address.filter(|_| is_routable).map(|address| SocketAddr::new(address, *port))
-        };
-        let is_kernel_port = |listen: &ListenAddr, port: &mut Arc<ServicePort>| {
-            port.endpoints.iter().all(|end| !end.endpoint.ready || target(listen, end).is_some())
-        };
-        // Another node serves its own address. Translating it here could divert the daemons' traffic.
-        let node_addresses: BTreeSet<_> = desired.nodes.iter().flat_map(|node| &node.addresses).collect();
-        table.virtual_ports.retain(|listen, _| !node_addresses.contains(&listen.address.ip()));
-        let mut ports: BTreeMap<_, _> =
-            table.virtual_ports.extract_if(.., |listen, _| listen.family() == Family::Ipv4).collect();
-        table.ports.append(&mut table.virtual_ports);
-        ports.extend(table.ports.extract_if(.., is_kernel_port));
+    /// Plans the ruleset, and returns the ports that are left to the proxy. `build` returns the table
+    /// of some Services and host ports.
+    pub(super) fn plan(
+        &mut self,
+        desired: &Desired,
+        build: impl Fn(&[Arc<ServiceEndpoints>], &[HostPort]) -> ServiceTable,
+    ) -> (ServiceTable, KernelPlan) {
+        let routing = Routing::new(self.node, self.network.range, &desired.nodes);
+        let uncached = self.cache.update(&desired.services, &desired.nodes, &routing, |services| build(services, &[]));
+        let mut table = build(&uncached, &desired.host_ports);
+        let mut ports = routing.take_kernel_ports(&mut table);
         let on_host = ports.keys().filter(|listen| desired.addresses.contains(&listen.address.ip())).copied().collect();
         for taken in self.host_listeners.taken(on_host, |listen| self.installed.relayed.contains(listen)) {
             ports.remove(&taken);
         }
         self.installed.relayed = table.ports.keys().copied().collect();
 
-        let (mut frontends, mut udp_targets) = (BTreeMap::new(), UdpTargets::new());
-        for (listen, port) in &ports {
-            let targets = |is_wanted: fn(&Endpoint) -> bool| -> BTreeSet<_> {
-                port.endpoints
-                    .iter()
-                    .filter(|end| is_wanted(&end.endpoint))
-                    .filter_map(|end| target(listen, end))
-                    .collect()
-            };
-            if listen.protocol == Protocol::Udp {
-                udp_targets.insert(listen.address, targets(|endpoint| endpoint.ready || endpoint.terminating));
-            }
-            let endpoints = targets(|endpoint| endpoint.ready).into_iter().collect();
-            frontends.insert(
-                *listen,
-                Frontend { endpoints, affinity: port.affinity, source_ranges: port.source_ranges.clone() },
-            );
-        }
-        let api = desired.cluster_address.zip(self.listeners.api);
-        let api = api.filter(|(floating, listener)| floating.is_ipv4() == listener.is_ipv4());
-        let floating_api = api.into_iter().flat_map(|(floating, listener)| {
-            let address = SocketAddr::new(floating, listener.port());
-            [Protocol::Tcp, Protocol::Udp].map(|protocol| (ListenAddr { protocol, address }, listener))
-        });
-        for (listen, listener) in self.listeners.builtin.clone().into_iter().chain(floating_api) {
-            frontends.insert(listen, Frontend { endpoints: vec![listener], ..Frontend::default() });
-            udp_targets.extend((listen.protocol == Protocol::Udp).then(|| (listen.address, [listener].into())));
-        }
+        let mut translations = self.cache.merge(&routing.translate(&ports));
+        translations.add_daemon(&self.listeners, desired.cluster_address);
+        let Translations { frontends, udp_targets } = translations;
         let ruleset = ruleset::build(&Inputs {
             network: &self.network,
             nodes: &desired.nodes,
@@ -186,7 +148,8 @@ impl KernelBackend {
             builtin: &self.listeners.builtin.keys().copied().collect::<Vec<_>>(),
             policies: &desired.policies,
         });
-        KernelPlan { script: ruleset::script(&ruleset, self.installed.ruleset.as_deref()), ruleset, udp_targets }
+        let script = ruleset::script(&ruleset, self.installed.ruleset.as_deref());
+        (table, KernelPlan { ruleset, script, udp_targets })
     }
 
     /// Applies a plan. A step that fails does not hold up the others.

@@ -8,11 +8,11 @@ use quorate_proto::ids::NodeId;
 use crate::{
     kernel::{
         interfaces::Interface,
-        netlink::{LOOPBACK, Netlink, NextHop},
+        netlink::{Netlink, NextHop},
         sysctl,
     },
     proxy::kernel::redirect::PodNetwork,
-    topology::{Mode, NodeInfo, TUN_DEVICE, gateway},
+    topology::{LOOPBACK, Mode, NodeInfo, TUN_DEVICE, gateway},
 };
 
 /// The state from which the routes are derived.
@@ -48,5 +48,5 @@ pub(super) async fn sync(node: NodeId, network: &PodNetwork, mtu: u16, inputs: &
             }
         }
     }
-    netlink.sync_routes(routes, source).await.map(drop)
+    netlink.sync_routes(routes, source).await
 }

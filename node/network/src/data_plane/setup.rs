@@ -6,7 +6,8 @@ use std::{
     path::Path,
 };
 
-use quorate_objects::{endpoints::Protocol, network_policy::PolicyTable};
+use ipnet::{IpNet, Ipv4Net};
+use quorate_objects::{dual_stack::DualStack, endpoints::Protocol, network_policy::PolicyTable};
 
 use crate::{
     error::NetworkError,
@@ -38,7 +39,7 @@ pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
     let frontend = |protocol, affinity| {
         (
             ListenAddr { protocol, address: address.into() },
-            Frontend { endpoints: vec![address.into()], affinity, source_ranges: None },
+            Frontend { endpoints: [address.into()].into(), affinity, source_ranges: None },
         )
     };
     let affinity = Some(Affinity { seconds: 1, is_hashed: true });
@@ -81,18 +82,17 @@ pub async fn pod_mtu(mode: Mode, address: Option<IpAddr>) -> u16 {
     host.saturating_sub(if mode == Mode::Tunnel { overhead } else { 0 }).max(MIN_MTU)
 }
 
-/// Removes the ruleset, the routes and the TUN device. Idempotent.
+/// Removes the ruleset, the routes, the TUN device and firewalld's trust in the pod range. Idempotent.
 ///
 /// # Errors
 /// Fails if the kernel rejects a request.
-pub async fn release() -> Result<(), NetworkError> {
+pub async fn release(pods: Ipv4Net, dual_stack: DualStack) -> Result<(), NetworkError> {
     let remove = async {
         let netlink = Netlink::connect()?;
-        let removed = netlink.sync_routes(BTreeMap::new(), Ipv4Addr::UNSPECIFIED).await?;
-        netlink.remove_link(TUN_DEVICE).await.map(|()| removed)
+        netlink.sync_routes(BTreeMap::new(), Ipv4Addr::UNSPECIFIED).await?;
+        netlink.remove_link(TUN_DEVICE).await
     };
-    let ranges =
-        remove.await.map_err(NetworkError::kernel("remove the routes and the TUN device of the pod network"))?;
+    remove.await.map_err(NetworkError::kernel("remove the routes and the TUN device of the pod network"))?;
     nft::remove_tables().await?;
-    firewalld::distrust(ranges.into_iter()).await
+    firewalld::distrust([IpNet::V4(pods)].into_iter().chain(dual_stack.to_ipv6_network(pods).map(IpNet::V6))).await
 }

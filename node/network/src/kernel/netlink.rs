@@ -20,9 +20,7 @@ use rtnetlink::{
 use tokio::task::JoinSet;
 
 use super::sysctl;
-
-/// The index of `lo` in every network namespace. A route to it makes its range local.
-pub(crate) const LOOPBACK: u32 = 1;
+use crate::topology::LOOPBACK;
 
 /// Marks Quorate's routes. No routing daemon in `/etc/iproute2/rt_protos` uses this number.
 const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(81);
@@ -113,28 +111,20 @@ impl Netlink {
     }
 
     /// Makes `desired` the only routes of Quorate. Local processes use the IPv4 ones with the
-    /// address `source`. Returns the destinations of the routes that it has removed.
-    pub(crate) async fn sync_routes(
-        &self,
-        mut desired: BTreeMap<IpNet, NextHop>,
-        source: Ipv4Addr,
-    ) -> io::Result<Vec<IpNet>> {
-        let mut removed = Vec::new();
+    /// address `source`.
+    pub(crate) async fn sync_routes(&self, mut desired: BTreeMap<IpNet, NextHop>, source: Ipv4Addr) -> io::Result<()> {
         let all = self.handle.route().get(RouteMessageBuilder::<IpAddr>::new().build()).execute();
         let all: Vec<RouteMessage> = all.try_collect().await.map_err(to_io)?;
         for route in all.into_iter().filter(|route| route.header.protocol == ROUTE_PROTOCOL) {
             match parse_route(&route) {
                 Some((network, hop)) if desired.get(&network) == Some(&hop) => drop(desired.remove(&network)),
-                stale => {
-                    removed.extend(stale.map(|(network, _)| network));
-                    ignore_missing(self.handle.route().del(route).execute().await)?;
-                }
+                _ => ignore_missing(self.handle.route().del(route).execute().await)?,
             }
         }
         for (network, hop) in desired {
             self.handle.route().add(build_route(network, hop, source)?).replace().execute().await.map_err(to_io)?;
         }
-        Ok(removed)
+        Ok(())
     }
 
     /// Adds a floating address, or renews it. The kernel removes it after `seconds`.

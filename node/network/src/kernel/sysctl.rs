@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 const IPV6: &str = "/proc/sys/net/ipv6/conf";
 
-/// Returns whether the kernel has IPv6, and enables it on new interfaces.
+/// Returns whether the kernel supports IPv6 and new interfaces get it.
 pub(crate) fn has_ipv6() -> bool {
     fs::read_to_string(format!("{IPV6}/default/disable_ipv6")).is_ok_and(|value| value.trim() == "0")
 }

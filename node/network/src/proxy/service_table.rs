@@ -1,5 +1,4 @@
-//! Service table: listen addresses and their endpoints (pure). It is rebuilt whenever services or
-//! pods change.
+//! Service table: listen addresses and their endpoints (pure).
 //!
 //! Invariant: the table contains no address reserved for another component of this node.
 
@@ -71,10 +70,10 @@ impl ServicePort {
 pub(crate) struct Sources<'a> {
     /// This node's own addresses, for node ports and host ports.
     pub(crate) addresses: &'a [IpAddr],
-    pub(crate) services: &'a [ServiceEndpoints],
+    pub(crate) services: &'a [Arc<ServiceEndpoints>],
     pub(crate) host_ports: &'a [HostPort],
     /// The zone of each node that has one, by node name.
-    pub(crate) zones: BTreeMap<&'a str, &'a str>,
+    pub(crate) zones: &'a BTreeMap<&'a str, &'a str>,
 }
 
 /// All ports that this node serves.

@@ -3,9 +3,15 @@
 //! Invariant: a script touches only what differs, so the kernel's work follows the size of the
 //! change, and dynamic sets keep their elements.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use quorate_objects::dual_stack::Family;
+
+use crate::proxy::ListenAddr;
 
 /// The name of Quorate's table in each family.
 pub(crate) const TABLE: &str = "quorate";
@@ -24,6 +30,9 @@ pub(crate) struct Ruleset {
     pub(crate) family: Family,
     sets: BTreeMap<String, Set>,
     chains: BTreeMap<String, Chain>,
+    /// The endpoints of the Service ports that need no chain of their own. There may be thousands, so
+    /// only those that change are formatted as map entries.
+    pub(super) plain_ports: Arc<BTreeMap<ListenAddr, Arc<[SocketAddr]>>>,
 }
 
 /// A set or a map. Its declaration never changes.
@@ -42,8 +51,8 @@ struct Chain {
 }
 
 impl Ruleset {
-    pub(super) const fn new(family: Family) -> Self {
-        Self { family, sets: BTreeMap::new(), chains: BTreeMap::new() }
+    pub(super) fn new(family: Family) -> Self {
+        Self { family, sets: BTreeMap::new(), chains: BTreeMap::new(), plain_ports: Arc::default() }
     }
 
     /// Adds a set whose `declaration` is, for example, `type ADDRESS`. `ADDRESS` stands for the
@@ -55,6 +64,13 @@ impl Ruleset {
     /// Adds a map whose `declaration` is, for example, `type ADDRESS : verdict`.
     pub(super) fn add_map(&mut self, name: &str, declaration: &str, entries: Vec<(String, String)>) {
         self.insert(name, declaration, entries.into_iter().map(|(key, value)| (key, Some(value))).collect());
+    }
+
+    /// Adds an entry to a map that has been added.
+    pub(super) fn add_entry(&mut self, map: &str, key: String, value: String) {
+        if let Some(map) = self.sets.get_mut(map) {
+            map.elements.insert(key, Some(value));
+        }
     }
 
     fn insert(&mut self, name: &str, declaration: &str, elements: BTreeMap<String, Option<String>>) {
@@ -81,7 +97,7 @@ impl Ruleset {
 
     /// Returns the script that changes `installed` into this ruleset. Without `installed`, the
     /// script replaces the table, whatever it contains.
-    pub(crate) fn script(&self, installed: Option<&Self>) -> String {
+    pub(super) fn script(&self, installed: Option<&Self>) -> String {
         let (nothing, table) = (Self::new(self.family), format!("{} {TABLE}", keyword(self.family)));
         let old = installed.unwrap_or(&nothing);
         let mut lines = Vec::new();

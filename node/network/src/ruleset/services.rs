@@ -5,7 +5,11 @@
 //! with that index in the map `endpoints`. A change of endpoints therefore changes only map
 //! elements. Only a port with session affinity or source ranges has chains of its own.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+};
 
 use ipnet::IpNet;
 use quorate_objects::{dual_stack::Family, endpoints::Protocol};
@@ -20,7 +24,7 @@ pub(super) const PORT_SET: &str = "type ADDRESS . inet_proto . inet_service";
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Frontend {
     /// The endpoints that receive new connections, in the same order on every node.
-    pub(crate) endpoints: Vec<SocketAddr>,
+    pub(crate) endpoints: Arc<[SocketAddr]>,
     pub(crate) affinity: Option<Affinity>,
     /// The only clients that may connect.
     pub(crate) source_ranges: Option<Vec<IpNet>>,
@@ -45,23 +49,25 @@ const fn protocol(listen: &ListenAddr) -> &'static str {
 /// Adds the frontends that have endpoints. Connections to the others arrive at the host, which
 /// refuses them.
 pub(super) fn add(ruleset: &mut Ruleset, frontends: &BTreeMap<ListenAddr, Frontend>) {
-    let (mut verdicts, mut endpoints) = (Vec::new(), Vec::new());
-    let (family, ip) = (ruleset.family, keyword(ruleset.family));
+    ruleset.add_map("services", "type ADDRESS . inet_proto . inet_service : verdict", Vec::new());
+    ruleset.add_map(
+        "endpoints",
+        "type ADDRESS . inet_proto . inet_service . mark : ADDRESS . inet_service",
+        Vec::new(),
+    );
+    let (family, ip, mut plain) = (ruleset.family, keyword(ruleset.family), Vec::new());
     let frontends = frontends.iter().filter(|(listen, _)| listen.family() == family);
     for (listen, frontend) in frontends.filter(|(_, frontend)| !frontend.endpoints.is_empty()) {
-        let key = key(listen);
+        if frontend.affinity.is_none() && frontend.source_ranges.is_none() {
+            plain.push((*listen, Arc::clone(&frontend.endpoints)));
+            continue;
+        }
         let name = |prefix| {
             format!("{prefix}_{}_{}_{}", in_name(listen.address.ip()), protocol(listen), listen.address.port())
         };
         let mut chain = match frontend.affinity {
             Some(affinity) => add_affinity_chains(ruleset, name("affinity"), listen, &frontend.endpoints, affinity),
-            None => {
-                let entry = |(mark, to): (u32, &SocketAddr)| {
-                    (format!("{key} . {mark:#x}"), format!("{} . {}", to.ip(), to.port()))
-                };
-                endpoints.extend((SERVICE_MARK..).zip(&frontend.endpoints).map(entry));
-                add_pick_chain(ruleset, frontend.endpoints.len())
-            }
+            None => add_endpoints(ruleset, listen, &frontend.endpoints),
         };
         if let Some(ranges) = &frontend.source_ranges {
             let allow = |range: &IpNet| format!("{ip} saddr {} goto {chain}", range.trunc());
@@ -69,10 +75,33 @@ pub(super) fn add(ruleset: &mut Ruleset, frontends: &BTreeMap<ListenAddr, Fronte
             let rules = ranges.map(allow).chain(["drop".to_owned()]).collect();
             chain = ruleset.add_chain(name("sources"), || rules);
         }
-        verdicts.push((key, format!("goto {chain}")));
+        ruleset.add_entry("services", key(listen), format!("goto {chain}"));
     }
-    ruleset.add_map("services", "type ADDRESS . inet_proto . inet_service : verdict", verdicts);
-    ruleset.add_map("endpoints", "type ADDRESS . inet_proto . inet_service . mark : ADDRESS . inet_service", endpoints);
+    for count in plain.iter().map(|(_, endpoints)| endpoints.len()).collect::<BTreeSet<_>>() {
+        add_pick_chain(ruleset, count);
+    }
+    ruleset.plain_ports = Arc::new(plain.into_iter().collect());
+}
+
+/// Returns a copy of `ruleset` whose maps also have the plain ports that differ in `other`.
+pub(super) fn with_changed_ports(ruleset: &Ruleset, other: Option<&Ruleset>) -> Ruleset {
+    let mut copy = ruleset.clone();
+    for (listen, endpoints) in ruleset.plain_ports.iter() {
+        if other.and_then(|other| other.plain_ports.get(listen)) != Some(endpoints) {
+            let chain = add_endpoints(&mut copy, listen, endpoints);
+            copy.add_entry("services", key(listen), format!("goto {chain}"));
+        }
+    }
+    copy
+}
+
+/// Adds a port's entries to the map `endpoints`. Returns the chain that picks one of them.
+fn add_endpoints(ruleset: &mut Ruleset, listen: &ListenAddr, endpoints: &[SocketAddr]) -> String {
+    let key = key(listen);
+    for (mark, to) in (SERVICE_MARK..).zip(endpoints) {
+        ruleset.add_entry("endpoints", format!("{key} . {mark:#x}"), format!("{} . {}", to.ip(), to.port()));
+    }
+    add_pick_chain(ruleset, endpoints.len())
 }
 
 fn add_pick_chain(ruleset: &mut Ruleset, count: usize) -> String {

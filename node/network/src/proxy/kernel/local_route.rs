@@ -26,8 +26,8 @@ use rtnetlink::{
 };
 use thiserror::Error;
 
-/// The index of `lo`, the same in every network namespace (Linux, include/net/net_namespace.h: `LOOPBACK_IFINDEX`).
-const LOOPBACK: u32 = 1;
+use crate::topology::LOOPBACK;
+
 /// The routing table for local addresses, which the kernel consults first (`local` in rt_tables).
 const LOCAL_TABLE: u32 = 255;
 /// Quorate's own routing table and its rule priority, which follows all standard rules (the last is

@@ -82,7 +82,8 @@ pub(crate) struct TestNode {
 }
 
 impl TestNode {
-    pub(crate) fn publish(&self, services: Arc<[ServiceEndpoints]>, host_ports: Vec<HostPort>) {
+    pub(crate) fn publish(&self, services: &[ServiceEndpoints], host_ports: Vec<HostPort>) {
+        let services = services.iter().cloned().map(Arc::new).collect();
         self.update(|inputs| (inputs.services, inputs.host_ports) = (services, host_ports));
     }
 
@@ -94,7 +95,7 @@ impl TestNode {
         let mut inputs = self.inputs.lock().unwrap();
         change(&mut inputs);
         let crate::Desired { addresses, services, host_ports, .. } = &*inputs;
-        let sources = Sources { addresses, services, host_ports, zones: BTreeMap::new() };
+        let sources = Sources { addresses, services, host_ports, zones: &BTreeMap::new() };
         self.proxy.publish(ServiceTable::build(self.proxy.config(), &sources));
     }
 }
@@ -155,7 +156,7 @@ impl TestCluster {
 
     pub(crate) fn publish(&self, services: &[ServiceEndpoints]) {
         for (_, node) in self.nodes.lock().unwrap().iter() {
-            node.publish(services.to_vec().into(), Vec::new());
+            node.publish(services, Vec::new());
         }
     }
 

@@ -517,7 +517,7 @@ async fn host_port_goes_to_the_first_pod() {
         endpoint: endpoint("n1", at, true),
     };
     let own = Ipv4Addr::new(127, 9, 22, 2);
-    n1.publish([].into(), vec![port(first, None), port(second, None), port(second, Some(own.into()))]);
+    n1.publish(&[], vec![port(first, None), port(second, None), port(second, Some(own.into()))]);
     wait_for_listeners(&n1, 2).await;
     assert_eq!(connect_and_greet("127.9.22.1:8080".parse().unwrap()).await.unwrap().1, first);
     assert_eq!(connect_and_greet(SocketAddrV4::new(own, 8080)).await.unwrap().1, second);
@@ -539,7 +539,7 @@ async fn host_port_wins_over_load_balancer_unless_endpoint() {
     for (pod, reached) in [(other, other), (starting, ready)] {
         let (namespace, endpoint) = ("shop".to_owned(), endpoint("n1", pod, true));
         let port = HostPort { namespace, protocol: Tcp, address: None, port: 8080, endpoint };
-        n1.publish([balanced.clone()].into(), vec![port]);
+        n1.publish(std::slice::from_ref(&balanced), vec![port]);
         wait_for_listeners(&n1, 2).await;
         assert_eq!(connect_and_greet("127.9.28.1:8080".parse().unwrap()).await.unwrap().1, reached);
         assert_eq!(connect_and_greet(address(28)).await.unwrap().1, ready);

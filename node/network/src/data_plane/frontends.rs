@@ -1,0 +1,120 @@
+//! Decides which Service ports the kernel translates, and to which addresses (pure).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use ipnet::Ipv4Net;
+use quorate_objects::{
+    dual_stack::Family,
+    endpoints::{Endpoint, PodPort, Protocol},
+};
+use quorate_proto::ids::NodeId;
+
+use crate::{
+    proxy::{ListenAddr, ServicePort, ServiceTable},
+    ruleset::Frontend,
+    topology::{Mode, NodeInfo},
+};
+
+/// The addresses to which each UDP port may deliver.
+pub(super) type UdpTargets = BTreeMap<SocketAddr, BTreeSet<SocketAddr>>;
+
+type Ports = BTreeMap<ListenAddr, Arc<ServicePort>>;
+
+/// The daemon's own listeners, to which the kernel translates well-known addresses.
+#[derive(Debug, Clone)]
+pub struct DaemonListeners {
+    /// The Service addresses of DNS and the API server, each with its listener.
+    pub builtin: BTreeMap<ListenAddr, SocketAddr>,
+    /// The daemon's listen address, unless it is a wildcard, which covers a floating address anyway.
+    pub api: Option<SocketAddr>,
+}
+
+/// The translations of the kernel.
+pub(super) struct Translations {
+    pub(super) frontends: BTreeMap<ListenAddr, Frontend>,
+    /// The targets that existing UDP flows may keep, which include terminating endpoints.
+    pub(super) udp_targets: UdpTargets,
+}
+
+impl Translations {
+    /// Adds the well-known addresses of the daemon.
+    pub(super) fn add_daemon(&mut self, listeners: &DaemonListeners, floating: Option<IpAddr>) {
+        let api = floating.zip(listeners.api).filter(|(floating, listener)| floating.is_ipv4() == listener.is_ipv4());
+        let floating_api = api.into_iter().flat_map(|(floating, listener)| {
+            let address = SocketAddr::new(floating, listener.port());
+            [Protocol::Tcp, Protocol::Udp].map(|protocol| (ListenAddr { protocol, address }, listener))
+        });
+        for (listen, listener) in listeners.builtin.clone().into_iter().chain(floating_api) {
+            self.frontends.insert(listen, Frontend { endpoints: [listener].into(), ..Frontend::default() });
+            self.udp_targets.extend((listen.protocol == Protocol::Udp).then(|| (listen.address, [listener].into())));
+        }
+    }
+}
+
+/// The endpoints that this node's kernel can reach.
+pub(super) struct Routing<'a> {
+    nodes: &'a [NodeInfo],
+    pod_range: Ipv4Net,
+    /// The other nodes that only the userspace proxy reaches.
+    relaying: BTreeSet<&'a str>,
+}
+
+impl<'a> Routing<'a> {
+    pub(super) fn new(own: NodeId, pod_range: Ipv4Net, nodes: &'a [NodeInfo]) -> Self {
+        let relaying = nodes.iter().filter(|node| node.id != own && node.mode == Mode::Relay);
+        Self { nodes, pod_range, relaying: relaying.map(|node| &*node.name).collect() }
+    }
+
+    /// Takes the ports whose ready endpoints the kernel can all reach out of `table`.
+    pub(super) fn take_kernel_ports(&self, table: &mut ServiceTable) -> Ports {
+        // Another node serves its own address. Translating it here could divert the daemons' traffic.
+        let node_addresses: BTreeSet<_> = self.nodes.iter().flat_map(|node| &node.addresses).collect();
+        table.virtual_ports.retain(|listen, _| !node_addresses.contains(&listen.address.ip()));
+        let mut ports: Ports =
+            table.virtual_ports.extract_if(.., |listen, _| listen.family() == Family::Ipv4).collect();
+        table.ports.append(&mut table.virtual_ports);
+        ports.extend(table.ports.extract_if(.., |listen, port| {
+            port.endpoints.iter().all(|end| !end.endpoint.ready || self.target(listen, end).is_some())
+        }));
+        ports
+    }
+
+    /// Returns whether every other node uses the kernel data plane.
+    pub(super) fn is_all_kernel(&self) -> bool {
+        self.relaying.is_empty()
+    }
+
+    /// Returns the translations of `ports`.
+    pub(super) fn translate(&self, ports: &Ports) -> Translations {
+        let (mut frontends, mut udp_targets) = (BTreeMap::new(), UdpTargets::new());
+        for (listen, port) in ports {
+            let targets = |is_wanted: fn(&Endpoint) -> bool| -> BTreeSet<_> {
+                let wanted = port.endpoints.iter().filter(|end| is_wanted(&end.endpoint));
+                wanted.filter_map(|end| self.target(listen, end)).collect()
+            };
+            if listen.protocol == Protocol::Udp {
+                udp_targets.insert(listen.address, targets(|endpoint| endpoint.ready || endpoint.terminating));
+            }
+            let endpoints = targets(|endpoint| endpoint.ready).into_iter().collect();
+            let (affinity, source_ranges) = (port.affinity, port.source_ranges.clone());
+            frontends.insert(*listen, Frontend { endpoints, affinity, source_ranges });
+        }
+        Translations { frontends, udp_targets }
+    }
+
+    /// Returns the address at which the kernel reaches an endpoint for the clients of `listen`.
+    fn target(&self, listen: &ListenAddr, PodPort { endpoint, port }: &PodPort) -> Option<SocketAddr> {
+        // A pod in the host network is reached at its node's address, whatever the node's mode.
+        let is_routable = !self.relaying.contains(&*endpoint.node) || !self.pod_range.contains(&endpoint.address);
+        let address = match listen.address.ip() {
+            IpAddr::V4(_) => Some(endpoint.address.into()),
+            // The kernel does not route from `::1`.
+            IpAddr::V6(own) => endpoint.ipv6.filter(|_| !own.is_loopback()).map(IpAddr::V6),
+        };
+        address.filter(|_| is_routable).map(|address| SocketAddr::new(address, *port))
+    }
+}
