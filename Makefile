@@ -19,7 +19,9 @@ check: lint nextest ## Formatting, clippy, unit tests and scenarios; needs neith
 	$(NEXTEST) --profile check $(ARGS)
 
 test: install lint build-tests ## `check`, plus simulations and tests of real processes, Docker and hosts; needs root
-	@tools/engine
+	@tools/install test
+	tools/install-prometheus
+	tools/engine
 	. tools/env
 	$(NEXTEST) $(ARGS)
 

@@ -27,6 +27,7 @@ use crate::{
     forward::Forwarder,
     hosts::HostTable,
     message::{self, DnssecFlags, HeaderCheck, Response, Transport},
+    metrics,
     overrides::Overrides,
     shuffle::ShuffleRng,
     zone::Zone,
@@ -144,6 +145,7 @@ impl Responder {
             Ok(info) => self.resolve(info.query.original(), DnssecFlags::from_request(request), info.src.ip()).await,
             Err(_) => ResponseSections::empty(ResponseCode::FormErr),
         };
+        metrics::record(transport, response.code);
         let Inner { upstream, overrides, .. } = &*self.inner;
         let recursion = upstream.load().is_some() || !overrides.load().settings.dns_stub_domains.is_empty();
         Response::new(request, response, recursion, transport)
@@ -156,6 +158,7 @@ impl Responder {
         match resolution {
             Resolution::Complete(response) => response,
             Resolution::External => {
+                metrics::EXTERNAL.inc();
                 let response = self.resolve_external(&question.name, question.query_type, flags, source).await;
                 // Without upstream servers, refuse external names instead of claiming that they do
                 // not exist.

@@ -51,7 +51,7 @@ use self::{
 use crate::{
     cache::Snapshots,
     membership::registration,
-    metrics::MetricsReader,
+    metrics::{self, MetricsReader},
     reconcile_loop::{self, Trigger},
     task,
 };
@@ -138,6 +138,7 @@ impl LeaderTasks {
             end.cancel();
             tasks.wait().await;
             self.reasons.clear();
+            metrics::leader::clear();
             if !lost {
                 return;
             }
@@ -197,6 +198,7 @@ impl LeaderTasks {
             let (leading, end) = (Arc::clone(&leading), ends.clone());
             let context = leading.reconcile_context();
             let decision = offload_if(scheduler.has_work(&snapshot), || scheduler.reconcile(&snapshot, &context));
+            metrics::leader::SCHEDULER.record(&decision, context.now, &*leading.clock);
             async move {
                 let idle = decision.operations.is_empty();
                 let wake_at = leading.apply_decision(DecisionSource::Scheduler, decision).await;
@@ -284,7 +286,10 @@ impl LeaderTasks {
             assert_eq!(manager.missed_updates(&state, &context), [""; 0], "a full pass would decide differently");
         }
         let reviewer = self.api.pod_reviewer(Arc::clone(snapshot));
-        offload_if(has_work, || manager.reconcile(&state, &context, |txn| reviewer.selects(txn)))
+        let (decision, held) =
+            offload_if(has_work, || manager.reconcile(&state, &context, |txn| reviewer.selects(txn)));
+        metrics::leader::CONTROLLERS.record(&decision, context.now, &*self.clock);
+        (decision, held)
     }
 
     /// Proposes a decision's operations. Returns when to reconcile again even if nothing changes.

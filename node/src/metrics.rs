@@ -1,7 +1,17 @@
-//! Container resource metrics, read from the local agent or with one request to each node.
+//! Metrics of the daemon, the machine and the containers. None of them enters the Raft log.
 //!
-//! Metrics are read only on demand. A node that does not respond in time is reported as failed
-//! instead of delaying the result.
+//! [`MetricsReader`] reads the counters of all nodes for `top` and the autoscaler. A node that does
+//! not respond in time is reported as failed instead of delaying the result. [`reports`] serves the
+//! Prometheus endpoints, the kubelet's summary and the usage history of one node.
+
+mod containers;
+mod daemon;
+mod exposition;
+mod history;
+pub(crate) mod leader;
+mod machine;
+pub(crate) mod reports;
+mod summary;
 
 use std::{sync::Arc, time::Duration};
 

@@ -43,7 +43,7 @@ use crate::{
         status_reporter::{self, ApiReporter},
     },
     membership::{cluster_secrets::SecretSealer, member_state, registration, token_key::ClusterTokenKey},
-    metrics::MetricsReader,
+    metrics::{MetricsReader, reports::NodeReports},
     peer::{PeerTransport, proxy_tunnel::LinkTunnel},
     reconcile_loop::Trigger,
     server::{Services, memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter},
@@ -155,6 +155,7 @@ impl Node {
             snapshots: snapshots.clone(),
             links: Arc::clone(links),
         };
+        let reports = NodeReports::new(metrics.clone(), store.clone(), Arc::clone(&deps.clock));
         let reasons = Arc::new(PendingReasons::default());
         let images = ImageService::new(
             images::ImageServiceDeps {
@@ -186,6 +187,7 @@ impl Node {
             member_state: member_state.clone(),
             agent: Arc::clone(&agent),
             metrics: metrics.clone(),
+            reports: reports.clone(),
             reasons: Arc::clone(&reasons),
             images: images.clone(),
             clock: Arc::clone(&deps.clock),
@@ -260,6 +262,7 @@ impl Node {
             snapshots: snapshots.clone(),
             route_progress: routed.clone(),
             images: images.clone(),
+            reports,
             heartbeats: Arc::clone(&heartbeats),
             clock: Arc::clone(&deps.clock),
             receiver: RequestReceiver::default(),

@@ -72,6 +72,8 @@ pub enum StreamHeader {
     Image,
     /// Queries the accepting node for the addresses of other nodes.
     AddressLookup,
+    /// Requests the accepting node's metrics or usage history. Release 0.1 cannot decode it.
+    Report,
 }
 
 /// Nodes and their addresses, most recently working address first.

@@ -38,6 +38,7 @@ use crate::{
     leader::heartbeats::NodeHeartbeats,
     local::endpoint_drain::{self, RouteProgress},
     membership::registration,
+    metrics::reports::NodeReports,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer, raft_transport},
 };
 
@@ -64,6 +65,8 @@ pub struct Services {
     pub(crate) route_progress: RouteProgress,
     /// Serves local images to peers.
     pub(crate) images: ImageService,
+    /// Serves this node's metrics to peers.
+    pub(crate) reports: NodeReports,
     /// Node heartbeats.
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
     /// Time source for heartbeats.
@@ -139,6 +142,7 @@ impl Services {
                 Ok(())
             }
             (ConnectionClass::Data, StreamHeader::Image) => self.images.serve_peer(from, writer, reader).await,
+            (ConnectionClass::Data, StreamHeader::Report) => Box::pin(self.reports.serve_peer(writer, reader)).await,
             (class, header) => {
                 tracing::warn!(%from, %class, ?header, "rejected a stream on the wrong connection class");
                 Ok(())

@@ -29,6 +29,7 @@ mod consensus;
 mod fault;
 mod integrity;
 pub mod membership;
+mod metrics;
 mod mvcc;
 mod open;
 mod record;

@@ -237,6 +237,9 @@ impl StatusTracker {
         };
         self.limiting_disk.send_if_modified(|before| std::mem::replace(before, limiting_disk) != limiting_disk);
         let has_leader = status.leader.is_some();
+        if has_leader && self.status.borrow().leader != status.leader {
+            crate::metrics::LEADER_CHANGES.inc();
+        }
         self.has_leader.send_if_modified(|before| std::mem::replace(before, has_leader) != has_leader);
         self.status.send_if_modified(|before| {
             let changed = *before != status;

@@ -66,6 +66,7 @@ mod hash_check;
 mod latency_monitor;
 mod lease;
 mod membership;
+mod metrics;
 mod proposal_batch;
 mod propose;
 mod read;

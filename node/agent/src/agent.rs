@@ -36,6 +36,7 @@ use crate::{
         inventory::{Inventory, StoredImage},
     },
     pod::{BoundPod, observed},
+    pod_stats::{self, PodStats},
     runtime::{AvailableResources, Container, LogOptions, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self,
@@ -297,6 +298,14 @@ impl Agent {
             }))
         });
         read.buffered(MAX_CONCURRENT_STATS).try_filter_map(async |counted| Ok(counted)).try_collect().await
+    }
+
+    /// Measures every pod that has a container on this node, in the order of namespace and name.
+    ///
+    /// # Errors
+    /// Fails if the runtime does not respond.
+    pub async fn pod_stats(&self) -> Result<Vec<PodStats>, RuntimeError> {
+        pod_stats::measure(&*self.shared.runtime, &self.shared.node).await
     }
 
     /// Streams the log of a container on this node. The caller must have resolved the container

@@ -27,6 +27,7 @@ mod mount;
 mod probe;
 mod process;
 pub mod simulated;
+mod stats;
 
 pub use archive::ArchivedImage;
 pub use error::{FailureCause, RuntimeError};
@@ -35,6 +36,7 @@ pub(crate) use limits::{CPU_PERIOD, SANDBOX_OOM_SCORE};
 pub use mount::{Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use probe::{ProbeHandler, ProbeResult, Tls};
 pub use process::{Command, Output, Port, Process, ProcessId};
+pub use stats::{CgroupStats, ContainerStats, NetworkStats};
 
 /// Retry delay after a failure caused by an unavailable runtime.
 pub(crate) const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -414,15 +416,6 @@ pub enum RunState {
         /// The container's own termination message. Usually empty.
         termination_message: String,
     },
-}
-
-/// A container's CPU and memory usage.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ContainerStats {
-    /// Cumulative CPU time since the container started.
-    pub cpu: Duration,
-    /// The working set in bytes, which excludes memory that the kernel reclaims first.
-    pub memory: u64,
 }
 
 /// The configuration of a pod sandbox.

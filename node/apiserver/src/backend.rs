@@ -5,6 +5,7 @@
 
 mod caller;
 mod destination;
+mod node_report;
 
 use std::{io, net::Ipv4Addr, pin::Pin, sync::Arc, time::Duration};
 
@@ -31,6 +32,7 @@ use quorate_proto::{
 
 pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
 pub use self::destination::{Connection, Destination, Security};
+pub use self::node_report::NodeReport;
 
 /// A stream of changes with one item per revision.
 pub type ChangeStream = BoxStream<'static, Result<Arc<[Change]>, ApiError>>;
@@ -188,6 +190,12 @@ pub trait ClusterBackend: Send + Sync + 'static {
     /// # Errors
     /// Fails if the result cannot be serialized.
     async fn usage(&self, forwarded: bool) -> Result<Vec<Document>, ApiError>;
+
+    /// Returns the body of a report by `node`, or by this node.
+    ///
+    /// # Errors
+    /// Returns `Unavailable` if the node is unreachable or cannot measure.
+    async fn node_report(&self, node: Option<&str>, report: NodeReport) -> Result<Bytes, ApiError>;
 
     /// Returns the reasons why an object is pending, from the leader's latest decisions. A
     /// `forwarded` request requires this node to be the leader.

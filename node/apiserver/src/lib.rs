@@ -20,6 +20,7 @@ mod errors;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod handlers;
+mod metrics;
 pub mod offline;
 mod pattern;
 pub mod pipeline;
@@ -37,10 +38,11 @@ pub use self::{
     authorization::rbac::is_allowed,
     backend::{
         ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Connection, Credential, DeliveryStream,
-        Destination, KeyValue, ObjectStore, QueryError, Security, User, UserInfo, WatchEnd, WriteResult,
+        Destination, KeyValue, NodeReport, ObjectStore, QueryError, Security, User, UserInfo, WatchEnd, WriteResult,
     },
     errors::{FieldError, StatusError},
     handlers::{Api, PodReviewer},
+    metrics::register_metrics,
     printers::Column,
     registry::ResourceRegistry,
     strategy::Strategy,

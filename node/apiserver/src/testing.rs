@@ -439,6 +439,10 @@ impl ClusterBackend for StubBackend {
         Err(ApiError::new(Reason::Unavailable, "no overview", "the stub has no members"))
     }
 
+    async fn node_report(&self, node: Option<&str>, report: crate::NodeReport) -> Result<Bytes, ApiError> {
+        Ok(format!("{report:?} of {node:?}").into())
+    }
+
     async fn usage(&self, forwarded: bool) -> Result<Vec<Document>, ApiError> {
         let nodes = if forwarded { 1 } else { 2 };
         Ok(vec![Document(Bytes::from_static(b"{}")); nodes])

@@ -12,6 +12,7 @@ mod controller;
 mod headers;
 mod hosts;
 mod listener;
+mod metrics;
 mod path;
 mod proxy;
 mod route;
@@ -23,4 +24,5 @@ mod tls;
 mod upstream;
 
 pub use controller::{Config, serve};
+pub use metrics::register_metrics;
 pub use tls::{Certificate, Io, SelectCertificate, Tls};

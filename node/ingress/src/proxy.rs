@@ -33,7 +33,7 @@ use tokio::{io::copy_bidirectional, sync::Semaphore, time::timeout};
 use crate::{
     body::{RequestBody, ResponseBody},
     headers::{self, Forwarded},
-    path,
+    metrics, path,
     route::{Policy, Route},
     table::Table,
     upstream::{Backend, Dialer, Lease, UpstreamError},
@@ -69,6 +69,8 @@ pub(crate) struct InFlight {
     client: Arc<Client>,
     permit: Option<Permit>,
     lease: Option<Lease>,
+    /// The Ingress whose route matched.
+    ingress: Option<Arc<str>>,
 }
 
 impl Drop for InFlight {
@@ -124,12 +126,14 @@ impl Proxy {
     ) -> Response<ResponseBody<InFlight>> {
         client.started.fetch_add(1, Relaxed);
         let permit = self.requests.try_acquire(limiter_key(client.address));
-        let (mut guard, table) = (InFlight { client, permit, lease: None }, self.table.load_full());
+        let (mut guard, table) = (InFlight { client, permit, lease: None, ingress: None }, self.table.load_full());
         let (head, body) = request.into_parts();
         let authority = authority(&head);
-        let logged = table.settings.ingress_access_log.then(|| {
-            (self.dialer.clock.now(), head.method.clone(), authority.clone().ok().flatten(), head.uri.clone())
-        });
+        let started = self.dialer.clock.now();
+        let logged = table
+            .settings
+            .ingress_access_log
+            .then(|| (head.method.clone(), authority.clone().ok().flatten(), head.uri.clone()));
         let result = match authority {
             Ok(authority) => self.respond(&table, &mut guard, authority, head, body).await,
             Err(status) => Err(status.into()),
@@ -138,9 +142,11 @@ impl Proxy {
             Ok(response) => response.map(Either::Left),
             Err(local) => local.into_response().map(Either::Right),
         };
-        if let Some((started, method, authority, uri)) = logged {
+        let duration = self.dialer.clock.now().since(started);
+        metrics::record(guard.ingress.take(), response.status(), duration);
+        if let Some((method, authority, uri)) = logged {
             let (client, host) = (guard.client.address, authority.as_ref().map_or("", Authority::host));
-            let (status, duration) = (response.status().as_u16(), self.dialer.clock.now().since(started));
+            let status = response.status().as_u16();
             tracing::info!(%client, %method, host, path = uri.path(), status, ?duration, "Ingress request");
         }
         response.map(|content| ResponseBody { content, _guard: guard })
@@ -167,6 +173,7 @@ impl Proxy {
             return Err(LocalResponse { body: Some(response), ..StatusCode::OK.into() });
         }
         let route = table.route(&host, &path).map_err(|_| StatusCode::BAD_REQUEST)?.ok_or(StatusCode::NOT_FOUND)?;
+        guard.ingress = Some(Arc::clone(&route.ingress));
         let (policy, backend) = route.target.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         let options = &policy.options;
         if !policy.admits(client.address) {

@@ -74,7 +74,7 @@ impl Matcher {
 
 /// A path and its backend.
 pub(crate) struct Route {
-    /// The namespace and name of the Ingress, for logs.
+    /// The namespace and name of the Ingress, for logs and metrics.
     pub ingress: Arc<str>,
     pub matcher: Matcher,
     /// The length of the rule's path without a trailing slash.

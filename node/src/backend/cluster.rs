@@ -12,7 +12,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_agent::Agent;
-use quorate_apiserver::{ClusterBackend, Connection, Destination, ObjectStore as _};
+use quorate_apiserver::{ClusterBackend, Connection, Destination, NodeReport, ObjectStore as _};
 use quorate_objects::{
     identity::token::TokenKey,
     kinds::{JOINTOKENS, NODES},
@@ -43,7 +43,7 @@ use crate::{
     cache::Snapshots,
     leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
     membership::{cluster_secrets::SecretSealer, join_tokens, registration, token_key::ClusterTokenKey},
-    metrics::MetricsReader,
+    metrics::{MetricsReader, reports::NodeReports},
     peer::{self, ConnectionClass, PeerTransport, StreamHeader},
 };
 
@@ -83,6 +83,8 @@ pub(crate) struct NodeClusterBackend {
     pub agent: Arc<OnceCell<Agent>>,
     /// Reads the resource usage of containers.
     pub metrics: MetricsReader,
+    /// Produces the metrics and the usage history of nodes.
+    pub reports: NodeReports,
     /// The reasons why objects are pending, while this node is the leader.
     pub reasons: Arc<PendingReasons>,
     /// Handles image requests.
@@ -193,6 +195,10 @@ impl ClusterBackend for NodeClusterBackend {
         written.collect::<Result<_, serde_json::Error>>().map_err(|error| {
             ApiError::new(Reason::Internal, "failed to encode container resource usage", error.to_string())
         })
+    }
+
+    async fn node_report(&self, node: Option<&str>, report: NodeReport) -> Result<Bytes, ApiError> {
+        self.reports.get(node, &report).await
     }
 
     async fn reasons(&self, object: Key, forwarded: bool) -> Result<Vec<String>, ApiError> {

@@ -268,6 +268,7 @@ pub(super) async fn start(
         let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
         task::spawn(tasks, "ingress", ingress::run(name, snapshots, clock, random, stop.clone()));
     }
+    task::spawn(tasks, "usage_history", running.services.reports.clone().record_history(stop.clone()));
     task::spawn(tasks, "cert_renewal", renewal.run(stop.clone()));
     task::spawn(tasks, "peer_rejections", mesh::watch_rejections(mesh.clone(), running.rejected.clone(), stop.clone()));
     task::spawn(
@@ -303,7 +304,8 @@ pub(super) async fn start(
         task::spawn(tasks, "api_service", api_service::run(address, https_server(), tasks.clone(), stop.clone()));
     }
     if let Some(tcp) = tcp {
-        task::spawn(tasks, "https_server", https_server().serve(tcp, tasks.clone(), stop.clone()));
+        let server = https_server().with_frontend(daemon.settings.frontend.clone());
+        task::spawn(tasks, "https_server", server.serve(tcp, tasks.clone(), stop.clone()));
     }
     task::spawn(tasks, "peer_addresses", mesh::sync_addresses(mesh, running.snapshots.clone(), stop.clone()));
     task::spawn(
@@ -366,7 +368,8 @@ pub(super) async fn clean_up_network(daemon: &Daemon, record: &NodeRecord) {
     if daemon.settings.engine == Engine::Simulated {
         return;
     }
-    if let Err(error) = network::release(record.cluster.pod_range, record.cluster.service_range).await {
+    let cluster = &record.cluster;
+    if let Err(error) = network::release(cluster.pod_range, cluster.service_range, cluster.dual_stack()).await {
         tracing::warn!(error = %chain(&*error), "failed to remove the rules and routes of the pod network");
     }
 }

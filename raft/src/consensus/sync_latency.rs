@@ -65,6 +65,7 @@ impl LocalLatency {
     pub(crate) fn end(&self) {
         let mut own = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(elapsed) = own.write_started.take().map(|began| began.elapsed()) {
+            crate::metrics::WAL_FSYNC.observe(elapsed.as_secs_f64());
             own.recent.record(elapsed);
             own.writes = own.writes.saturating_add(1);
             own.total += elapsed;

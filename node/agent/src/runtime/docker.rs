@@ -25,7 +25,7 @@ use bollard::{
     models::{ContainerCreateBody, ContainerInspectResponse},
     query_parameters::{
         CreateContainerOptionsBuilder, ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder,
-        StatsOptionsBuilder, StopContainerOptionsBuilder, WaitContainerOptionsBuilder,
+        StopContainerOptionsBuilder, WaitContainerOptionsBuilder,
     },
 };
 use bytes::Bytes;
@@ -121,6 +121,7 @@ pub struct Docker {
     /// The host identity of the containers' root user.
     root: Mutex<volume::fs_group::RemappedRoot>,
     sandboxes: sandbox::SandboxState,
+    stats: Arc<container::stats::StatsReader>,
     /// Whether the engine labels its containers for SELinux.
     selinux: AtomicBool,
     log_links: Arc<tokio::sync::Mutex<container::log_links::LogLinks>>,
@@ -152,6 +153,7 @@ impl Docker {
             data_dirs,
             root,
             sandboxes,
+            stats: Arc::default(),
             selinux,
             log_links,
         }
@@ -539,27 +541,14 @@ impl Runtime for Docker {
     }
 
     async fn container_stats(&self, id: &str) -> Result<ContainerStats, RuntimeError> {
-        // One-shot mode, because the engine would otherwise wait for a second sample.
-        let options = || Some(StatsOptionsBuilder::new().stream(false).one_shot(true).build());
-        let stats = self
-            .call("reading container stats", QUERY_TIMEOUT, async |client| {
-                client.stats(id, options()).boxed().next().await.transpose()
-            })
-            .await?;
-        let consumed = match stats.as_ref().and_then(container::stats::from_engine_stats) {
-            Some(consumed) => Some(consumed),
-            None => {
-                let id = id.to_owned();
-                let measure = move || {
-                    container::stats::from_processes(&id).map_err(|error| RuntimeError::Host {
-                        what: "failed to read container stats from /proc".to_owned(),
-                        because: error.to_string(),
-                    })
-                };
-                blocking(measure).await?
-            }
-        };
-        consumed.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))
+        let (reader, id) = (Arc::clone(&self.stats), id.to_owned());
+        blocking(move || {
+            let what = || "failed to read container stats from /proc".to_owned();
+            let stats =
+                reader.read(&id).map_err(|error| RuntimeError::Host { what: what(), because: error.to_string() })?;
+            stats.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))
+        })
+        .await
     }
 
     async fn logs(

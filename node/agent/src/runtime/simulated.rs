@@ -553,7 +553,7 @@ impl Runtime for Arc<Simulated> {
         let rows = self.rows_if_available()?;
         let row = rows.containers.get(id).filter(|row| row.runs(now));
         let row = row.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))?;
-        Ok(ContainerStats { cpu: row.cpu(now), memory: row.behaviour.memory })
+        Ok(ContainerStats { cpu: row.cpu(now), memory: row.behaviour.memory, ..ContainerStats::default() })
     }
 
     async fn logs(

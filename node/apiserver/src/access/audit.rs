@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::{
     backend::{Attributes, User},
     errors::truncate,
+    metrics::RequestTimer,
 };
 
 /// Maximum number of characters of a request URI in an event.
@@ -36,9 +37,13 @@ pub trait AuditSink: Send + Sync + 'static {
 }
 
 /// The audit record of a request in progress. It emits its event when it is dropped, so that a
-/// request is recorded even if its client disconnects before the outcome is known.
+/// request is recorded even if its client disconnects before the outcome is known. It also
+/// records the request's metrics.
 #[derive(Default)]
-pub(crate) struct AuditRecord(Option<Box<Pending>>);
+pub(crate) struct AuditRecord {
+    event: Option<Box<Pending>>,
+    timer: Option<RequestTimer>,
+}
 
 struct Pending {
     sink: Arc<dyn AuditSink>,
@@ -61,7 +66,7 @@ impl AuditRecord {
         random: &Arc<dyn Random>,
     ) -> Self {
         let is_routine = user.authorized.is_some() && is_routine(attributes);
-        Self(sink.filter(|_| !is_routine).map(|sink| {
+        let event = sink.filter(|_| !is_routine).map(|sink| {
             Box::new(Pending {
                 sink: Arc::clone(sink),
                 clock: Arc::clone(clock),
@@ -72,13 +77,17 @@ impl AuditRecord {
                 received: clock.wall(),
                 code: None,
             })
-        }))
+        });
+        Self { event, timer: Some(RequestTimer::start(attributes, clock)) }
     }
 
     /// Records the outcome as an HTTP status code.
     pub(crate) fn finish(mut self, code: u16) {
-        if let Some(pending) = &mut self.0 {
+        if let Some(pending) = &mut self.event {
             pending.code = Some(code);
+        }
+        if let Some(timer) = self.timer {
+            timer.finish(code);
         }
     }
 

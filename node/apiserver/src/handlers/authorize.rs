@@ -13,17 +13,21 @@ use crate::{
     access::{AuditRecord, request_attributes::attributes},
     backend::{Attributes, Caller, User},
     handlers::{ResponseStream, Shared},
+    metrics::OpenStream,
 };
 
 impl Shared {
     /// Authorizes, executes and audits a request.
     pub(super) async fn serve(self: Arc<Self>, caller: Caller, request: Request) -> Result<ResponseStream, ApiError> {
-        let revoked =
-            (caller.authorized().is_none() && is_long_running(&request)).then(|| self.access.revoked(&caller));
+        let verb = long_running_verb(&request);
+        let revoked = (caller.authorized().is_none() && verb.is_some()).then(|| self.access.revoked(&caller));
         let (caller, audit) = self.authorize(caller, &request).await?;
         let responses = self.dispatch_idempotent(caller, request).await;
         audit.complete(responses.as_ref().err());
-        let responses = responses?;
+        let responses = match verb.map(OpenStream::new) {
+            Some(open) => responses?.inspect(move |_| _ = &open).boxed(),
+            None => responses?,
+        };
         Ok(match revoked {
             Some(revoked) => end_with_error(responses, revoked),
             None => responses,
@@ -55,16 +59,13 @@ impl Shared {
     }
 }
 
-const fn is_long_running(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Watch(_)
-            | Request::WatchFrom { .. }
-            | Request::Logs(_)
-            | Request::LogsSince { .. }
-            | Request::Backup { .. }
-            | Request::Store(KvRequest::Watch(_))
-    )
+/// Returns the verb under which a request is counted while it streams, if it does.
+const fn long_running_verb(request: &Request) -> Option<&'static str> {
+    match request {
+        Request::Watch(_) | Request::WatchFrom { .. } | Request::Store(KvRequest::Watch(_)) => Some("WATCH"),
+        Request::Logs(_) | Request::LogsSince { .. } | Request::Backup { .. } => Some("CONNECT"),
+        _ => None,
+    }
 }
 
 /// Ends a stream early with the error that `failure` completes with.

@@ -1,4 +1,4 @@
-//! Access to the servers behind the API server: proxied pods and aggregated APIs.
+//! Access to the servers behind the API server: proxied pods, nodes and aggregated APIs.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use quorate_proto::{
 use super::Api;
 use crate::{
     aggregation,
-    backend::Destination,
+    backend::{Destination, NodeReport},
     egress::{self, Body, EgressError},
 };
 
@@ -42,6 +42,10 @@ impl Api {
 
     pub(crate) async fn snapshot(&self, read: ReadConsistency) -> Result<Arc<Snapshot>, ApiError> {
         self.shared.objects.snapshot(read).await
+    }
+
+    pub(crate) async fn node_report(&self, node: Option<&str>, report: NodeReport) -> Result<Bytes, ApiError> {
+        self.shared.cluster.node_report(node, report).await
     }
 
     pub(crate) async fn send(

@@ -35,7 +35,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::backend::{Caller, WriteResult};
+use crate::backend::{Caller, NodeReport, WriteResult};
 use crate::rest::{
     access::Client,
     conversion, discovery,
@@ -140,7 +140,13 @@ impl RestHandler {
             return Box::pin(self.proxy(&target, Forwarded { method, uri, headers, body })).await;
         }
         if let Some(target) = NodeProxyTarget::parse(uri.path()) {
-            return target.respond(method, &*self.backend.api().snapshot(ReadConsistency::Linearizable).await?);
+            return match target.report().filter(|_| method == Method::GET) {
+                Some((node, report)) => Box::pin(self.node_report(Some(node), report)).await,
+                None => target.respond(method, &*self.backend.api().snapshot(ReadConsistency::Linearizable).await?),
+            };
+        }
+        if let Some(report) = NodeReport::at_path(uri.path()).filter(|_| method == Method::GET) {
+            return Box::pin(self.node_report(None, report)).await;
         }
         let mut query = Query::parse(uri.query());
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();

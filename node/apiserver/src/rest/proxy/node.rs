@@ -1,5 +1,5 @@
-//! The `proxy` subresource of nodes. Nodes have no kubelet API, so the serving node answers its
-//! paths from the cluster's state.
+//! The `proxy` subresource of nodes. The named node produces its metrics and statistics. The
+//! serving node answers the other paths from the cluster's state.
 
 use hyper::{Method, StatusCode};
 use quorate_objects::{
@@ -9,6 +9,7 @@ use quorate_objects::{
 use quorate_proto::error::{ApiError, Reason};
 
 use crate::{
+    backend::NodeReport,
     errors::{ErrorSubject, Verb, not_found, truncate},
     rest::{
         response::{self, JSON, Reply},
@@ -31,7 +32,12 @@ impl<'a> NodeProxyTarget<'a> {
         Some(Self { name, path: path.trim_end_matches('/') })
     }
 
-    /// Builds the response.
+    /// Returns the node's name and the report that the path addresses, if it does.
+    pub(crate) fn report(&self) -> Option<(&'a str, NodeReport)> {
+        Some((self.name, NodeReport::at_path(self.path)?))
+    }
+
+    /// Builds the response for any other path.
     pub(crate) fn respond(&self, method: &Method, snapshot: &Snapshot) -> Result<Reply, HttpError> {
         let subject = ErrorSubject::new(Verb::Read, &NODES, self.name);
         let node =
@@ -51,7 +57,9 @@ impl<'a> NodeProxyTarget<'a> {
             }
             other => {
                 let because = format!("a node does not serve `{}`", truncate(other));
-                Err(ApiError::new(Reason::NotFound, "request failed", because).hint("use `/healthz` or `/pods`").into())
+                let hint =
+                    "use `/healthz`, `/pods`, `/metrics`, `/metrics/cadvisor`, `/metrics/resource` or `/stats/summary`";
+                Err(ApiError::new(Reason::NotFound, "request failed", because).hint(hint).into())
             }
         }
     }

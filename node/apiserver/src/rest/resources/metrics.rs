@@ -22,6 +22,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
+use crate::backend::NodeReport;
 use crate::rest::{
     handler::{RestHandler, not_found},
     query::Query,
@@ -51,6 +52,9 @@ impl RestHandler {
             let because = "watch is not supported for metrics, because usage is measured on request";
             return Err(HttpError::new(HttpErrorKind::MethodNotAllowed, because, "poll with get or list instead"));
         }
+        if query.flag("history") {
+            return Box::pin(self.history(target)).await;
+        }
         let mut selection = selection(target, query, OutputFormat::Objects, ReadConsistency::Linearizable);
         if let Some(name) = &target.name {
             selection.fields = format!("metadata.name={name}");
@@ -72,6 +76,26 @@ impl RestHandler {
             })?,
         };
         Ok(response::json(StatusCode::OK, &response))
+    }
+
+    /// Returns a report by `node`, or by this node.
+    pub(crate) async fn node_report(&self, node: Option<&str>, report: NodeReport) -> Result<Reply, HttpError> {
+        let content_type = report.content_type();
+        Ok(response::buffered(StatusCode::OK, content_type, self.backend.api().node_report(node, report).await?))
+    }
+
+    /// Returns the usage history of one pod or node. It needs no quorum.
+    async fn history(&self, target: &Target) -> Result<Reply, HttpError> {
+        let name = target.name.as_deref();
+        let name = name.ok_or_else(|| HttpError::bad_request("`history` requires the name of one pod or node"))?;
+        if target.kind == NODES {
+            return self.node_report(Some(name), NodeReport::History { pod: None }).await;
+        }
+        let snapshot = self.backend.api().snapshot(ReadConsistency::Stale).await?;
+        let pod = snapshot.find(&target.kind, target.namespace.as_deref(), name).ok_or_else(|| not_found(target))?;
+        // No node has a history of a pod that is not bound, so this one answers with an empty one.
+        let (node, uid) = (pod.object.as_pod().node_name(), pod.object.uid());
+        self.node_report(node, NodeReport::History { pod: Some(uid.to_owned()) }).await
     }
 
     async fn measure(&self) -> Result<Measurement, HttpError> {

@@ -1,31 +1,94 @@
-//! Container CPU and memory usage, from the engine's stats or from `/proc`.
+//! Container resource usage, from cgroups or from `/proc`.
 //!
-//! The engine reports cgroup counters. cgroup v1 reports hierarchical memory as `total_…`, while v2
-//! is always hierarchical. The engine returns empty stats without an error if memory accounting is
-//! disabled, as on a Raspberry Pi by default, or if a cgroup hierarchy is not mounted. Per-process
-//! usage is available everywhere.
+//! The engine is not asked, because its stats cost far more, and are unavailable while it restarts.
+//! Memory accounting may be disabled, as on a Raspberry Pi by default, or a cgroup hierarchy may not
+//! be mounted. Per-process usage is available everywhere.
 //!
 //! Invariant: a container that is not running has no stats, rather than zero usage.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
-use bollard::models::ContainerStatsResponse;
 use procfs::{
     ProcError, ProcResult,
     process::{Process, all_processes},
 };
 
+use super::cgroup::Cgroup;
 use crate::runtime::ContainerStats;
 
-/// Converts the engine's stats. As in the kubelet, the working set is memory usage minus inactive
-/// file pages.
-pub(crate) fn from_engine_stats(stats: &ContainerStatsResponse) -> Option<ContainerStats> {
-    let memory = stats.memory_stats.as_ref()?;
-    let usage = memory.usage?;
-    let counters = memory.stats.as_ref();
-    let inactive = ["total_inactive_file", "inactive_file"].iter().find_map(|name| counters?.get(*name).copied());
-    let cpu = stats.cpu_stats.as_ref()?.cpu_usage.as_ref()?.total_usage?;
-    Some(ContainerStats { cpu: Duration::from_nanos(cpu), memory: usage.saturating_sub(inactive.unwrap_or_default()) })
+/// The length of a container ID.
+const ID_LENGTH: usize = 64;
+
+/// Reads the usage of containers, and remembers where it found each.
+#[derive(Debug, Default)]
+pub(crate) struct StatsReader(Mutex<BTreeMap<String, Location>>);
+
+/// A container's oldest process, and its cgroup if that is mounted.
+#[derive(Debug, Clone)]
+struct Location {
+    pid: i32,
+    cgroup: Option<Cgroup>,
+}
+
+impl StatsReader {
+    /// Returns the usage of a container, or `None` if it is not running. Blocks while reading.
+    ///
+    /// # Errors
+    /// Fails if process information cannot be read.
+    pub(crate) fn read(&self, id: &str) -> ProcResult<Option<ContainerStats>> {
+        let Some(Location { pid, cgroup }) = self.locate(id)? else { return Ok(None) };
+        let stats = match cgroup.as_ref().and_then(Cgroup::read) {
+            None => from_processes(id)?,
+            stats => stats,
+        };
+        let network = match Process::new(pid).and_then(|process| process.dev_status()) {
+            Ok(devices) => Some(devices.into_values().filter(|device| device.name != "lo").collect()),
+            // The process has just exited.
+            Err(ProcError::NotFound(_) | ProcError::Io(..)) => None,
+            Err(error) => return Err(error),
+        };
+        Ok(stats.map(|stats| ContainerStats { network, ..stats }))
+    }
+
+    fn locate(&self, id: &str) -> ProcResult<Option<Location>> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !known.get(id).is_some_and(|location| contains_pid(id, location.pid)) {
+            *known = locate_all()?;
+        }
+        Ok(known.get(id).cloned())
+    }
+}
+
+/// Finds all running containers in one pass over `/proc`.
+fn locate_all() -> ProcResult<BTreeMap<String, Location>> {
+    let (mounts, mut found) = (Process::myself()?.mountinfo()?.0, BTreeMap::new());
+    for process in all_processes()? {
+        let (pid, mut groups) = match process.and_then(|process| Ok((process.pid, process.cgroups()?.0))) {
+            Ok(read) => read,
+            // The process has exited.
+            Err(ProcError::NotFound(_) | ProcError::Io(..)) => continue,
+            Err(error) => return Err(error),
+        };
+        // The last ID in a path is the container's. An earlier one is that of a containerized node.
+        let Some(id) = groups.iter().find_map(|group| last_id(&group.pathname)).map(str::to_owned) else { continue };
+        groups.retain(|group| group.pathname.contains(&id));
+        for group in &mut groups {
+            // An init system in the container moves its processes to cgroups below the container's.
+            let start = group.pathname.rfind(&id).unwrap_or_default();
+            group.pathname.truncate(group.pathname[start..].find('/').map_or(usize::MAX, |length| start + length));
+        }
+        found.entry(id).or_insert_with(|| Location { pid, cgroup: Cgroup::locate(&groups, &mounts) });
+    }
+    Ok(found)
+}
+
+/// Returns the last container ID in a cgroup path.
+fn last_id(path: &str) -> Option<&str> {
+    path.rsplit(|character: char| !character.is_ascii_hexdigit()).find(|word| word.len() == ID_LENGTH)
 }
 
 /// Sums the usage of a container's processes, including the CPU time of reaped children.
@@ -83,30 +146,19 @@ fn process_stats(process: &Process, container: &str) -> ProcResult<Option<Contai
     let ticks = stat.utime + stat.stime + children;
     let kibibytes = status.rssanon.unwrap_or_default() + status.rssshmem.unwrap_or_default();
     let cpu = Duration::from_millis(ticks.saturating_mul(1000) / procfs::ticks_per_second());
-    Ok(Some(ContainerStats { cpu, memory: kibibytes << 10 }))
+    Ok(Some(ContainerStats { cpu, memory: kibibytes << 10, ..ContainerStats::default() }))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
-    fn stats_with(memory: &serde_json::Value) -> Option<ContainerStats> {
-        let stats = json!({"cpu_stats": {"cpu_usage": {"total_usage": 1_500_000_000_u64}}, "memory_stats": memory});
-        from_engine_stats(&serde_json::from_value(stats).unwrap())
-    }
-
     #[test]
-    fn inactive_file_pages_are_excluded_in_cgroup_v1_and_v2() {
-        let expected = Some(ContainerStats { cpu: Duration::from_millis(1500), memory: 70 });
-        let first = json!({"usage": 100, "stats": {"inactive_file": 1, "total_inactive_file": 30}});
-        assert_eq!(stats_with(&first), expected);
-        assert_eq!(stats_with(&json!({"usage": 100, "stats": {"inactive_file": 30}})), expected);
-    }
-
-    #[test]
-    fn stopped_container_has_no_stats() {
-        assert_eq!(stats_with(&json!({})), None);
+    fn container_id_is_found_with_both_cgroup_drivers() {
+        let (node, id) = ("a".repeat(ID_LENGTH), "0f".repeat(ID_LENGTH / 2));
+        for path in [format!("/docker/{node}/docker/{id}"), format!("/system.slice/docker-{id}.scope/init.scope")] {
+            assert_eq!(last_id(&path), Some(id.as_str()), "{path}");
+        }
+        assert_eq!(last_id("/system.slice/docker.service"), None);
     }
 }

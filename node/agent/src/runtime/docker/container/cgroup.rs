@@ -1,0 +1,181 @@
+//! Finds and reads the cgroup files of a process, in cgroup v1 and v2.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use procfs::{ProcessCGroup, process::MountInfo};
+
+use crate::runtime::{CgroupStats, ContainerStats};
+
+/// The directories that hold a container's counters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Cgroup {
+    /// One directory for each of [`V1_CONTROLLERS`] that is mounted.
+    V1([Option<PathBuf>; 5]),
+    V2(PathBuf),
+}
+
+const V1_CONTROLLERS: [&str; 5] = ["memory", "cpuacct", "cpu", "blkio", "pids"];
+
+impl Cgroup {
+    /// Locates a process's cgroups. On a hybrid host, the controllers belong to v1.
+    pub(super) fn locate(groups: &[ProcessCGroup], mounts: &[MountInfo]) -> Option<Self> {
+        // A node that is itself a container has only a subtree of each hierarchy mounted.
+        let below = |mount: &MountInfo, group: &ProcessCGroup| {
+            Some(mount.mount_point.join(Path::new(&group.pathname).strip_prefix(&mount.root).ok()?))
+        };
+        // A later mount hides an earlier one.
+        let mounted = |kind: &'static str| mounts.iter().rev().filter(move |mount| mount.fs_type == kind);
+        let v1 = V1_CONTROLLERS.map(|name| {
+            let group = groups.iter().find(|group| group.controllers.iter().any(|controller| controller == name))?;
+            mounted("cgroup")
+                .filter(|mount| mount.super_options.contains_key(name))
+                .find_map(|mount| below(mount, group))
+        });
+        if v1.iter().any(Option::is_some) {
+            return Some(Self::V1(v1));
+        }
+        let unified = groups.iter().find(|group| group.hierarchy == 0)?;
+        mounted("cgroup2").find_map(|mount| below(mount, unified)).map(Self::V2)
+    }
+
+    /// Reads the counters. Returns `None` unless both CPU and memory are accounted for.
+    pub(super) fn read(&self) -> Option<ContainerStats> {
+        let (cpu, inactive_file, cgroup) = match self {
+            Self::V1(directories) => read_v1(directories.each_ref().map(Option::as_deref))?,
+            Self::V2(directory) => read_v2(Some(directory))?,
+        };
+        // The kubelet's definition of the working set.
+        let memory = cgroup.memory_usage.saturating_sub(inactive_file);
+        Some(ContainerStats { cpu, memory, cgroup: Some(cgroup), network: None })
+    }
+}
+
+/// The text of a cgroup file. It is empty if the file is missing, as with a disabled controller.
+struct Counters(String);
+
+impl Counters {
+    fn read(directory: Option<&Path>, file: &str) -> Self {
+        Self(directory.and_then(|directory| fs::read_to_string(directory.join(file)).ok()).unwrap_or_default())
+    }
+
+    fn number(&self) -> Option<u64> {
+        self.0.trim().parse().ok()
+    }
+
+    /// Sums the numbers that follow `key`, as in `key 1`, `8:0 key 1` and `8:0 key=1`.
+    fn sum(&self, key: &str) -> u64 {
+        let words = || self.0.split([' ', '\n', '=']);
+        let values = words().zip(words().skip(1)).filter(|(word, _)| *word == key);
+        values.filter_map(|(_, value)| value.parse::<u64>().ok()).fold(0, u64::saturating_add)
+    }
+}
+
+/// Returns the CPU time, the inactive file pages in bytes, and the other counters.
+fn read_v1([memory, cpuacct, cpu, blkio, pids]: [Option<&Path>; 5]) -> Option<(Duration, u64, CgroupStats)> {
+    let (pages, scheduler) = (Counters::read(memory, "memory.stat"), Counters::read(cpu, "cpu.stat"));
+    let disks = Counters::read(blkio, "blkio.throttle.io_service_bytes");
+    let stats = CgroupStats {
+        periods: scheduler.sum("nr_periods"),
+        throttled_periods: scheduler.sum("nr_throttled"),
+        throttled: Duration::from_nanos(scheduler.sum("throttled_time")),
+        memory_usage: Counters::read(memory, "memory.usage_in_bytes").number()?,
+        rss: pages.sum("total_rss"),
+        cache: pages.sum("total_cache"),
+        oom_kills: Counters::read(memory, "memory.oom_control").sum("oom_kill"),
+        read_bytes: disks.sum("Read"),
+        written_bytes: disks.sum("Write"),
+        threads: Counters::read(pids, "pids.current").number().unwrap_or_default(),
+    };
+    let cpu = Duration::from_nanos(Counters::read(cpuacct, "cpuacct.usage").number()?);
+    Some((cpu, pages.sum("total_inactive_file"), stats))
+}
+
+/// Like [`read_v1`], for the unified hierarchy.
+fn read_v2(directory: Option<&Path>) -> Option<(Duration, u64, CgroupStats)> {
+    let read = |file| Counters::read(directory, file);
+    let (pages, scheduler, disks) = (read("memory.stat"), read("cpu.stat"), read("io.stat"));
+    let stats = CgroupStats {
+        periods: scheduler.sum("nr_periods"),
+        throttled_periods: scheduler.sum("nr_throttled"),
+        throttled: Duration::from_micros(scheduler.sum("throttled_usec")),
+        memory_usage: read("memory.current").number()?,
+        rss: pages.sum("anon"),
+        cache: pages.sum("file"),
+        oom_kills: read("memory.events").sum("oom_kill"),
+        read_bytes: disks.sum("rbytes"),
+        written_bytes: disks.sum("wbytes"),
+        threads: read("pids.current").number().unwrap_or_default(),
+    };
+    Some((Duration::from_micros(scheduler.sum("usage_usec")), pages.sum("inactive_file"), stats))
+}
+
+#[cfg(test)]
+mod tests {
+    use procfs::{FromBufRead as _, ProcessCGroups};
+
+    use super::*;
+
+    /// Writes `files` below a directory that stands for `/sys/fs/cgroup`, and reads them back.
+    fn read(groups: &str, mounts: &[&str], files: &[(&str, &str)]) -> Option<ContainerStats> {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        let mount = |line: &&str| format!("1 0 0:1 {}", line.replace("ROOT", root.path().to_str().unwrap()));
+        let mounts: Vec<_> = mounts.iter().map(|line| MountInfo::from_line(&mount(line)).unwrap()).collect();
+        Cgroup::locate(&ProcessCGroups::from_buf_read(groups.as_bytes()).unwrap().0, &mounts)?.read()
+    }
+
+    #[test]
+    fn cgroup_v1_and_v2_give_the_same_stats() {
+        let v2 = read(
+            "0::/system.slice/docker-a.scope\n",
+            &["/system.slice ROOT rw - cgroup2 cgroup2 rw"],
+            &[
+                ("docker-a.scope/cpu.stat", "usage_usec 1500000\nnr_periods 9\nnr_throttled 4\nthrottled_usec 7\n"),
+                ("docker-a.scope/memory.current", "100\n"),
+                ("docker-a.scope/memory.stat", "anon 50\nfile 40\nfile_mapped 3\ninactive_file 30\n"),
+                ("docker-a.scope/memory.events", "oom 2\noom_kill 1\n"),
+                ("docker-a.scope/io.stat", "8:0 rbytes=10 wbytes=20 rios=1\n8:16 rbytes=1 wbytes=2 rios=1\n"),
+                ("docker-a.scope/pids.current", "3\n"),
+            ],
+        );
+        let v1 = read(
+            "4:pids:/docker/a\n3:blkio:/docker/a\n2:memory:/docker/a\n1:cpu,cpuacct:/docker/a\n0::/docker/a\n",
+            &[
+                "/ ROOT/unified rw - cgroup2 cgroup2 rw",
+                "/ ROOT/cpu rw - cgroup cgroup rw,cpu,cpuacct",
+                "/ ROOT/memory rw - cgroup cgroup rw,memory",
+                "/ ROOT/blkio rw - cgroup cgroup rw,blkio",
+                "/ ROOT/pids rw - cgroup cgroup rw,pids",
+            ],
+            &[
+                ("cpu/docker/a/cpuacct.usage", "1500000000\n"),
+                ("cpu/docker/a/cpu.stat", "nr_periods 9\nnr_throttled 4\nthrottled_time 7000\n"),
+                ("memory/docker/a/memory.usage_in_bytes", "100\n"),
+                (
+                    "memory/docker/a/memory.stat",
+                    "inactive_file 1\ntotal_cache 40\ntotal_rss 50\ntotal_inactive_file 30\n",
+                ),
+                ("memory/docker/a/memory.oom_control", "oom_kill_disable 0\noom_kill 1\n"),
+                ("blkio/docker/a/blkio.throttle.io_service_bytes", "8:0 Read 11\n8:0 Write 22\nTotal 33\n"),
+                ("pids/docker/a/pids.current", "3\n"),
+            ],
+        );
+        assert_eq!(v1, v2);
+        let ContainerStats { cpu, memory, cgroup, .. } = v2.unwrap();
+        assert_eq!((cpu, memory), (Duration::from_millis(1500), 70));
+        assert_eq!(cgroup.map(|stats| [stats.cache, stats.oom_kills, stats.written_bytes]), Some([40, 1, 22]));
+    }
+
+    #[test]
+    fn cgroup_without_memory_accounting_has_no_stats() {
+        assert_eq!(read("0::/a\n", &["/ ROOT rw - cgroup2 cgroup2 rw"], &[("a/cpu.stat", "usage_usec 1\n")]), None);
+    }
+}

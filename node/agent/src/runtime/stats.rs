@@ -1,0 +1,68 @@
+//! The resource usage of a container.
+
+use std::time::Duration;
+
+use procfs::net::DeviceStatus;
+
+/// A container's resource usage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ContainerStats {
+    /// Cumulative CPU time since the container started.
+    pub cpu: Duration,
+    /// The working set in bytes, which excludes memory that the kernel reclaims first.
+    pub memory: u64,
+    /// Further counters, if the kernel accounts for the container's CPU and memory.
+    pub cgroup: Option<CgroupStats>,
+    /// The traffic of the container's network namespace, if it has a real one.
+    pub network: Option<NetworkStats>,
+}
+
+/// The counters of a container's cgroup. Those of a disabled controller are zero.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CgroupStats {
+    /// CFS periods in which the container was runnable.
+    pub periods: u64,
+    /// CFS periods in which the container reached its CPU limit.
+    pub throttled_periods: u64,
+    /// The time for which the container was throttled.
+    pub throttled: Duration,
+    /// All charged memory in bytes.
+    pub memory_usage: u64,
+    /// Anonymous memory in bytes.
+    pub rss: u64,
+    /// Page cache in bytes.
+    pub cache: u64,
+    /// Processes killed for lack of memory.
+    pub oom_kills: u64,
+    /// Bytes read from block devices.
+    pub read_bytes: u64,
+    /// Bytes written to block devices.
+    pub written_bytes: u64,
+    /// The number of threads.
+    pub threads: u64,
+}
+
+/// Cumulative traffic of network interfaces. Each pair is received, then transmitted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct NetworkStats {
+    /// Bytes.
+    pub bytes: [u64; 2],
+    /// Packets.
+    pub packets: [u64; 2],
+    /// Errors.
+    pub errors: [u64; 2],
+    /// Dropped packets.
+    pub dropped: [u64; 2],
+}
+
+impl FromIterator<DeviceStatus> for NetworkStats {
+    fn from_iter<I: IntoIterator<Item = DeviceStatus>>(devices: I) -> Self {
+        let add = |sum: [u64; 2], received: u64, sent: u64| [sum[0].wrapping_add(received), sum[1].wrapping_add(sent)];
+        devices.into_iter().fold(Self::default(), |sum, device| Self {
+            bytes: add(sum.bytes, device.recv_bytes, device.sent_bytes),
+            packets: add(sum.packets, device.recv_packets, device.sent_packets),
+            errors: add(sum.errors, device.recv_errs, device.sent_errs),
+            dropped: add(sum.dropped, device.recv_drop, device.sent_drop),
+        })
+    }
+}

@@ -1,0 +1,51 @@
+//! The reports that a node gives about itself and its containers.
+
+use serde::{Deserialize, Serialize};
+
+/// A report of one node. This is a wire type, so append new variants only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeReport {
+    /// `/metrics`: the daemon's own metrics.
+    Metrics,
+    /// `/metrics/cadvisor`: container metrics under cAdvisor's names.
+    Cadvisor,
+    /// `/metrics/resource`: the CPU and memory usage that metrics-server reads.
+    Resource,
+    /// `/stats/summary`: the kubelet's summary.
+    Summary,
+    /// The usage of the last 24 hours.
+    History {
+        /// The UID of a pod, or `None` for the machine.
+        pod: Option<String>,
+    },
+}
+
+impl NodeReport {
+    /// Returns the report that the kubelet serves at `path`.
+    pub(crate) fn at_path(path: &str) -> Option<Self> {
+        match path.trim_end_matches('/') {
+            "/metrics" => Some(Self::Metrics),
+            "/metrics/cadvisor" => Some(Self::Cadvisor),
+            "/metrics/resource" => Some(Self::Resource),
+            "/stats/summary" => Some(Self::Summary),
+            _ => None,
+        }
+    }
+
+    /// Returns the subresource of nodes that authorizes the report's path, as on a kubelet.
+    /// `/metrics` is a non-resource URL, as on kube-apiserver.
+    pub(crate) const fn subresource(&self) -> Option<&'static str> {
+        match self {
+            Self::Cadvisor | Self::Resource => Some("metrics"),
+            Self::Summary => Some("stats"),
+            Self::Metrics | Self::History { .. } => None,
+        }
+    }
+
+    pub(crate) const fn content_type(&self) -> &'static str {
+        match self {
+            Self::Metrics | Self::Cadvisor | Self::Resource => "text/plain; version=0.0.4; charset=utf-8",
+            Self::Summary | Self::History { .. } => "application/json",
+        }
+    }
+}

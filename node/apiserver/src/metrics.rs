@@ -1,0 +1,115 @@
+//! Prometheus metrics of the API server, under the names of kube-apiserver. They cover the requests
+//! of users over both transports, and not those between nodes.
+
+use std::sync::{
+    Arc, LazyLock,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use prometheus_client::{
+    encoding::EncodeLabelSet,
+    metrics::{
+        counter::Counter,
+        family::Family,
+        gauge::Gauge,
+        histogram::{Histogram, exponential_buckets},
+    },
+    registry::Registry,
+};
+use quorate_proto::clock::{Clock, Instant};
+
+use crate::backend::Attributes;
+
+/// Maximum number of request counters. At this number, all series are reset, which drops those of
+/// deleted custom resources.
+const MAX_SERIES: usize = 5_000;
+
+/// Maximum length of a label value, which is that of a valid API group.
+const MAX_LABEL_BYTES: usize = 253;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Operation {
+    verb: &'static str,
+    group: String,
+    resource: String,
+    subresource: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Outcome {
+    code: u16,
+    #[prometheus(flatten)]
+    operation: Operation,
+}
+
+/// The number of request counters that have ever been created.
+static CREATED: AtomicUsize = AtomicUsize::new(0);
+static REQUESTS: LazyLock<Family<Outcome, Counter>> = LazyLock::new(Family::default);
+static DURATIONS: LazyLock<Family<Operation, Histogram>> =
+    LazyLock::new(|| Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.001, 2.5, 11))));
+static LONG_RUNNING: LazyLock<Family<[(&str, &str); 1], Gauge>> = LazyLock::new(Family::default);
+
+/// Measures one request.
+pub(crate) struct RequestTimer {
+    operation: Operation,
+    clock: Arc<dyn Clock>,
+    started: Instant,
+}
+
+impl RequestTimer {
+    pub(crate) fn start(attributes: &Attributes, clock: &Arc<dyn Clock>) -> Self {
+        let verb = match (attributes.verb.as_str(), attributes.subresource.as_str()) {
+            (_, "exec" | "attach" | "portforward" | "log" | "proxy") => "CONNECT",
+            ("get", _) => "GET",
+            ("list", _) => "LIST",
+            ("watch", _) => "WATCH",
+            ("create" | "post", _) => "POST",
+            ("update" | "put", _) => "PUT",
+            ("patch", _) => "PATCH",
+            ("delete" | "deletecollection", _) => "DELETE",
+            _ => "other",
+        };
+        let [group, resource, subresource] = [&attributes.group, &attributes.resource, &attributes.subresource]
+            .map(|text| text[..text.floor_char_boundary(MAX_LABEL_BYTES)].to_owned());
+        Self {
+            operation: Operation { verb, group, resource, subresource },
+            clock: Arc::clone(clock),
+            started: clock.now(),
+        }
+    }
+
+    /// Records the response's status code, and the time until its head.
+    pub(crate) fn finish(self, code: u16) {
+        let outcome = Outcome { code, operation: self.operation };
+        DURATIONS.get_or_create(&outcome.operation).observe(self.clock.now().since(self.started).as_secs_f64());
+        let is_new = REQUESTS.get_or_create(&outcome).inc() == 0;
+        if is_new && CREATED.fetch_add(1, Relaxed) % MAX_SERIES == MAX_SERIES - 1 {
+            REQUESTS.clear();
+            DURATIONS.clear();
+        }
+    }
+}
+
+/// Counts a watch or another stream as open until it is dropped.
+pub(crate) struct OpenStream(Gauge);
+
+impl OpenStream {
+    pub(crate) fn new(verb: &'static str) -> Self {
+        let gauge = LONG_RUNNING.get_or_create_owned(&[("verb", verb)]);
+        gauge.inc();
+        Self(gauge)
+    }
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
+/// Adds the API server's metrics to `registry`.
+pub fn register_metrics(registry: &mut Registry) {
+    registry.register("apiserver_request", "API requests by operation and status code", REQUESTS.clone());
+    registry.register("apiserver_request_duration_seconds", "Time until the response's head", DURATIONS.clone());
+    registry.register("apiserver_longrunning_requests", "Open watches, logs and backups", LONG_RUNNING.clone());
+}

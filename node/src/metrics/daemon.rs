@@ -1,0 +1,60 @@
+//! `/metrics`: the metrics of the daemon's subsystems and of its process.
+
+use std::io;
+
+use procfs::{
+    ProcResult,
+    process::{LimitValue, Process},
+};
+use quorate_objects::{kinds::NODES, snapshot::Snapshot};
+use quorate_raft::Store;
+
+use super::{
+    exposition::{Exposition, labels},
+    leader,
+};
+use crate::local::LocalNode;
+
+/// Collects the metrics. Blocks while it reads `/proc` and lists the store's files.
+pub(super) fn collect(local: &LocalNode, store: &Store, snapshot: &Snapshot) -> io::Result<Exposition> {
+    let mut metrics = Exposition::default();
+    store.register_metrics(&mut metrics.0)?;
+    quorate_apiserver::register_metrics(&mut metrics.0);
+    quorate_dns::register_metrics(&mut metrics.0);
+    quorate_network::register_metrics(&mut metrics.0);
+    quorate_ingress::register_metrics(&mut metrics.0);
+    leader::register(&mut metrics.0);
+    metrics.add("quorate_build_info", "The daemon's version", [(labels([("version", local.version)]), 1.0)]);
+    metrics.add("kubelet_node_name", "The node's name", [(labels([("node", &local.name)]), 1.0)]);
+    let pods = snapshot.pods_on_node(&local.name).count();
+    metrics.add_one("kubelet_desired_pods", "Pods that are bound to this node", pods as f64);
+    let ready = snapshot.list(&NODES).filter(|node| node.object.as_node().is_ready()).count();
+    let nodes = [("true", ready), ("false", snapshot.list(&NODES).count() - ready)];
+    let nodes = nodes.map(|(ready, count)| (labels([("ready", ready)]), count as f64));
+    metrics.add("quorate_nodes", "The cluster's nodes, as this node sees them", nodes);
+    add_process(&mut metrics).map_err(io::Error::other)?;
+    Ok(metrics)
+}
+
+fn add_process(metrics: &mut Exposition) -> ProcResult<()> {
+    let process = Process::myself()?;
+    let stat = process.stat()?;
+    let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
+    let started = procfs::boot_time_secs()? as f64 + seconds(stat.starttime);
+    let max_files = match process.limits()?.max_open_files.soft_limit {
+        LimitValue::Value(limit) => limit as f64,
+        LimitValue::Unlimited => f64::INFINITY,
+    };
+    for (name, help, value) in [
+        ("process_cpu_seconds_total", "User and system CPU time", seconds(stat.utime + stat.stime)),
+        ("process_resident_memory_bytes", "Resident memory", (stat.rss * procfs::page_size()) as f64),
+        ("process_virtual_memory_bytes", "Virtual memory", stat.vsize as f64),
+        ("process_open_fds", "Open file descriptors", process.fd_count()? as f64),
+        ("process_max_fds", "Limit of open file descriptors", max_files),
+        ("process_threads", "Threads", stat.num_threads as f64),
+        ("process_start_time_seconds", "Unix time at which the process started", started),
+    ] {
+        metrics.add_one(name, help, value);
+    }
+    Ok(())
+}

@@ -1,0 +1,40 @@
+//! The resource usage of the whole machine, from `/proc`.
+
+use std::time::Duration;
+
+use procfs::{Current as _, CurrentSI as _, KernelStats, Meminfo, ProcResult};
+use quorate_agent::runtime::NetworkStats;
+
+/// The prefixes of the interfaces whose traffic stays on the machine, or is counted again on an uplink.
+const VIRTUAL_INTERFACES: [&str; 6] = ["lo", "veth", "docker", "br-", "quorate", "tun"];
+
+/// The machine's capacity and usage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct MachineStats {
+    pub(super) cores: usize,
+    /// The Unix time of the boot.
+    pub(super) booted: u64,
+    /// Cumulative busy time of all cores.
+    pub(super) cpu: Duration,
+    pub(super) memory_total: u64,
+    /// The memory that is not available without swapping, in bytes.
+    pub(super) memory: u64,
+    pub(super) network: NetworkStats,
+}
+
+/// Reads the machine's usage. Blocks briefly.
+pub(super) fn read() -> ProcResult<MachineStats> {
+    let (kernel, memory) = (KernelStats::current()?, Meminfo::current()?);
+    let time = &kernel.total;
+    let interrupts = time.irq_ms().unwrap_or_default() + time.softirq_ms().unwrap_or_default();
+    let devices = procfs::net::dev_status()?.into_values();
+    let is_uplink = |name: &str| !VIRTUAL_INTERFACES.iter().any(|prefix| name.starts_with(prefix));
+    Ok(MachineStats {
+        cores: kernel.cpu_time.len(),
+        booted: kernel.btime,
+        cpu: Duration::from_millis(time.user_ms() + time.nice_ms() + time.system_ms() + interrupts),
+        memory_total: memory.mem_total,
+        memory: memory.mem_total.saturating_sub(memory.mem_available.unwrap_or(memory.mem_free)),
+        network: devices.filter(|device| is_uplink(&device.name)).collect(),
+    })
+}

@@ -1,0 +1,151 @@
+//! Produces this node's reports, fetches those of other nodes, and samples the usage history.
+
+use std::{
+    error::Error,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use quorate_agent::PodStats;
+use quorate_apiserver::NodeReport;
+use quorate_offload::offload;
+use quorate_proto::{
+    clock::Clock,
+    codec::cap,
+    error::{ApiError, Reason, chain},
+    ids::NodeId,
+};
+use quorate_raft::Store;
+use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    MetricsReader, containers, daemon,
+    history::{self, History, Series},
+    machine, summary,
+};
+use crate::{
+    membership::registration,
+    peer::{self, ConnectionClass, LinkError, Reader, StreamHeader, Writer},
+};
+
+/// Timeout for another node's report, which is that of a Prometheus scrape.
+const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum size of another node's report.
+const MAX_REPORT_BYTES: usize = 32 << 20;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The source of node reports. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct NodeReports {
+    reader: MetricsReader,
+    store: Store,
+    clock: Arc<dyn Clock>,
+    history: Arc<Mutex<History>>,
+}
+
+impl NodeReports {
+    pub(crate) fn new(reader: MetricsReader, store: Store, clock: Arc<dyn Clock>) -> Self {
+        Self { reader, store, clock, history: Arc::default() }
+    }
+
+    /// Returns the body of a report by `node`, or by this node.
+    pub(crate) async fn get(&self, node: Option<&str>, report: &NodeReport) -> Result<Bytes, ApiError> {
+        let MetricsReader { local, snapshots, .. } = &self.reader;
+        let name = node.unwrap_or(&local.name);
+        let failed =
+            |reason, because| ApiError::new(reason, format!("failed to read the metrics of node {name}"), because);
+        if name == local.name {
+            return self.produce(report).await.map_err(|error| failed(Reason::Unavailable, chain(&*error)));
+        }
+        let id = registration::id_of(&snapshots.borrow(), name);
+        let id = id.ok_or_else(|| failed(Reason::NotFound, "the cluster has no such node".to_owned()))?;
+        let because = match tokio::time::timeout(PEER_TIMEOUT, self.fetch(id, report)).await {
+            Ok(Ok(result)) => return result,
+            Ok(Err(error)) => chain(&error),
+            Err(_) => format!("it did not respond within {} s", PEER_TIMEOUT.as_secs()),
+        };
+        Err(failed(Reason::Unavailable, because)
+            .hint("check that `quorate nodes` shows it as Ready, and not at version 0.1"))
+    }
+
+    async fn fetch(&self, node: NodeId, report: &NodeReport) -> Result<Result<Bytes, ApiError>, LinkError> {
+        let links = &*self.reader.links;
+        let (mut writer, mut reader) = peer::open(links, node, ConnectionClass::Data, StreamHeader::Report).await?;
+        peer::send(&mut writer, report, cap::CONTROL).await?;
+        Ok(match peer::receive::<Option<ApiError>>(&mut reader, cap::CONTROL).await? {
+            Some(error) => Err(error),
+            None => Ok(peer::receive_bytes(&mut reader, MAX_REPORT_BYTES).await?),
+        })
+    }
+
+    /// Answers another node, which has authorized its user: an optional error, and then the body.
+    pub(crate) async fn serve_peer(&self, mut writer: Writer, mut reader: Reader) -> Result<(), LinkError> {
+        let result = self.get(None, &peer::receive(&mut reader, cap::CONTROL).await?).await;
+        peer::send(&mut writer, &result.as_ref().err(), cap::CONTROL).await?;
+        if let Ok(body) = result {
+            peer::send_bytes(&mut writer, &body, MAX_REPORT_BYTES).await?;
+        }
+        writer.shutdown().await.map_err(LinkError::Broken)
+    }
+
+    async fn produce(&self, report: &NodeReport) -> Result<Bytes, Failure> {
+        let pods = match report {
+            NodeReport::Cadvisor | NodeReport::Resource | NodeReport::Summary => self.pods().await?,
+            NodeReport::Metrics | NodeReport::History { .. } => Vec::new(),
+        };
+        let (local, snapshot, now) =
+            (&self.reader.local, Arc::clone(&self.reader.snapshots.borrow()), self.clock.wall());
+        offload(|| {
+            let text = match report {
+                NodeReport::Metrics => daemon::collect(local, &self.store, &snapshot)?.encode()?,
+                NodeReport::Cadvisor => containers::cadvisor(&machine::read()?, &pods, now.as_second()).encode()?,
+                NodeReport::Resource => containers::resource(&machine::read()?, &pods).encode()?,
+                NodeReport::Summary => {
+                    summary::build(&local.name, &machine::read()?, &pods, &self.history(), now).to_string()
+                }
+                NodeReport::History { pod } => {
+                    let history = self.history();
+                    let series = pod.as_ref().map_or(Some(history.machine()), |uid| history.pod(uid));
+                    let points = series.map(Series::points).unwrap_or_default();
+                    json!({"kind": "UsageHistory", "apiVersion": "quorate.dev/v1", "points": points}).to_string()
+                }
+            };
+            Ok(text.into())
+        })
+    }
+
+    async fn pods(&self) -> Result<Vec<PodStats>, Failure> {
+        Ok(self.reader.agent.get().ok_or("the node is still starting")?.pod_stats().await?)
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Samples the usage history until `shutdown` is cancelled.
+    pub(crate) async fn record_history(self, shutdown: CancellationToken) {
+        let sampling = async {
+            loop {
+                if let Err(error) = self.sample().await {
+                    tracing::debug!(error = %chain(&*error), "failed to sample the resource usage");
+                }
+                // All nodes sample in the same second of each step, so that their points add up.
+                let elapsed = self.clock.wall().as_second().rem_euclid(history::STEP.into()).unsigned_abs();
+                tokio::time::sleep(Duration::from_secs(u64::from(history::STEP) + 1 - elapsed)).await;
+            }
+        };
+        shutdown.run_until_cancelled(sampling).await;
+    }
+
+    async fn sample(&self) -> Result<(), Failure> {
+        let pods = self.pods().await;
+        let machine = machine::read()?;
+        self.history().record(self.clock.now(), self.clock.wall(), &machine, pods.as_deref().ok());
+        pods.map(drop)
+    }
+}
