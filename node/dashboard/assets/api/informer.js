@@ -4,6 +4,7 @@
 // Lists are served from the node's own state, so that they work without a quorum. An informer
 // keeps its objects while it is disconnected, and lists again when it reconnects.
 
+import { collator } from "../model/format.js";
 import { changed, sleep, use } from "../ui/runtime.js";
 import { json, openSocket } from "./client.js";
 import { pathOf } from "./kinds.js";
@@ -45,7 +46,9 @@ export class Informer {
 
   /** The objects, by namespace and name. Rows of a table have only `metadata` and `cells`. */
   get items() {
-    const compare = (/** @type {string} */ a, /** @type {string} */ b) => (a < b ? -1 : a > b ? 1 : 0);
+    const byCodeUnit = (/** @type {string} */ a, /** @type {string} */ b) => (a < b ? -1 : a > b ? 1 : 0);
+    // `n2` comes before `n10`. That order is too slow for the large, namespaced collections.
+    const compare = this.kind.namespaced ? byCodeUnit : collator.compare;
     return (this.#sorted ??= [...this.#objects.values()].sort(
       ({ metadata: a }, { metadata: b }) => compare(a.namespace, b.namespace) || compare(a.name, b.name),
     ));

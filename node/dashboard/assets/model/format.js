@@ -4,6 +4,9 @@
 /** @type {Record<string, number>} */
 const SUFFIXES = { n: 1e-9, u: 1e-6, m: 1e-3, k: 1e3, M: 1e6, G: 1e9, T: 1e12, P: 1e15 };
 
+/** Orders text with the numbers in it by value. */
+export const collator = new Intl.Collator("en", { numeric: true });
+
 /** Parses a quantity such as `250m` or `16Mi`. */
 export function quantity(text = "0") {
   const [, number, prefix, binary] = /^(.*?)([numkKMGTP]?)(i?)$/.exec(text) ?? [];

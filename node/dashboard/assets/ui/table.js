@@ -1,6 +1,7 @@
 // @ts-check
 // Sortable, searchable tables. Search and sorting cover all rows, but only one page is in the DOM.
 
+import { collator } from "../model/format.js";
 import { h } from "./dom.js";
 import { use } from "./runtime.js";
 import { button, empty } from "./widgets.js";
@@ -15,7 +16,6 @@ import { button, empty } from "./widgets.js";
  */
 
 const PAGE_SIZE = 100;
-const collator = new Intl.Collator("en", { numeric: true });
 
 /**
  * @param {string} id Identifies the table's sorting and page.
