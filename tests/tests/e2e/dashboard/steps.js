@@ -1,0 +1,279 @@
+// The steps of the browser test, which run inside the page. They use the objects of `objects.yaml`.
+
+const TIMEOUT = 60_000;
+
+const all = (selector) => [...document.querySelectorAll(selector)];
+const text = (selector = "body") => all(selector).map((element) => element.textContent).join("\n");
+
+function assert(condition, description) {
+  if (!condition) throw new Error(`expected ${description}; the page ${location.hash} shows:\n${document.body.innerText.slice(0, 3000)}`);
+}
+
+function assertEqual(actual, expected) {
+  const [left, right] = [actual, expected].map((value) => JSON.stringify(value));
+  if (left !== right) throw new Error(`expected ${right}, got ${left}`);
+}
+
+async function until(description, check) {
+  for (const deadline = Date.now() + TIMEOUT; ; await new Promise((resolve) => setTimeout(resolve, 50))) {
+    const found = check();
+    if (found) return found;
+    assert(Date.now() < deadline, description);
+  }
+}
+
+const see = (expected, selector = "main") => until(`“${expected}” in ${selector}`, () => text(selector).includes(expected));
+const rendered = () => new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve)));
+
+async function go(route) {
+  if (location.hash === `#/${route}`) return;
+  const hasChanged = new Promise((resolve) => addEventListener("hashchange", resolve, { once: true }));
+  location.hash = `#/${route}`;
+  await hasChanged;
+  await rendered();
+}
+
+async function click(label, scope = "main") {
+  const find = () => all(`${scope} :is(a, button)`).find((element) => element.textContent === label && !element.disabled);
+  const control = await until(`a control “${label}” in ${scope}`, find);
+  if (control.hash) return go(control.hash.slice(2));
+  control.click();
+  await rendered();
+}
+
+async function fill(selector, change) {
+  const input = await until(selector, () => document.querySelector(selector));
+  input.value = typeof change === "string" ? change : change(input.value);
+  input.dispatchEvent(new Event("input"));
+  await rendered();
+}
+
+/** Chooses an action and confirms it. */
+async function act(label) {
+  await click(label);
+  await click(label, "dialog");
+}
+
+const card = (name) => all(".node").find((node) => node.querySelector(".name").textContent === name);
+const readyTiles = (node = document) => node.querySelectorAll(".tile.ok").length;
+
+/** Returns the text of a terminal of 3 rows and 6 columns, after some output that arrives in single characters. */
+async function emulate(output) {
+  const [{ Screen }, { Parser }] = await Promise.all(["screen", "parser"].map((name) => import(`/dashboard/terminal/${name}.js`)));
+  const screen = new Screen(3, 6);
+  const parser = new Parser(screen, (reply) => parser.write(reply.slice(2)));
+  for (const character of output) parser.write(character);
+  return [...screen.scrollback, ...screen.rows].map(({ cells }) => cells.map((cell) => cell.text).join("").trimEnd()).join("|");
+}
+
+const steps = {
+  async overview() {
+    await until("three nodes with three ready pods", () => ["n1", "n2", "n3"].every(card) && readyTiles() === 3);
+    assert(!location.href.includes("code="), "the code to leave the address bar");
+    await see("Survives 1 failure", ".stat");
+    assertEqual(text(".role").split("\n").sort(), ["leader", "voter", "voter"]);
+    await see("default/too-large", ".problem");
+    await see("cpu", ".explanation");
+    assert(performance.getEntriesByType("resource").every(({ name }) => name.startsWith(location.origin)), "no foreign resources");
+    // A navigation sends the cookie alone, so the session cannot open a pod's page.
+    assertEqual((await fetch("/api/v1/namespaces/default/services/web/proxy/")).status, 401);
+  },
+
+  async lists() {
+    for (const [route, name, detail] of [
+      ["nodes", "n2", "Allocatable"],
+      ["workloads", "web", "Current"],
+      ["pods", "too-large", "Unschedulable"],
+      ["services", "web", "80/TCP"],
+      ["ingresses", "web", "http://web.test/"],
+      ["persistentvolumeclaims", "data", "1Mi"],
+      ["customresourcedefinitions", "Widget", "teal"],
+    ]) {
+      await go(route);
+      await click(name);
+      await see(detail);
+    }
+    await go("events");
+    await see("Scheduled");
+    await go("pods");
+    await fill("input[type=search]", "app=web running");
+    await until("three matches", () => all("tbody tr").length === 3);
+    await fill("input[type=search]", "");
+    await go("pods/default/absent");
+    await see("does not exist");
+  },
+
+  async hostileText() {
+    for (const [route, expected] of [["deployments/default/web", "<img src=x"], ["configmaps/default/settings", "<script>"]]) {
+      await go(route);
+      await see(expected);
+      assert(!all("main img, main script").length, "no markup from objects");
+    }
+  },
+
+  async secrets() {
+    const isShown = () => /hunter2|aHVudGVyMg/.test(text());
+    await go("secrets/default/login");
+    await see("password");
+    assert(!isShown(), "a hidden value");
+    await click("Reveal");
+    await see("hunter2");
+    await click("YAML");
+    await see("password:");
+    assert(!isShown(), "a hidden value in the manifest");
+    await click("Reveal values");
+    await see("aHVudGVyMg");
+  },
+
+  async logs() {
+    await go("deployments/default/web/logs");
+    await until("lines of three pods", () => new Set(text(".source").split("\n")).size === 3);
+    const before = all(".line").length;
+    await until("new lines", () => all(".line").length >= before + 3);
+    const bySource = Map.groupBy(all(".line"), (line) => line.querySelector(".source").textContent);
+    for (const lines of bySource.values()) {
+      const texts = lines.map((line) => line.querySelector(".text").textContent);
+      const first = Number(texts[0].split(" ")[1]);
+      assertEqual(texts, texts.map((_, index) => `<b>tick</b> ${first + index}`));
+    }
+  },
+
+  async actions() {
+    await go("deployments/default/web");
+    await click("Scale");
+    await fill("dialog input", "2");
+    await click("Scale", "dialog");
+    await see("Ready2 of 2");
+    await act("Restart");
+    await act("Roll back");
+    await see("rolled back", ".notice");
+    await until("revision 3", () => all("tr").some((row) => row.cells[0].textContent === "3" && row.textContent.includes("Current")));
+
+    await go("pods/default/too-large");
+    await act("Delete");
+    await until("the list without the pod", () => location.hash === "#/pods" && text("tbody").includes("web") && !text("tbody").includes("too-large"));
+
+    await go("nodes/-/n3");
+    await act("Cordon");
+    await see("Cordoned", "h1");
+    await act("Drain");
+    await see("node/n3 drained", "dialog");
+    await click("Close", "dialog");
+    await see("No pods");
+    await act("Uncordon");
+    await see("Ready", "h1");
+
+    await go("nodes");
+    await click("Add a node");
+    await click("Create a join token", "dialog");
+    await until("a join command", () => /^sudo quorate join --service \S{40,}$/.test(text(".join")));
+    await click("Close", "dialog");
+  },
+
+  async editor() {
+    for (const route of ["deployments/default/web", "widgets.example.test/default/first", "configmaps/default/settings"]) {
+      await go(`${route}/yaml`);
+      await click("Edit");
+      await click("Review changes");
+      await see("No changes");
+    }
+    await click("Back to the editor");
+    await fill("textarea", (yaml) => yaml.replace("  greeting: hello", "  greeting: goodbye"));
+    await click("Review changes");
+    await see("+  greeting: goodbye", ".added");
+    await click("Apply");
+    await see("  greeting: goodbye", ".numbered");
+
+    await go("apply");
+    await fill("textarea", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: pasted}\ndatta: {}\n");
+    await click("Review changes");
+    await see("editor:4", ".failure");
+    await click("Back to the editor");
+    await fill("textarea", (yaml) => yaml.replace("datta", "data"));
+    await click("Review changes");
+    await click("Apply");
+    await see("configmap/pasted created");
+  },
+
+  async openTerminal() {
+    for (const [output, expected] of [
+      ["abcdefg\r\nh\r\ni", "abcdef|g|h|i"],
+      ["abcdef\r\ng", "abcdef|g|"],
+      ["abcd\x1b[1;2H\x1b[2P\x1b[@", "a d||"],
+      ["a\r\nb\r\nc\x1b[2;3r\x1b[3H\nd", "a|c|d"],
+      ["a\r\nb\x1b[H\x1b[L\x1b[3H\x1b[1J", "||"],
+      ["a\x1b[?1049hfull\x1b[?1049lb", "ab||"],
+      ["\x1b]0;title\x07\x1b[38;5;1m日本e\u0301x!", "日本e\u0301x|!|"],
+      ["\x1b(0lqk\x1b(Bq\r\n\x1b[6n", "┌─┐q|2;1R|"],
+      ["a\x1b[99999999999@\x1b[99999999999;99999999999Hz", "a||     z"],
+    ]) {
+      assertEqual(await emulate(output), expected);
+    }
+    await go("deployments/default/web");
+    await until("only the current pods", () => all("td .badge").filter((badge) => /Running|Terminating|Starting/.test(badge.textContent)).length === 2 && text().includes("Ready2 of 2"));
+    await click("Terminal");
+    await see("/ #", ".terminal");
+  },
+
+  async terminalOutput() {
+    await until("a red 42", () => all(".terminal span").some((span) => span.textContent === "42" && span.style.color === "var(--ansi-1)"));
+    await go("pods");
+  },
+
+  async searchHasFocus() {
+    assert(document.activeElement.type === "search", "the search box to have the focus");
+  },
+
+  async createViewerToken() {
+    const { json } = await import("/dashboard/api/client.js");
+    const body = { apiVersion: "authentication.k8s.io/v1", kind: "TokenRequest", spec: {} };
+    const { token } = (await json("/api/v1/namespaces/default/serviceaccounts/viewer/token", { method: "POST", body })).status;
+    return token;
+  },
+
+  async signInWithToken(token) {
+    await fill("input[type=password]", "wrong");
+    await click("Sign in");
+    await see("not issued by this cluster");
+    await fill("input[type=password]", token);
+    await click("Sign in");
+    await see("default:viewer", ".user");
+    assert(!document.cookie && !JSON.stringify({ ...localStorage }).includes(token), "the token to be out of the page's reach");
+    assertEqual((await fetch("/api/v1/namespaces/default/services/web/proxy/")).status, 401);
+    await until("the pods of the namespace", () => readyTiles() === 2);
+    await go("secrets");
+    await see("You do not have permission");
+    await go("deployments/default/web/logs");
+    await see("tick");
+    await act("Restart");
+    await see("cannot patch", "dialog");
+  },
+
+  async beforeHostLoss() {
+    await go("deployments/default/web");
+    await click("Scale");
+    await fill("dialog input", "4");
+    await click("Scale", "dialog");
+    await see("Scaled web", ".notice");
+    await go("");
+    await until("four pods, some of them on n1", () => readyTiles() === 4 && readyTiles(card("n1")) > 0);
+    await see("Live from n1", ".connection");
+    await until("the usage of n1", () => /iB/.test(card("n1").querySelector(".gauges").textContent));
+  },
+
+  async afterHostLoss() {
+    await until("n1 to be unreachable", () => card("n1").textContent.includes("Unreachable"));
+    await see("Node n1", ".problem");
+    await see("Survives no failure", ".stat");
+    await until("four ready pods on the other nodes", () => readyTiles(card("n2")) + readyTiles(card("n3")) === 4);
+    await go("nodes/-/n3");
+    await until("four charts", () => all(".chart").length === 4);
+    await go("");
+  },
+
+  async afterQuorumLoss() {
+    await see("No quorum: showing stale data", ".banner");
+    await go("configmaps");
+    await see("settings");
+  },
+};
