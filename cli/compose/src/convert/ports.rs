@@ -1,6 +1,6 @@
 //! Parser for `ports` and `expose`, in the short and the long syntax.
 
-use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+use std::{net::IpAddr, ops::RangeInclusive};
 
 use super::context::Context;
 use crate::{diagnostic::Result, node::Node};
@@ -71,8 +71,10 @@ pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node) -> Result<
             ports.push(Port { target, protocol, publication, node });
         }
     }
-    let mut seen = BTreeSet::new();
-    ports.retain(|port| seen.insert((port.target, port.protocol, port.publication)));
+    // The order of the entries must not affect the objects, because a change replaces the pods.
+    let key = |port: &Port<'_>| (port.target, port.protocol, port.publication);
+    ports.sort_by_key(key);
+    ports.dedup_by_key(|port| key(port));
     Ok(ports)
 }
 
