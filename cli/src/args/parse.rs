@@ -45,7 +45,7 @@ const SUGGESTIONS: &[(&[&str], &str)] = &[
          that is permanently lost",
     ),
     (&["debug"], "quorate exec -it web -- sh, or kubectl debug node/n1"),
-    (&["stack", "compose"], "kompose convert -o web.yaml, then quorate apply -f web.yaml"),
+    (&["stack"], "quorate compose -f stack.yaml up"),
     (&["-k", "--kustomize", "kustomize"], "kustomize build DIRECTORY | quorate apply -f -"),
     (&["cluster-info"], "quorate status"),
     (&["api-versions"], "quorate kinds"),

@@ -50,7 +50,7 @@ pub(crate) async fn run(
     arguments: Apply,
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
-    let manifests = manifests::collect(&arguments.files, stdin, mode.verb())?;
+    let manifests = manifests::collect_with_compose(&arguments.files, stdin, mode.verb(), session.console.err)?;
     let (mut errors, mut kinds) = (Vec::new(), Registry::builtin());
     // Custom resources come last, after the definitions of their kinds.
     let first_custom = manifests.iter().position(|manifest| manifest.object.is_custom());
@@ -86,7 +86,7 @@ pub(crate) async fn run(
 }
 
 /// Returns the word that `kubectl` prints for a change.
-const fn change_label(change: ChangeKind) -> &'static str {
+pub(super) const fn change_label(change: ChangeKind) -> &'static str {
     match change {
         ChangeKind::Created => "created",
         ChangeKind::Configured => "configured",

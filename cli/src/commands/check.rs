@@ -13,7 +13,7 @@ use quorate_proto::error::{ApiError, Reason};
 use crate::{args::Check, error::CliError, output::Console, resource::manifests};
 
 pub(crate) fn run(arguments: &Check, stdin: &mut dyn Read, console: &mut Console<'_>) -> Result<(), CliError> {
-    let objects = manifests::survey(&arguments.files, stdin)?;
+    let objects = manifests::survey(&arguments.files, stdin, console.err)?;
     let parsed = objects.iter().filter_map(|surveyed| surveyed.object.as_ref());
     let registry = check::registry(parsed.clone());
     let namespaces: Vec<&Object> = parsed.filter(|object| object.kind() == NAMESPACES.kind).collect();

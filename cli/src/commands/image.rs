@@ -264,12 +264,17 @@ async fn fetch(client: &Client, node: &str, id: String, progress: impl Fn(u64)) 
     Ok(())
 }
 
-async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
+/// Returns the images that users have loaded.
+pub(super) async fn loaded(client: &Client) -> Result<Vec<LoadedImage>, ApiError> {
     let request = Request::Image(ImageRequest::List);
-    let images = match final_response(&session.client, &request).await? {
-        ImageResponse::Images(images) => images,
-        response => return Err(unexpected(&request, &Response::Image(response)).into()),
-    };
+    match final_response(client, &request).await? {
+        ImageResponse::Images(images) => Ok(images),
+        response => Err(unexpected(&request, &Response::Image(response))),
+    }
+}
+
+async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
+    let images = loaded(&session.client).await?;
     if images.is_empty() {
         writeln!(session.console.err, "No loaded images found")?;
         return Ok(());

@@ -37,16 +37,25 @@ type LogStream = BoxStream<'static, Result<Bytes, ApiError>>;
 
 /// The container whose log is read.
 #[derive(Debug, Clone)]
-struct LogSource {
-    pod: String,
+pub(super) struct LogSource {
+    pub(super) pod: String,
     /// `None` only if the pod has no containers.
-    container: Option<String>,
+    pub(super) container: Option<String>,
 }
 
 pub(crate) async fn run(session: &mut Session<'_>, mut arguments: Logs) -> Result<(), CliError> {
     arguments.container = arguments.container.or(arguments.inline.take());
     arguments.prefix |= arguments.all_pods;
     let sources = sources(session, &arguments).await?;
+    print_sources(session, &arguments, &sources).await
+}
+
+/// Prints the logs of the given containers. The arguments that select pods are not used.
+pub(super) async fn print_sources(
+    session: &mut Session<'_>,
+    arguments: &Logs,
+    sources: &[LogSource],
+) -> Result<(), CliError> {
     let many = sources.len() > 1;
     if arguments.follow && sources.len() > arguments.max_log_requests {
         let because =
@@ -54,11 +63,11 @@ pub(crate) async fn run(session: &mut Session<'_>, mut arguments: Logs) -> Resul
         return Err(CliError::usage("failed to read logs", because, "use --max-log-requests to raise the limit"));
     }
     if arguments.follow && many {
-        let all = future::join_all(sources.iter().map(|source| open(session, &arguments, source))).await;
+        let all = future::join_all(sources.iter().map(|source| open(session, arguments, source))).await;
         let (mut logs, mut errors) = (Vec::new(), Vec::new());
         for (source, opened) in sources.iter().zip(all) {
             match opened {
-                Ok(log) => logs.push(prefixed_lines(log, prefix(&arguments, source))),
+                Ok(log) => logs.push(prefixed_lines(log, prefix(arguments, source))),
                 Err(error) => errors.push(error),
             }
         }
@@ -66,15 +75,15 @@ pub(crate) async fn run(session: &mut Session<'_>, mut arguments: Logs) -> Resul
         return CliError::if_any(errors);
     }
     let mut errors = Vec::new();
-    for source in &sources {
-        let log = match open(session, &arguments, source).await {
+    for source in sources {
+        let log = match open(session, arguments, source).await {
             Ok(log) => log,
             Err(error) => {
                 errors.push(error);
                 continue;
             }
         };
-        let log = if many || arguments.prefix { prefixed_lines(log, prefix(&arguments, source)) } else { log };
+        let log = if many || arguments.prefix { prefixed_lines(log, prefix(arguments, source)) } else { log };
         print(session, log, &mut errors).await?;
     }
     CliError::if_any(errors)

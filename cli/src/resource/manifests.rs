@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::{self, Read},
+    io::{self, Read, Write},
     path::{Path, PathBuf},
 };
 
@@ -17,6 +17,7 @@ use quorate_objects::{
 };
 use quorate_proto::error::{ApiError, Reason};
 
+use super::compose;
 use crate::{args::Files, error::CliError};
 
 /// The file name that selects standard input.
@@ -33,55 +34,96 @@ const STDIN_NAME: &str = "stdin";
 /// # Errors
 /// Returns the errors of all files.
 pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, verb: &str) -> Result<Vec<ManifestObject>, CliError> {
+    collect_from(given, stdin, verb, None)
+}
+
+/// Like [`collect`], but also converts the Compose files that are named explicitly, as one project.
+/// Prints the warnings of the conversion to `err`.
+pub(crate) fn collect_with_compose(
+    given: &Files,
+    stdin: &mut dyn Read,
+    verb: &str,
+    err: &mut dyn Write,
+) -> Result<Vec<ManifestObject>, CliError> {
+    collect_from(given, stdin, verb, Some(err))
+}
+
+fn collect_from(
+    given: &Files,
+    stdin: &mut dyn Read,
+    verb: &str,
+    err: Option<&mut dyn Write>,
+) -> Result<Vec<ManifestObject>, CliError> {
     let what = &format!("failed to {verb} objects");
-    let mut objects = Vec::new();
-    let mut errors = Vec::new();
-    for path in files(given, what)? {
-        let (name, bytes) = contents(&path, stdin);
-        match bytes {
-            Ok(bytes) => match manifest::read(&bytes, &name) {
-                Ok(found) => objects.extend(found),
-                Err(error) => errors.push(error.to_api_error(verb)),
-            },
-            Err(error) => errors.push(read_error(what, &name, &error)),
-        }
-    }
-    if !errors.is_empty() {
-        return Err(CliError::Api(errors));
-    }
-    if objects.is_empty() {
-        return Err(no_objects_error(what).into());
-    }
-    // The sort is stable, so objects of one kind keep their file order.
+    let mut objects = read_all(given, stdin, what, err, |bytes, name| {
+        manifest::read(bytes, name).map_err(|error| error.to_api_error(verb))
+    })?;
+    sort_by_dependency(&mut objects);
+    Ok(objects)
+}
+
+/// Sorts objects so that dependencies come first. Objects of one kind keep their order.
+pub(crate) fn sort_by_dependency(objects: &mut [ManifestObject]) {
     objects.sort_by_key(|object| {
         let kind = Kind::from_type_meta(object.object.api_version(), object.object.kind());
         KINDS.iter().position(|row| Some(*row) == kind).unwrap_or(KINDS.len())
     });
-    Ok(objects)
 }
 
 /// Inspects all objects in the given files, valid or not, in file order.
 ///
 /// # Errors
 /// Returns an error for each file that is unreadable or is neither YAML nor JSON.
-pub(crate) fn survey(given: &Files, stdin: &mut dyn Read) -> Result<Vec<ManifestReport>, CliError> {
-    const CHECK_FAILED: &str = "failed to check the manifests";
-    let (mut objects, mut errors) = (Vec::new(), Vec::new());
-    for path in files(given, CHECK_FAILED)? {
-        let (name, bytes) = contents(&path, stdin);
-        match bytes {
-            Ok(bytes) => match manifest::survey(&bytes, &name) {
-                Ok(found) => objects.extend(found),
-                Err(error) => errors.push(error.to_api_error("check")),
-            },
-            Err(error) => errors.push(read_error(CHECK_FAILED, &name, &error)),
+pub(crate) fn survey(
+    given: &Files,
+    stdin: &mut dyn Read,
+    err: &mut dyn Write,
+) -> Result<Vec<ManifestReport>, CliError> {
+    read_all(given, stdin, "failed to check the manifests", Some(err), |bytes, name| {
+        manifest::survey(bytes, name).map_err(|error| error.to_api_error("check"))
+    })
+}
+
+/// Parses every file with `parse`. Compose files are converted first if `err` can take their
+/// warnings, and are rejected otherwise.
+fn read_all<T>(
+    given: &Files,
+    stdin: &mut dyn Read,
+    what: &str,
+    err: Option<&mut dyn Write>,
+    parse: impl Fn(&[u8], &str) -> Result<Vec<T>, ApiError>,
+) -> Result<Vec<T>, CliError> {
+    let (mut results, mut compose_files, mut compose_stdin) = (Vec::new(), Vec::new(), Vec::new());
+    for path in files(given, what)? {
+        match contents(&path, stdin) {
+            (name, Err(error)) => results.push(Err(read_error(what, &name, &error))),
+            (name, Ok(bytes)) if !quorate_compose::is_compose_file(&bytes) => results.push(parse(&bytes, &name)),
+            // The order of files matters for merging, so a directory does not select them.
+            (name, Ok(_)) if err.is_none() || !given.filename.contains(&path) => {
+                let error = ApiError::new(Reason::BadRequest, what, format!("{name} is a Compose file"));
+                results.push(Err(error.hint("use `quorate compose up` and `quorate compose down`")));
+            }
+            (_, Ok(bytes)) => {
+                if path.as_os_str() == STDIN {
+                    compose_stdin = bytes;
+                }
+                compose_files.push(path);
+            }
         }
     }
-    match (errors.is_empty(), objects.is_empty()) {
-        (false, _) => Err(CliError::Api(errors)),
-        (true, true) => Err(no_objects_error(CHECK_FAILED).into()),
-        (true, false) => Ok(objects),
+    if let Some(err) = err.filter(|_| !compose_files.is_empty()) {
+        let project = compose::load_objects(&compose::options(compose_files, compose_stdin)?, err)?;
+        results.extend(project.resources().map(|it| parse(compose::manifest_text(it).as_bytes(), &it.location.file)));
     }
+    let (mut objects, mut errors) = (Vec::new(), Vec::new());
+    for result in results {
+        match result {
+            Ok(found) => objects.extend(found),
+            Err(error) => errors.push(error),
+        }
+    }
+    CliError::if_any(errors)?;
+    if objects.is_empty() { Err(no_objects_error(what).into()) } else { Ok(objects) }
 }
 
 /// Returns a file's display name and contents.

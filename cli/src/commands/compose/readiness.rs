@@ -1,0 +1,200 @@
+//! The state of a Compose service, derived from its workload, pods and Services (pure).
+
+use quorate_compose::Condition;
+use quorate_objects::{
+    accessors::ContainerStatus,
+    kinds::{DAEMONSETS, JOBS, PODS},
+    object::Object,
+};
+use serde_json::Value;
+
+use super::inventory::service_of;
+
+/// The progress of a service towards its desired state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Some containers of the current version have not started, or old ones remain.
+    Starting,
+    /// All containers run, but some have not passed their health check.
+    Started,
+    /// All containers are healthy.
+    Ready,
+    /// The Job has succeeded.
+    Completed,
+    /// The Job or the rollout has failed.
+    Failed,
+}
+
+impl Phase {
+    /// Returns whether a `depends_on` condition holds.
+    pub(super) const fn satisfies(self, condition: Condition) -> bool {
+        match condition {
+            Condition::Started => matches!(self, Self::Started | Self::Ready | Self::Completed),
+            Condition::Healthy => matches!(self, Self::Ready | Self::Completed),
+            Condition::Completed => matches!(self, Self::Completed),
+        }
+    }
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Started => "started",
+            Self::Ready => "ready",
+            Self::Completed => "completed",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// A phase, and the obstacle to the next one if there is any.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct State {
+    pub(super) phase: Phase,
+    pub(super) problem: Option<String>,
+}
+
+/// Returns the pods of a service that are not terminating.
+pub(super) fn pods<'a>(objects: &'a [Object], service: Option<&'a str>) -> impl Iterator<Item = &'a Object> + Clone {
+    objects.iter().filter(move |pod| pod.kind() == PODS.kind && service_of(pod) == service && !pod.is_terminating())
+}
+
+/// Returns the state of the service that `workload` runs. `objects` are those of its project.
+pub(super) fn state(workload: &Object, objects: &[Object]) -> State {
+    let pods = pods(objects, service_of(workload));
+    let problem = pods.clone().find_map(pod_problem).or_else(|| condition_message(workload, "ReplicaFailure", "True"));
+    let is_running = |pod: &&Object| {
+        let mut statuses = pod.as_pod().status().container_statuses().peekable();
+        statuses.peek().is_some() && statuses.all(|status| status.state().running().is_some())
+    };
+    let running = pods.filter(is_running).count() as u64;
+    let status = |field| workload.at(&["status", field]).and_then(Value::as_u64).unwrap_or_default();
+    let spec = |field| workload.at(&["spec", field]).and_then(Value::as_u64).unwrap_or(1);
+    let (desired, updated, total, available) = if workload.kind() == JOBS.kind {
+        if workload.is_true("Complete") {
+            return State { phase: Phase::Completed, problem: None };
+        }
+        if let Some(message) = condition_message(workload, "Failed", "True") {
+            return State { phase: Phase::Failed, problem: problem.or(Some(message)) };
+        }
+        (spec("parallelism"), status("active"), status("active"), status("ready"))
+    } else if status("observedGeneration").cast_signed() < workload.generation() {
+        return State { phase: Phase::Starting, problem: None };
+    } else if let Some(message) = condition_message(workload, "Progressing", "False") {
+        return State { phase: Phase::Failed, problem: problem.or(Some(message)) };
+    } else if workload.kind() == DAEMONSETS.kind {
+        let updated = status("updatedNumberScheduled");
+        (status("desiredNumberScheduled"), updated, updated, status("numberAvailable"))
+    } else {
+        (spec("replicas"), status("updatedReplicas"), status("replicas"), status("availableReplicas"))
+    };
+    if updated < desired || total > updated || running < desired {
+        return State { phase: Phase::Starting, problem };
+    }
+    if let Some(pending) = objects.iter().find(|it| service_of(it) == service_of(workload) && lacks_address(it)) {
+        let problem = format!("service/{} has no address yet; another Service may have its port", pending.name());
+        return State { phase: Phase::Starting, problem: Some(problem) };
+    }
+    if available < desired {
+        State { phase: Phase::Started, problem }
+    } else {
+        State { phase: Phase::Ready, problem: None }
+    }
+}
+
+fn lacks_address(service: &Object) -> bool {
+    service.text(&["spec", "type"]) == Some("LoadBalancer")
+        && service.items(&["status", "loadBalancer", "ingress"]).is_empty()
+}
+
+fn condition_message(object: &Object, condition: &str, status: &str) -> Option<String> {
+    let condition = object.condition(condition).filter(|condition| condition["status"] == status)?;
+    Some(condition["message"].as_str().unwrap_or_default().to_owned())
+}
+
+/// Returns the reason why a pod is not running normally, if there is one.
+pub(super) fn pod_problem(pod: &Object) -> Option<String> {
+    let can_restart = pod.text(&["spec", "restartPolicy"]) == Some("Always");
+    condition_message(pod, "PodScheduled", "False")
+        .or_else(|| pod.as_pod().status().container_statuses().find_map(|it| container_problem(it, can_restart)))
+}
+
+fn container_problem(status: ContainerStatus<'_>, can_restart: bool) -> Option<String> {
+    let name = status.name().unwrap_or_default();
+    let waiting = status.state().waiting().filter(|waiting| {
+        !matches!(waiting.reason(), Some("ContainerCreating" | "PodInitializing" | "CrashLoopBackOff"))
+    });
+    if let Some(waiting) = waiting {
+        return waiting.message().or(waiting.reason()).map(str::to_owned);
+    }
+    let ended = status.state().terminated().or_else(|| status.last_state().terminated().filter(|_| !status.ready()))?;
+    match (ended.exit_code().unwrap_or_default(), ended.message().and_then(|text| text.trim_end().lines().last())) {
+        (0, _) if can_restart => {
+            Some(format!("container {name} exited with code 0; a one-off task needs `restart: \"no\"`"))
+        }
+        (0, _) => None,
+        (code, Some(message)) => Some(format!("container {name} exited with code {code}: {message}")),
+        (code, None) if ended.reason() == Some("OOMKilled") => {
+            Some(format!("container {name} ran out of memory (code {code})"))
+        }
+        (code, None) => Some(format!("container {name} exited with code {code}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_compose::SERVICE_LABEL;
+    use serde_json::json;
+
+    use super::*;
+
+    fn object(kind: &str, spec: &Value, status: &Value) -> Object {
+        let metadata = json!({"name": "web", "generation": 2, "labels": {SERVICE_LABEL: "web"}});
+        let value = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec, "status": status});
+        Object::from_value(value).unwrap()
+    }
+
+    fn pod(container: &Value) -> Object {
+        object("Pod", &json!({"restartPolicy": "Always"}), &json!({"containerStatuses": [container]}))
+    }
+
+    fn deployment([observed, total, updated, available]: [u8; 4]) -> Object {
+        let status = json!({
+            "observedGeneration": observed, "replicas": total, "updatedReplicas": updated,
+            "availableReplicas": available,
+        });
+        object("Deployment", &json!({"replicas": 1}), &status)
+    }
+
+    #[test]
+    fn deployment_is_ready_only_when_its_rollout_is_complete() {
+        let running = [pod(&json!({"name": "web", "state": {"running": {}}}))];
+        let phases = [[1, 1, 1, 1], [2, 2, 1, 1], [2, 1, 1, 0], [2, 1, 1, 1]];
+        let phases = phases.map(|counts| state(&deployment(counts), &running).phase);
+        assert_eq!(phases, [Phase::Starting, Phase::Starting, Phase::Started, Phase::Ready]);
+    }
+
+    #[test]
+    fn pending_load_balancer_is_reported() {
+        let running = pod(&json!({"name": "web", "state": {"running": {}}}));
+        let service = object("Service", &json!({"type": "LoadBalancer"}), &json!({}));
+        let State { phase, problem } = state(&deployment([2, 1, 1, 1]), &[running, service]);
+        assert_eq!(phase, Phase::Starting);
+        assert!(problem.unwrap().starts_with("service/web has no address"));
+    }
+
+    #[test]
+    fn restarted_one_off_task_gets_a_hint() {
+        let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+        let exited = pod(&json!({"name": "web", "state": waiting, "lastState": {"terminated": {"exitCode": 0}}}));
+        let problem = state(&deployment([2, 1, 1, 0]), &[exited]).problem.unwrap();
+        assert_eq!(problem, "container web exited with code 0; a one-off task needs `restart: \"no\"`");
+    }
+
+    #[test]
+    fn failed_job_reports_the_exit_code() {
+        let job = object("Job", &json!({}), &json!({"conditions": [{"type": "Failed", "status": "True"}]}));
+        let exited = pod(&json!({"name": "web", "state": {"terminated": {"exitCode": 3, "message": "a\nno table\n"}}}));
+        let problem = Some("container web exited with code 3: no table".to_owned());
+        assert_eq!(state(&job, &[exited]), State { phase: Phase::Failed, problem });
+    }
+}
