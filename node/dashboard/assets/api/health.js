@@ -18,6 +18,8 @@ const TIMEOUT = 8000;
 /** @type {Health} */
 let health = { state: "connecting" };
 let isForbidden = false;
+/** The number of consecutive checks that were not live. */
+let failures = 0;
 /** The node that last responded with a quorum. */
 let node = "";
 
@@ -39,8 +41,12 @@ async function check() {
 export function useHealth() {
   usePoll("health", POLL_INTERVAL, async () => {
     const wasOffline = health.state === "offline";
-    health = await check().catch((error) => ({ ...health, state: "offline", cause: error.message }));
-    if (health.state !== "live") return;
+    /** @type {Health} */
+    const checked = await check().catch((error) => ({ ...health, state: "offline", cause: error.message }));
+    // An election or a failover makes one check fail, and would make healthy nodes look lost.
+    failures = checked.state === "live" ? 0 : failures + 1;
+    if (failures !== 1 || health.state !== "live") health = checked;
+    if (failures) return;
     const answered = health.cluster?.answered ?? "";
     if (wasOffline || (node && node !== answered)) reconnectAll();
     node = answered;

@@ -5,7 +5,7 @@
 // keeps its objects while it is disconnected, and lists again when it reconnects.
 
 import { collator } from "../model/format.js";
-import { changed, sleep, use } from "../ui/runtime.js";
+import { changed, redraw, sleep, use } from "../ui/runtime.js";
 import { json, openSocket } from "./client.js";
 import { pathOf } from "./kinds.js";
 
@@ -87,7 +87,7 @@ export class Informer {
     for (const object of rows ?? list.items) this.#store(object);
     Object.assign(this, { isLoaded: true, error: undefined, columns: list.columnDefinitions ?? [] });
     this.#sorted = undefined;
-    changed();
+    redraw();
   }
 
   /** @param {KubeObject} object */

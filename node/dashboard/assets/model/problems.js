@@ -23,9 +23,12 @@ export function findProblems({ nodes, workloads, pods, cluster }, now) {
   const problems = new Map();
   const report = (/** @type {Problem} */ problem) => problems.set(problemKey(problem), problem);
 
+  const failedNodes = new Set();
   for (const node of nodes) {
     const { tone, label } = nodeStatus(node, memberOf(cluster, node));
-    if (tone === "bad") report({ kind: "Node", name: node.metadata.name, summary: label });
+    if (tone !== "bad") continue;
+    failedNodes.add(node.metadata.name);
+    report({ kind: "Node", name: node.metadata.name, summary: label });
   }
 
   const ownerOf = (/** @type {KubeObject} */ pod) => {
@@ -39,10 +42,12 @@ export function findProblems({ nodes, workloads, pods, cluster }, now) {
   });
   const unreadyByOwner = Map.groupBy(unready, (pod) => problemKey(ownerOf(pod)));
 
+  const readyWorkloads = new Set();
   for (const workload of workloads) {
     const { kind, metadata } = workload;
     const target = { kind, namespace: metadata.namespace, name: metadata.name };
     const { tone, label } = workloadStatus(workload);
+    if (tone === "ok") readyWorkloads.add(problemKey(target));
     // Its pods are judged below.
     const isStarting = label === "Unavailable" && (unreadyByOwner.has(problemKey(target)) || !isOverdue(metadata.creationTimestamp));
     if (tone !== "bad" || isStarting) continue;
@@ -50,8 +55,10 @@ export function findProblems({ nodes, workloads, pods, cluster }, now) {
     report({ ...target, summary: kind === "Job" ? label : `${label}, ${ready} of ${desired} ready` });
   }
 
-  for (const owned of unreadyByOwner.values()) {
+  for (const [owner, owned] of unreadyByOwner) {
     const failing = owned.filter((pod) => {
+      // The pod has been replaced, and its node is reported.
+      if (readyWorkloads.has(owner) && failedNodes.has(pod.spec.nodeName)) return false;
       const since = condition(pod, "Ready")?.lastTransitionTime ?? pod.metadata.creationTimestamp;
       return podStatus(pod).tone === "bad" || isOverdue(since) || pod.status?.containerStatuses?.some(hasRestarted);
     });

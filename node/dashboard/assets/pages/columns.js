@@ -139,16 +139,17 @@ export const OWN_COLUMNS = {
 };
 
 /**
- * Returns the columns that `quorate get` prints.
+ * Returns the columns that `quorate get` prints, except for empty ones.
  * @param {import("../api/informer.js").Informer} informer @param {boolean} withNamespace @returns {Column[]}
  */
-export function serverColumns({ kind, columns }, withNamespace) {
+export function serverColumns({ kind, columns, items }, withNamespace) {
   const printed = columns.map((column, index) => ({ ...column, index })).filter(({ name, priority }) => !priority && !["Name", "Age"].includes(name));
-  const own = printed.map(({ name: title, index }, position) => {
+  const onPhone = printed.find(({ name }) => ["Status", "Hosts"].includes(name)) ?? printed[0];
+  const own = printed.map(({ name: title, index }) => {
     const value = (/** @type {any} */ row) => (/^<(none|unset)>$/.test(row.cells[index]) ? "" : row.cells[index]);
     const cell = (/** @type {any} */ row) =>
       title === "Status" && Object.hasOwn(PHASES, value(row)) ? badge({ tone: PHASES[value(row)], label: value(row) }) : value(row);
-    return { title, value, cell, style: position ? "minor clip" : "clip" };
-  });
+    return { title, value, cell, style: index === onPhone.index ? "clip" : "minor clip" };
+  }).filter(({ value }) => items.some((row) => value(row) !== ""));
   return [name(kind), ...(withNamespace ? [NAMESPACE] : []), ...own, AGE];
 }

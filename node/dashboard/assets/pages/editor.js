@@ -25,7 +25,7 @@ function textArea(draft) {
   return h("div.editor", null,
     h("pre.gutter", { "aria-hidden": "true" }, Array.from({ length: lines }, (_, index) => index + 1).join("\n")),
     h("textarea", {
-      "aria-label": "YAML", placeholder: "Paste Kubernetes manifests. Separate several objects with ---", value: draft.text,
+      "aria-label": "YAML", placeholder: "Paste Kubernetes manifests", value: draft.text,
       rows: String(Math.max(lines + 1, 18)), wrap: "off", spellcheck: "false", autocapitalize: "off",
       oninput: (/** @type {any} */ event) => (draft.text = event.target.value),
     }));

@@ -6,7 +6,7 @@ import { useObjects } from "../api/informer.js";
 import { KINDS, WORKLOADS, kindOf } from "../api/kinds.js";
 import { count } from "../model/format.js";
 import { findProblems, problemKey } from "../model/problems.js";
-import { isTrue, memberOf, nodeStatus, podStatus, workloadStatus } from "../model/status.js";
+import { memberOf, nodeStatus, podStatus, workloadStatus } from "../model/status.js";
 import { h } from "../ui/dom.js";
 import { icon } from "../ui/icons.js";
 import { selectedNamespace } from "../ui/router.js";
@@ -65,9 +65,9 @@ function readiness(title, isLoaded, statuses) {
   const href = `#/${title.toLowerCase()}`;
   if (!isLoaded) return stat(title, href, "–", "Unknown");
   const number = (/** @type {string} */ tone) => statuses.filter((status) => status.tone === tone).length;
-  const others = [...Map.groupBy(statuses.filter(({ tone }) => tone !== "ok"), ({ label }) => label)];
-  const detail = others.map(([label, group]) => `${group.length} ${label}`).join(", ") || (statuses.length ? "All ready" : "None yet");
   const active = statuses.length - number("idle");
+  const others = [...Map.groupBy(statuses.filter(({ tone }) => tone === "busy" || tone === "bad"), ({ label }) => label)];
+  const detail = others.map(([label, group]) => `${group.length}\u00a0${label}`).join(", ") || (active ? "All ready" : "None running");
   return stat(title, href, [number("ok").toLocaleString("en"), h("small", null, ` / ${active.toLocaleString("en")} ready`)], detail);
 }
 
@@ -84,7 +84,7 @@ export function overviewPage() {
   const statuses = nodes.items.map((node) => nodeStatus(node, memberOf(cluster, node)));
   const lost = new Set(nodes.items.filter((_, index) => statuses[index].label === "Unreachable").map((node) => node.metadata.name));
   /** @returns {import("../model/status.js").Status} */
-  const observed = (/** @type {any} */ pod) => (lost.has(pod.spec.nodeName) && isTrue(pod, "Ready") ? { tone: "bad", label: "Unreachable" } : podStatus(pod));
+  const observed = (/** @type {any} */ pod) => (lost.has(pod.spec.nodeName) && podStatus(pod).tone !== "idle" ? { tone: "bad", label: "Unreachable" } : podStatus(pod));
   const isHealthy = !hasProblems && pods.isLoaded && health.state === "live";
   return [
     pageHeader(["Overview", isHealthy && badge({ tone: "ok", label: "No problems" })], button("Add a node", addNode)),

@@ -12,6 +12,9 @@ import { h } from "./dom.js";
 /** The size of the drawing, which is stretched to its element. */
 const [WIDTH, HEIGHT] = [600, 100];
 
+/** A short history is stretched, but the time axis keeps at least this many intervals. */
+const MIN_STEPS = 16;
+
 /** @param {number} time Unix seconds. */
 const clock = (time) => new Date(1000 * time).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
 
@@ -20,8 +23,9 @@ const clock = (time) => new Date(1000 * time).toLocaleTimeString([], { hour: "2-
  * @param {{step: number, span: number}} range In seconds.
  * @param {{time?: number}} pointer The time under the pointer, which sibling charts share.
  */
-export function chart({ title, fields, format, minimum, isCount }, points, { step, span }, pointer) {
+export function chart({ title, fields, format, minimum, isCount }, points, { step, span: limit }, pointer) {
   const last = points[points.length - 1];
+  const span = Math.min(limit, Math.max(MIN_STEPS * step, last.time - points[0].time));
   const start = last.time - span;
   const peak = Math.max(...fields.flatMap(([field]) => points.map((point) => point[field])));
   const top = minimum * 2 ** Math.max(0, Math.ceil(Math.log2(peak / minimum)));

@@ -4,8 +4,8 @@
 
 import { render } from "./dom.js";
 
-/** Minimum time between renders that data causes, in milliseconds. */
-const MIN_INTERVAL = 30;
+/** The range of the time between renders that data causes, in milliseconds. */
+const [MIN_INTERVAL, MAX_INTERVAL] = [30, 500];
 
 /** Data waits this many times the duration of the last render, so that input stays responsive. */
 const BACKOFF_FACTOR = 5;
@@ -52,7 +52,7 @@ export function changed() {
   timer ||= setTimeout(() => {
     timer = 0;
     redraw();
-  }, Math.max(MIN_INTERVAL, BACKOFF_FACTOR * duration));
+  }, Math.min(MAX_INTERVAL, Math.max(MIN_INTERVAL, BACKOFF_FACTOR * duration)));
 }
 
 /**

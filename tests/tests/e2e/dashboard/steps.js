@@ -93,6 +93,13 @@ const steps = {
       await click(name);
       await see(detail);
     }
+    for (const { pages } of (await import("/dashboard/pages/sections.js")).SECTIONS) {
+      for (const page of pages) {
+        await go(page);
+        await until("the page to load", () => !all(".loading").length);
+        assert(!all(".failure").length, "no error");
+      }
+    }
     await go("events");
     await see("Scheduled");
     await go("pods");
@@ -266,6 +273,7 @@ const steps = {
     await see("Node n1", ".problem");
     await see("Survives no failure", ".stat");
     await until("four ready pods on the other nodes", () => readyTiles(card("n2")) + readyTiles(card("n3")) === 4);
+    await see("1 problem", ".problems");
     await go("nodes/-/n3");
     await until("four charts", () => all(".chart").length === 4);
     await go("");

@@ -33,10 +33,10 @@ export function serviceSummary(service) {
 
 /** @param {KubeObject} ingress @returns {Summary} */
 export function ingressSummary(ingress) {
-  const { metadata: { namespace }, spec: { rules = [], tls = [], defaultBackend, ingressClassName } } = ingress;
+  const { metadata: { namespace, annotations }, spec: { rules = [], tls = [], defaultBackend, ingressClassName } } = ingress;
   const routes = rules.flatMap((/** @type {any} */ { host, http }) => http?.paths.map((/** @type {any} */ path) => ({ host, ...path })) ?? []);
   const address = (/** @type {any} */ { host = "*", path = "/" }) => {
-    const scheme = tls.some((/** @type {any} */ { hosts }) => hosts?.includes(host)) ? "https" : "http";
+    const scheme = annotations?.["quorate.dev/tls"] || tls.some((/** @type {any} */ { hosts }) => hosts?.includes(host)) ? "https" : "http";
     const url = `${scheme}://${host}${path}`;
     return /^[a-z0-9.-]+$/.test(host) && path.startsWith("/") ? h("a", { href: url, target: "_blank", rel: "noreferrer" }, url) : `${host}${path}`;
   };
