@@ -9,6 +9,7 @@ fn run_demo(cluster: &DevCluster) {
     demo.env("QUORATE_BINARY", quorate_tests::launch::binary().unwrap());
     let output = CommandOutput::capture(&mut cluster.isolate(demo), b"").expect_success();
     assert!(output.contains("== Done."), "{output}");
+    assert!(output.contains("/dashboard/#/?code="), "{output}");
 }
 
 #[test]
