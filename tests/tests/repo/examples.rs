@@ -1,4 +1,6 @@
 //! Validation of the example manifests, which must apply unchanged and without warnings.
+//!
+//! `tests/tests/e2e/compose.rs` runs the Compose example.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
@@ -15,7 +17,8 @@ fn collect_manifests(directory: &Path, found: &mut Vec<PathBuf>) {
         let extension = path.extension().and_then(|extension| extension.to_str());
         if path.is_dir() {
             collect_manifests(&path, found);
-        } else if matches!(extension, Some("yaml" | "yml" | "json")) {
+        } else if matches!(extension, Some("yaml" | "json")) && !path.ends_with("compose.yaml") {
+            // The `.yml` files configure Prometheus.
             found.push(path);
         }
     }
