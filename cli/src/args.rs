@@ -5,7 +5,9 @@
 //! This module only parses. Invalid input is rejected with exit code 2.
 
 mod backup;
+pub(crate) mod compose;
 mod create;
+pub(crate) mod dashboard;
 mod dev;
 mod drain;
 mod edit;
@@ -50,7 +52,7 @@ pub(crate) use self::network::PodNetwork;
 
 pub(crate) use self::parse::parse;
 pub(crate) use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
-pub(crate) use self::service::{Daemon, FlagValues, Init, Reset, WithExplicit};
+pub(crate) use self::service::{Daemon, FlagValues, Init, LogFormat, Reset, WithExplicit};
 pub(crate) use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward};
 pub(crate) use self::top::{SortResource, Top, TopNodes, TopPods};
 pub(crate) use self::user::{AddUser, CredentialFormat, User};
@@ -125,6 +127,8 @@ pub(crate) enum Verb {
     User(User),
     /// Create or update objects from manifests
     Apply(Apply),
+    /// Run the services of a Compose file on the cluster
+    Compose(compose::ComposeArgs),
     /// Create objects that do not exist yet; with `generateName`, create a new one each time
     Create(Create),
     /// Replace objects with the contents of their manifests
@@ -195,6 +199,8 @@ pub(crate) enum Verb {
         #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
         output: StatusOutput,
     },
+    /// Open the web dashboard, signed in with your credentials
+    Dashboard(dashboard::DashboardArgs),
     /// Inspect or recover the cluster
     #[command(subcommand)]
     Cluster(Cluster),
@@ -278,6 +284,9 @@ pub(crate) struct Node {
         hide_env = true
     )]
     pub(crate) log: String,
+    /// Write the log as `text`, or as `json` with one object per line
+    #[arg(long, value_name = "FORMAT", default_value = "text", hide_possible_values = true)]
+    pub(crate) log_format: LogFormat,
 }
 
 #[derive(Debug, Args)]

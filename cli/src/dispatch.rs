@@ -22,10 +22,10 @@ use crate::{
     },
     commands::{
         apply::{self, WriteMode},
-        attach, backup, check, context, copy, cordon, create, daemon, delete, describe, diff, doctor, drain, edit,
-        events, exec, explain, get, image, init, kinds, kubeconfig, kv, label, leave, logs, manual, patch,
-        port_forward, rebalance, recover, reset, rollout, scale, set, status, taint, token, top, up, user, version,
-        wait,
+        attach, backup, check, compose, context, copy, cordon, create, daemon, dashboard, delete, describe, diff,
+        doctor, drain, edit, events, exec, explain, get, image, init, kinds, kubeconfig, kv, label, leave, logs,
+        manual, patch, port_forward, rebalance, recover, reset, rollout, scale, set, status, taint, token, top, up,
+        user, version, wait,
     },
     config::{self, Config},
     dev,
@@ -102,6 +102,10 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         }
         Verb::Check(arguments) => return check::run(&arguments, &mut io::stdin(), &mut console),
         Verb::Explain(Explain { field: Some(field), .. }) => return explain::field::run(&field, &mut console),
+        Verb::Compose(arguments) if arguments.is_offline() => {
+            return compose::run_offline(&global, &arguments, &mut io::stdin(), &mut console);
+        }
+        Verb::Dashboard(arguments) => return Box::pin(dashboard::run(&global, &path, arguments, &mut console)).await,
         Verb::Kinds => return kinds::run(&mut console),
         Verb::Context(arguments) => return context::run(&global, &path, arguments, &mut console).await,
         Verb::Kubeconfig => {
@@ -155,6 +159,7 @@ pub(crate) async fn client_command(
 ) -> Result<(), CliError> {
     match verb {
         Verb::Apply(arguments) => apply::run(session, WriteMode::Apply, arguments, stdin).await,
+        Verb::Compose(arguments) => Box::pin(compose::run(session, arguments, stdin)).await,
         Verb::Create(arguments) => create::run(session, arguments, stdin).await,
         Verb::Replace(arguments) => apply::run(session, WriteMode::Replace, arguments, stdin).await,
         Verb::Diff(files) => diff::run(session, files, stdin).await,
@@ -205,6 +210,7 @@ pub(crate) async fn client_command(
         | Verb::Kinds
         | Verb::Context(_)
         | Verb::Kubeconfig
+        | Verb::Dashboard(_)
         | Verb::Dev(_)
         | Verb::Cluster(_) => {
             let because = "this command does not use a cluster client";

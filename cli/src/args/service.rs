@@ -86,3 +86,10 @@ pub(crate) struct Reset {
     #[arg(long, value_name = "URL")]
     pub(crate) docker: Option<String>,
 }
+
+/// The format of the daemon's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum LogFormat {
+    Text,
+    Json,
+}

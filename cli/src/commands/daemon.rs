@@ -25,7 +25,7 @@ pub(crate) fn run(arguments: &Daemon) -> Result<(), CliError> {
 
 fn configure(arguments: &Daemon) -> Result<Settings, CliError> {
     let flags = ConfigFile::read(arguments.config.as_deref())?.resolve(&arguments.flags.explicit)?;
-    up::init_logging(&flags.node.log)?;
+    up::init_logging(&flags.node)?;
     up::bootstrap_settings(flags)
 }
 

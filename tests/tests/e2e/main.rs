@@ -11,7 +11,9 @@
 
 mod address_change;
 mod client_failover;
+mod compose;
 mod containers;
+mod dashboard;
 mod demo;
 mod deployments;
 mod dev_down;
@@ -29,6 +31,7 @@ mod metrics;
 mod network_policy;
 mod node_agent;
 mod pod_network;
+mod prometheus;
 mod restart;
 mod rollout;
 mod scheduling;
