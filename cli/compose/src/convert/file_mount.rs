@@ -138,7 +138,7 @@ fn collect(context: &mut Context<'_>, content: &mut Content, root: &Path, metada
 /// Returns whether a file belongs in a Secret, which fewer users can read than a ConfigMap.
 fn is_sensitive(path: &Path, metadata: Metadata, data: &[u8]) -> bool {
     let is_env_file = path.file_name().is_some_and(|name| name.to_string_lossy().contains(".env"));
-    metadata.mode & 0o004 == 0 || is_env_file || String::from_utf8_lossy(data).contains("PRIVATE KEY-----")
+    metadata.mode & 0o004 == 0 || is_env_file || String::from_utf8_lossy(data).contains("PRIVATE KEY-")
 }
 
 /// Resolves a service's reference to a top-level config or secret.
