@@ -1,8 +1,7 @@
 //! Container metrics: cumulative counters from nodes, and usage computed from two samples.
 //!
 //! Nodes only report counters. Each client stores its previous sample and computes rates itself, so
-//! clients do not affect each other and nothing is measured without a request. Samples are sent as
-//! JSON so that fields can be added.
+//! clients do not affect each other. Samples are sent as JSON so that fields can be added.
 //!
 //! Invariant: timestamps are compared only within one node and one incarnation of its daemon.
 
