@@ -32,6 +32,7 @@ use quorate_proto::{
     ids::ClusterId,
     join_token::Token,
     random::Random,
+    rpc::cluster::{NodeRole, Passphrase},
 };
 pub use quorate_raft::OPENRAFT_LOG_FILTER;
 use quorate_raft::is_disk_full;
@@ -41,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     clock::{SystemClock, SystemRandom},
     cluster_config::ClusterSettings,
-    data_dir::{self, DataDir, NodeRecord},
+    data_dir::{self, DataDir, NodeRecord, Seal},
     local::network::NetworkSetup,
     local::probe_tls::ProbeTls,
     membership::{
@@ -53,6 +54,7 @@ use crate::{
 
 pub use quorate_network::Mode as PodNetworkMode;
 
+pub mod autolock;
 mod cert_renewal;
 mod degraded;
 mod initial_state;
@@ -123,6 +125,12 @@ pub struct Settings {
     pub zone: String,
     /// The maximum number of voters, used at bootstrap: 1, 3, 5 or 7. Default 5.
     pub max_voters: usize,
+    /// Whether to join as a witness, which needs no container runtime. Used only when joining.
+    pub witness: bool,
+    /// Whether to seal the node's keys on disk. Keys that are sealed stay sealed without it.
+    pub autolock: bool,
+    /// The passphrase that seals and unseals the node's keys.
+    pub passphrase: Option<Passphrase>,
     /// The Unix socket for root's commands on this machine.
     pub socket: PathBuf,
     /// The web application to serve on the HTTPS port.
@@ -218,7 +226,7 @@ impl Daemon {
         }
         self.check_engine().await?;
         self.check_service_range(self.settings.service_range).await?;
-        let (record, administrator) = self.bootstrap()?;
+        let (record, administrator) = self.bootstrap().await?;
         let (cluster, endpoints) = (record.cluster.cluster_id, self.addresses.clone());
         if let Err(api_error) = on_bootstrap(BootstrapCredentials { cluster, endpoints, administrator }) {
             // Otherwise the next start would resume a cluster for which no administrator has
@@ -242,8 +250,13 @@ impl Daemon {
             check_same_cluster(self.data_dir.path(), token)?;
             return Ok(record);
         }
-        self.check_engine().await?;
+        if !self.settings.witness {
+            self.check_engine().await?;
+        }
         let record = self.join(token, fresh, shutdown).await?;
+        if setup::stored_role(self.data_dir.path()) == NodeRole::Witness {
+            return Ok(record);
+        }
         // The service range is known only after the join. From its next start on, the node uses the
         // stored range.
         self.check_service_range(record.cluster.service_range).await?;
@@ -350,7 +363,7 @@ impl Daemon {
 
     /// Bootstraps a cluster and saves this node's identity and record. The rest is written to the
     /// store once it is open.
-    fn bootstrap(&self) -> Result<(NodeRecord, UserIdentity), ApiError> {
+    async fn bootstrap(&self) -> Result<(NodeRecord, UserIdentity), ApiError> {
         let settings = ClusterSettings {
             cluster_id: ClusterId(self.random.id()),
             service_range: self.settings.service_range,
@@ -364,15 +377,26 @@ impl Daemon {
         let bootstrap::NewCluster { identity, key, record, administrator } = created.map_err(|error| {
             ApiError::new(Reason::Invalid, NOT_BOOTSTRAPPED, chain(&error)).hint("see --service-range and --pod-range")
         })?;
-        self.save_node_files(&identity, &key, &record)?;
+        let seal = self.requested_seal(identity.role).await?;
+        self.save_node_files(&identity, &key, seal, &record)?;
         Ok((record, administrator))
     }
 
     /// Saves the node's files. The record is written first, because it shows that a bootstrap was
     /// in progress if the rest is missing.
-    fn save_node_files(&self, identity: &Identity, key: &ClusterKey, record: &NodeRecord) -> Result<(), ApiError> {
+    fn save_node_files(
+        &self,
+        identity: &Identity,
+        key: &ClusterKey,
+        seal: Option<Seal>,
+        record: &NodeRecord,
+    ) -> Result<(), ApiError> {
         self.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
-        self.data_dir.save_cluster_key(key).map_err(|error| error.to_api_error(NOT_STARTED))?;
+        let saved = match seal {
+            Some(seal) => self.data_dir.save_sealed_keys(std::slice::from_ref(key), seal),
+            None => self.data_dir.save_cluster_key(key),
+        };
+        saved.map_err(|error| error.to_api_error(NOT_STARTED))?;
         identity.store(self.data_dir.path()).map_err(|error| startup_error(&error))
     }
 }

@@ -4,11 +4,14 @@
 //! ```text
 //! lock            held while a daemon runs
 //! identity.pem    key and certificate (quorate-mesh)
-//! cluster.key     the key that seals the cluster's secrets
+//! cluster.key     the keys that seal the cluster's secrets, themselves sealed under autolock
 //! node.json       name, incarnation, pod range, cluster settings, last known peer addresses
 //! joining.pem     during a join: the request and its key (quorate-mesh)
 //! restoring/      exists while a backup is restored into this directory (backup.rs)
 //! store/          the Raft log and state (quorate-raft)
+//! erased-before   the revision before which the store's history has been erased
+//! view/           a worker's encrypted local copy of its objects
+//! backups/        scheduled backups, which outlive the node
 //! pods/           volumes (quorate-agent)
 //! audit/          the audit log of the requests that this node served
 //! seccomp/        seccomp profiles for containers, provided by the operator
@@ -19,20 +22,23 @@
 //!
 //! Invariant: the directory is created with mode 0700. Secrets are 0600 and the store is 0700, even
 //! in an existing world-readable directory. A node ID never leaves its directory. Files that could
-//! be misread have a checksum, and corrupt data is moved aside, never deleted.
+//! be misread have a checksum, and a corrupt store is moved aside, not deleted, as long as the node
+//! is entitled to its contents.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Read as _, Write as _},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 
 use ipnet::Ipv4Net;
-use quorate_mesh::{ClusterKey, atomic_file, join::Peer};
+use quorate_mesh::{atomic_file, join::Peer};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::{NodeId, RequestId},
+    kv::txn::Revision,
     rpc::handshake::Epoch,
 };
 use quorate_raft::is_disk_full;
@@ -43,14 +49,19 @@ use thiserror::Error;
 use crate::cluster_config::ClusterSettings;
 
 mod completeness;
+mod key_file;
 
 pub(crate) use completeness::existing_files;
+pub(crate) use key_file::{Seal, SealError, SealedKeys, is_sealed};
+
+/// The file that holds the result of [`DataDir::erased_before`].
+const ERASED_BEFORE: &str = "erased-before";
+
+/// The name prefix of a directory with a corrupt store.
+const DAMAGED_PREFIX: &str = "damaged-";
 
 /// Maximum size of `node.json` in bytes.
 const MAX_RECORD: u64 = 1 << 20;
-
-/// Size of `cluster.key` in bytes: the key and a checksum.
-const KEY_FILE: usize = 36;
 
 /// Upper bound on the total size of a node's files, in bytes.
 const WRITE_PROBE_BYTES: usize = 64 << 10;
@@ -123,12 +134,17 @@ pub(crate) struct FenceRecord {
     /// rejoins automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_behind: Option<u64>,
+    /// Whether a worker requests the new node ID in order to become a member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub promotion: bool,
 }
 
 /// A locked data directory.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
+    /// The keys of a sealed key file, once the node is unlocked.
+    unsealed: Mutex<Option<key_file::UnsealedKeys>>,
     _lock: File,
 }
 
@@ -158,6 +174,9 @@ pub(crate) enum DataDirError {
     /// A recovery from quorum loss was interrupted.
     #[error("the cluster recovery in {} was interrupted", .0.display())]
     Recovering(PathBuf),
+    /// The key file is sealed, and the node has not been unlocked.
+    #[error("{} is sealed by autolock", .0.display())]
+    Sealed(PathBuf),
     /// A required file is missing.
     #[error("{} is missing", .0.display())]
     Missing(PathBuf),
@@ -200,6 +219,7 @@ impl DataDirError {
                 path.display()
             ),
             Self::Recovering(_) => "run `quorate cluster recover --yes` again to complete the recovery".to_owned(),
+            Self::Sealed(_) => "start the daemon, then run `quorate unlock`".to_owned(),
             Self::Missing(_) | Self::Incomplete(_) => {
                 "nothing was changed; restore the files from a copy of this same directory, or join the machine as \
                  a new node: `quorate join TOKEN --fresh`"
@@ -229,7 +249,7 @@ impl DataDir {
             .open(&file)
             .map_err(|source| failed(&file, source))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
+            Ok(()) => Ok(Self { path: path.to_owned(), unsealed: Mutex::default(), _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(DataDirError::Locked(path.to_owned())),
             Err(TryLockError::Error(source)) => Err(failed(&file, source)),
         }
@@ -245,6 +265,18 @@ impl DataDir {
     #[must_use]
     pub(crate) fn store(&self) -> PathBuf {
         self.path.join("store")
+    }
+
+    /// Returns the directory of a worker's encrypted local copy.
+    #[must_use]
+    pub(crate) fn view(&self) -> PathBuf {
+        self.path.join("view")
+    }
+
+    /// Returns the directory of scheduled backups, which a reset keeps.
+    #[must_use]
+    pub(crate) fn backups(&self) -> PathBuf {
+        self.path.join("backups")
     }
 
     /// Returns the directory of pod volumes.
@@ -285,19 +317,69 @@ impl DataDir {
         self.remove_secrets()
     }
 
-    /// Removes the keys and the store, which contains all cluster secrets, after the node has left.
-    /// The record stays and shows that it has left.
+    /// Removes the keys, the store and a worker's local copy after the node has left. The record
+    /// stays and shows that it has left.
     ///
     /// # Errors
     /// Fails if a file cannot be removed.
     pub(crate) fn remove_secrets(&self) -> Result<(), DataDirError> {
-        for name in ["identity.pem", "cluster.key", "fenced.json"] {
+        *self.unsealed_keys() = None;
+        for name in ["identity.pem", key_file::KEY_FILE, "fenced.json"] {
             let path = self.path.join(name);
             let removed = fs::remove_file(&path);
             ignore_not_found(path, removed)?;
         }
-        let (store, removed) = (self.store(), fs::remove_dir_all(self.store()));
-        ignore_not_found(store, removed)
+        ignore_not_found(self.view(), fs::remove_dir_all(self.view()))?;
+        self.remove_current_store()
+    }
+
+    /// Durably removes the store and all corrupt stores that were moved aside. The store must be
+    /// closed. Idempotent.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be removed.
+    pub(crate) fn remove_store(&self) -> Result<(), DataDirError> {
+        let failed = |source| DataDirError::File { path: self.path.clone(), doing: "read", source };
+        for entry in fs::read_dir(&self.path).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            if entry.file_name().to_string_lossy().starts_with(DAMAGED_PREFIX) && entry.path().is_dir() {
+                ignore_not_found(entry.path(), fs::remove_dir_all(entry.path()))?;
+            }
+        }
+        self.remove_current_store()
+    }
+
+    fn remove_current_store(&self) -> Result<(), DataDirError> {
+        self.remove_erased_before()?;
+        ignore_not_found(self.store(), fs::remove_dir_all(self.store()))?;
+        let synced = File::open(&self.path).and_then(|directory| directory.sync_all());
+        synced.map_err(|source| DataDirError::File { path: self.store(), doing: "remove", source })
+    }
+
+    /// Returns the revision before which the store's history has been erased, or 0.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or corrupt.
+    pub(crate) fn erased_before(&self) -> Result<Revision, DataDirError> {
+        let path = self.path.join(ERASED_BEFORE);
+        let Some(bytes) = read(&path, MAX_RECORD)? else { return Ok(Revision(0)) };
+        let revision = strip_checksum(&bytes).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
+        revision.map(Revision).ok_or_else(|| DataDirError::Corrupt { path, because: "checksum mismatch".to_owned() })
+    }
+
+    /// Records that the store's history before `revision` has been erased.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub(crate) fn save_erased_before(&self, revision: Revision) -> Result<(), DataDirError> {
+        let bytes = revision.0.to_be_bytes();
+        write(&self.path.join(ERASED_BEFORE), &[&bytes[..], &crc32fast::hash(&bytes).to_be_bytes()].concat())
+    }
+
+    fn remove_erased_before(&self) -> Result<(), DataDirError> {
+        let path = self.path.join(ERASED_BEFORE);
+        let removed = fs::remove_file(&path);
+        ignore_not_found(path, removed)
     }
 
     /// Checks that the node's files can be written, before anything depends on that.
@@ -343,10 +425,11 @@ impl DataDir {
     /// # Errors
     /// Fails if it cannot be moved.
     pub(crate) fn quarantine_store(&self, fenced: &FenceRecord) -> Result<Option<PathBuf>, DataDirError> {
+        self.remove_erased_before()?;
         if !self.store().exists() {
             return Ok(None);
         }
-        let aside = self.path.join(format!("damaged-{}", fenced.since.replace(':', "-")));
+        let aside = self.path.join(format!("{DAMAGED_PREFIX}{}", fenced.since.replace(':', "-")));
         let moved = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&aside)?;
             fs::copy(self.path.join("fenced.json"), aside.join("fenced.json"))?;
@@ -366,35 +449,6 @@ impl DataDir {
         let path = self.path.join("fenced.json");
         let removed = fs::remove_file(&path).and_then(|()| File::open(&self.path)?.sync_all());
         removed.map_err(|source| DataDirError::File { path, doing: "remove", source })
-    }
-
-    /// Loads the cluster key.
-    ///
-    /// # Errors
-    /// Fails if the key is missing or corrupt.
-    pub(crate) fn cluster_key(&self) -> Result<ClusterKey, DataDirError> {
-        let path = self.path.join("cluster.key");
-        let corrupt = |because: &str| DataDirError::Corrupt { path: path.clone(), because: because.to_owned() };
-        let bytes = read(&path, KEY_FILE as u64)?.ok_or_else(|| DataDirError::Missing(path.clone()))?;
-        let length = bytes.len();
-        let bytes = <[u8; KEY_FILE]>::try_from(bytes)
-            .map_err(|_| corrupt(&format!("expected {KEY_FILE} bytes, found {length}")))?;
-        match bytes.split_last_chunk::<4>() {
-            Some((key, crc)) if crc32fast::hash(key) == u32::from_be_bytes(*crc) => {
-                let key = key.try_into().map_err(|_| corrupt("invalid key"))?;
-                Ok(ClusterKey::from_bytes(key))
-            }
-            _ => Err(corrupt("checksum mismatch")),
-        }
-    }
-
-    /// Saves the cluster key, followed by a checksum.
-    ///
-    /// # Errors
-    /// Fails if it cannot be written.
-    pub(crate) fn save_cluster_key(&self, key: &ClusterKey) -> Result<(), DataDirError> {
-        let crc = crc32fast::hash(key.as_bytes());
-        write(&self.path.join("cluster.key"), &[key.as_bytes().as_slice(), &crc.to_be_bytes()].concat())
     }
 
     /// Saves a value as a JSON object with a checksum over all other fields, so that any version
@@ -441,6 +495,12 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), DataDirError> {
     })
 }
 
+/// Verifies and removes the CRC-32 at the end of `bytes`.
+fn strip_checksum(bytes: &[u8]) -> Option<&[u8]> {
+    let (contents, checksum) = bytes.split_last_chunk::<4>()?;
+    (crc32fast::hash(contents) == u32::from_be_bytes(*checksum)).then_some(contents)
+}
+
 /// Treats `NotFound` from a removal as success.
 fn ignore_not_found(path: PathBuf, removed: io::Result<()>) -> Result<(), DataDirError> {
     match removed {
@@ -471,168 +531,4 @@ fn read(path: &Path, max_bytes: u64) -> Result<Option<Vec<u8>>, DataDirError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use quorate_proto::ids::ClusterId;
-
-    use std::{fs::Permissions, os::unix::fs::PermissionsExt as _};
-
-    use super::*;
-
-    fn record() -> NodeRecord {
-        NodeRecord {
-            name: "n1".to_owned(),
-            incarnation: 3,
-            pod_range: "10.214.1.0/24".parse().unwrap(),
-            cluster: ClusterSettings {
-                cluster_id: ClusterId(7),
-                service_range: "10.213.0.0/16".parse().unwrap(),
-                pod_range: "10.214.0.0/16".parse().unwrap(),
-                ipv6: None,
-                zone: "cluster.local".to_owned(),
-                max_voters: crate::cluster_config::MAX_VOTERS,
-            },
-            peers: Vec::new(),
-            founding: None,
-            has_store: true,
-            left: false,
-            epoch: Epoch::default(),
-            recovering: None,
-            adoption: None,
-        }
-    }
-
-    #[test]
-    fn saved_files_persist_with_private_permissions() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("data");
-        let data_dir = DataDir::open(&path).unwrap();
-        assert_eq!(data_dir.record().unwrap(), None);
-        data_dir.save_record(&record()).unwrap();
-        data_dir.save_cluster_key(&ClusterKey::from_bytes([7; 32])).unwrap();
-        drop(data_dir);
-
-        let data_dir = DataDir::open(&path).unwrap();
-        assert_eq!(data_dir.record().unwrap(), Some(record()));
-        assert_eq!(data_dir.cluster_key().unwrap().as_bytes(), &[7; 32]);
-        let mode = |name| fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o777;
-        assert_eq!([mode(""), mode("node.json"), mode("cluster.key")], [0o700, 0o600, 0o600]);
-    }
-
-    #[test]
-    fn reads_release_0_1_files_and_ignores_unknown_fields() {
-        let directory = tempfile::tempdir().unwrap();
-        let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/0.1/home");
-        for file in fs::read_dir(golden).unwrap() {
-            let file = file.unwrap();
-            let copy = directory.path().join(file.file_name());
-            fs::copy(file.path(), &copy).unwrap();
-            fs::set_permissions(copy, Permissions::from_mode(0o600)).unwrap();
-        }
-        let written = NodeRecord {
-            peers: vec![Peer { node: NodeId(2), addresses: vec![([10, 0, 0, 2], 7443).into()] }],
-            epoch: Epoch { number: 1, survivor: NodeId(1) },
-            adoption: Some(RecoveryKind::Recovered),
-            ..record()
-        };
-        let data_dir = DataDir::open(directory.path()).unwrap();
-        assert_eq!(data_dir.load_for_start().unwrap(), Some(written.clone()));
-        assert_eq!(data_dir.cluster_key().unwrap().as_bytes(), &[7; 32]);
-        assert_eq!(quorate_mesh::Identity::load(data_dir.path()).unwrap().node, NodeId(1));
-        assert_eq!(data_dir.fence_record().unwrap().unwrap().request, RequestId(5));
-
-        let mut later = serde_json::to_value(&written).unwrap();
-        later["shelf"] = 3.into();
-        data_dir.save_json("node.json", &later).unwrap();
-        assert_eq!(data_dir.record().unwrap(), Some(written), "a downgrade must accept fields of a later version");
-    }
-
-    #[test]
-    fn remove_node_leaves_only_the_lock() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = DataDir::open(directory.path()).unwrap();
-        data_dir.remove_node().unwrap();
-        data_dir.save_record(&record()).unwrap();
-        data_dir.save_cluster_key(&ClusterKey::from_bytes([7; 32])).unwrap();
-        fs::create_dir(data_dir.store()).unwrap();
-        fs::write(data_dir.store().join("CURRENT"), "old").unwrap();
-        data_dir.remove_node().unwrap();
-        assert_eq!(data_dir.record().unwrap(), None);
-        let left: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        assert_eq!(left, ["lock"]);
-    }
-
-    #[test]
-    fn directory_is_locked_by_one_process() {
-        let directory = tempfile::tempdir().unwrap();
-        let _first = DataDir::open(directory.path()).unwrap();
-        let error = DataDir::open(directory.path()).unwrap_err();
-        assert!(
-            error.to_api_error("failed to start the daemon").to_string().contains("in use by another daemon"),
-            "{error}"
-        );
-    }
-
-    #[test]
-    fn corruption_error_names_the_file() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = DataDir::open(directory.path()).unwrap();
-        fs::write(directory.path().join("node.json"), "{").unwrap();
-        fs::write(directory.path().join("cluster.key"), "short").unwrap();
-        assert!(data_dir.record().unwrap_err().to_string().contains("node.json is corrupt: EOF"));
-        let error = data_dir.cluster_key().unwrap_err().to_string();
-        assert!(error.ends_with("cluster.key is corrupt: expected 36 bytes, found 5"), "{error}");
-    }
-
-    #[test]
-    fn bit_flips_and_truncation_are_detected_or_harmless() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = DataDir::open(directory.path()).unwrap();
-        data_dir.save_record(&record()).unwrap();
-        data_dir.save_cluster_key(&ClusterKey::from_bytes([7; 32])).unwrap();
-        let mut detected = 0;
-        for name in ["node.json", "cluster.key"] {
-            let path = directory.path().join(name);
-            let intact = fs::read(&path).unwrap();
-            for bit in 0..intact.len() * 8 {
-                let mut torn = intact.clone();
-                torn[bit / 8] ^= 1 << (bit % 8);
-                fs::write(&path, torn).unwrap();
-                // A flip that turns one whitespace character into another is harmless.
-                let same = match name {
-                    "node.json" => data_dir.record().map(|read| read == Some(record())),
-                    _ => data_dir.cluster_key().map(|read| read == ClusterKey::from_bytes([7; 32])),
-                };
-                detected += u32::from(same.is_err());
-                assert!(same.unwrap_or(true), "flipping bit {bit} of {name} changed the value undetected");
-            }
-            for length in 0..intact.len() {
-                fs::write(&path, &intact[..length]).unwrap();
-                let read =
-                    if name == "node.json" { data_dir.record().map(drop) } else { data_dir.cluster_key().map(drop) };
-                assert!(read.is_err(), "{name} cut at {length}");
-            }
-            fs::write(&path, intact).unwrap();
-        }
-        assert!(detected > 1000, "{detected}");
-    }
-
-    #[test]
-    fn corrupt_store_is_quarantined_once_and_never_deleted() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = DataDir::open(directory.path()).unwrap();
-        assert_eq!(data_dir.fence_record().unwrap(), None);
-        let since = "2027-01-15T08:00:00Z".to_owned();
-        let (because, node, request) = ("mark is corrupt".to_owned(), NodeId(3), RequestId(5));
-        let fenced = FenceRecord { because, node, request, since, left_behind: None };
-        data_dir.fence(&fenced).unwrap();
-        assert_eq!(data_dir.fence_record().unwrap(), Some(fenced.clone()));
-        fs::create_dir(data_dir.store()).unwrap();
-        fs::write(data_dir.store().join("mark"), "what is left").unwrap();
-        let aside = data_dir.quarantine_store(&fenced).unwrap().unwrap();
-        assert!(aside.ends_with("damaged-2027-01-15T08-00-00Z"), "{}", aside.display());
-        assert_eq!(fs::read(aside.join("store/mark")).unwrap(), b"what is left");
-        assert_eq!(data_dir.quarantine_store(&fenced).unwrap(), None, "the second call has nothing to move");
-        data_dir.unfence().unwrap();
-        assert_eq!(data_dir.fence_record().unwrap(), None);
-    }
-}
+mod tests;

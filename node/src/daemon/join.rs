@@ -13,6 +13,7 @@ use quorate_mesh::join::{self, Joiner};
 use quorate_proto::{
     error::{ApiError, Reason},
     join_token::Token,
+    rpc::cluster::NodeRole,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -50,6 +51,7 @@ impl Daemon {
             addresses: self.addresses.clone(),
             build: env!("CARGO_PKG_VERSION"),
             data_dir: self.data_dir.path(),
+            role: if self.settings.witness { NodeRole::Witness } else { NodeRole::Member },
         };
         let grant = join::join(token, joiner, Arc::clone(&self.clock), &*self.random, shutdown).await?;
         let join_settings: JoinSettings = serde_json::from_slice(&grant.settings).map_err(|error| {
@@ -69,10 +71,13 @@ impl Daemon {
             recovering: None,
             adoption: None,
         };
+        // The role is known only now. If a member lacks a passphrase, the join stays pending, and the
+        // same token resumes it.
+        let seal = self.requested_seal(grant.identity.role).await?;
         if fresh {
             self.data_dir.remove_node().map_err(|error| error.to_api_error(NOT_STARTED))?;
         }
-        self.save_node_files(&grant.identity, &grant.cluster_key, &record)?;
+        self.save_node_files(&grant.identity, &grant.cluster_key, seal, &record)?;
         Ok(record)
     }
 }

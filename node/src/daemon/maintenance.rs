@@ -17,9 +17,10 @@ use quorate_objects::dual_stack::DualStack;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::ClusterId,
+    rpc::cluster::NodeRole,
 };
 
-use super::{BRIDGE, DEFAULT_MTU, Engine, NETWORK, Settings, contains_node, network};
+use super::{BRIDGE, DEFAULT_MTU, Engine, NETWORK, Settings, contains_node, network, setup};
 use crate::{clock::SystemClock, data_dir::DataDir, local::probe_tls::ProbeTls, peer::local_addresses};
 
 /// The summary line of reset errors.
@@ -134,7 +135,10 @@ pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -
     }
     let data_dir = is_data_dir(data).then(|| DataDir::open(data)).transpose();
     let data_dir = data_dir.map_err(|error| error.to_api_error(RESET_FAILED))?;
-    if let Engine::Docker(socket) = &settings.engine {
+    // A witness without an engine has neither containers nor network state.
+    if let Engine::Docker(socket) = &settings.engine
+        && (socket.exists() || setup::stored_role(data) != NodeRole::Witness)
+    {
         if !skip_engine {
             engine(socket, settings).remove_all_resources().await.map_err(|error| {
                 error.into_api_error(RESET_FAILED).hint(

@@ -8,10 +8,12 @@
 use std::path::Path;
 
 use ipnet::Ipv4Net;
+use quorate_mesh::Identity;
 use quorate_objects::dual_stack::Ipv6Ranges;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::ClusterId,
+    rpc::cluster::NodeRole,
 };
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
@@ -31,7 +33,9 @@ pub struct StoredNode {
     pub cluster: ClusterId,
     /// Whether the node has left its cluster.
     pub left: bool,
-    /// The last known number of members, including this node.
+    /// The role in the node's certificate, or `Member` if the certificate is unreadable.
+    pub role: NodeRole,
+    /// The last known number of members and witnesses, including this node unless it is a worker.
     pub members: usize,
     /// The cluster's service CIDR.
     pub service_range: Ipv4Net,
@@ -62,11 +66,16 @@ pub fn stored_node(data: &Path, what: &str) -> Result<Option<StoredNode>, ApiErr
         name: record.name,
         cluster: record.cluster.cluster_id,
         left: record.left,
+        role: stored_role(data),
         members: record.peers.len().max(1),
         service_range: record.cluster.service_range,
         pod_range: record.cluster.pod_range,
         ipv6: record.cluster.ipv6,
     }))
+}
+
+pub(super) fn stored_role(data: &Path) -> NodeRole {
+    Identity::load(data).map(|identity| identity.role).unwrap_or_default()
 }
 
 /// Checks that a join token is for the cluster of the node in `data`. The node may be running.
@@ -85,7 +94,9 @@ pub async fn bootstrap(
     settings: Settings,
     on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
 ) -> Result<(), ApiError> {
-    Daemon::prepare(settings)?.load_or_bootstrap(on_bootstrap).await.map(drop)
+    let daemon = Daemon::prepare(settings)?;
+    daemon.load_or_bootstrap(on_bootstrap).await?;
+    daemon.seal_if_requested().await
 }
 
 /// Like [`super::join()`], but returns instead of running the node. Idempotent without `fresh`.
@@ -94,7 +105,9 @@ pub async fn bootstrap(
 /// See [`super::join()`].
 pub async fn enroll(settings: Settings, token: &str, fresh: bool) -> Result<(), ApiError> {
     let token = parse_token(token)?;
-    Daemon::prepare(settings)?.load_or_join(&token, fresh, &CancellationToken::new()).await.map(drop)
+    let daemon = Daemon::prepare(settings)?;
+    daemon.load_or_join(&token, fresh, &CancellationToken::new()).await?;
+    daemon.seal_if_requested().await
 }
 
 /// Runs the node in the data directory until `shutdown` is cancelled or the node leaves its
@@ -114,6 +127,10 @@ pub async fn resume(settings: Settings, shutdown: CancellationToken) -> Result<(
         Err(error @ DataDirError::File { .. }) => return Err(ResumeError::Failed(error.to_api_error(NOT_STARTED))),
         Err(error) => return Err(ResumeError::NotANode(error.to_api_error(NOT_STARTED))),
     };
+    daemon.seal_if_requested().await.map_err(|error| match error.reason {
+        Reason::BadRequest => ResumeError::NotANode(error),
+        _ => ResumeError::Failed(error),
+    })?;
     Box::pin(run::run(daemon, record, shutdown)).await.map_err(ResumeError::Failed)
 }
 

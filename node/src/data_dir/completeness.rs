@@ -63,7 +63,8 @@ impl DataDir {
             Ok(None) => Some(missing("node.json")),
             Err(error) => Some(chain(error)),
         };
-        let key = self.cluster_key().err().map(|error| chain(&error));
+        let key = self.cluster_keys().err().filter(|error| !matches!(error, DataDirError::Sealed(_)));
+        let key = key.map(|error| chain(&error));
         let identity = Identity::load(&self.path).err().map(|error| match error {
             IdentityError::Absent(_) => missing("identity.pem"),
             IdentityError::Corrupt { path, source } => chain(&DataDirError::Corrupt { path, because: chain(&source) }),

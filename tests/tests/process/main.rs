@@ -1,6 +1,7 @@
 //! Tests of real daemon processes on loopback, with real disks.
 
 mod address_change;
+mod autolock;
 mod chaos;
 mod corruption;
 mod dev_simulated;
