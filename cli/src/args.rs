@@ -13,8 +13,10 @@ mod drain;
 mod edit;
 mod explain;
 mod image;
+mod keys;
 mod kv;
 mod network;
+mod node;
 mod parse;
 #[cfg(test)]
 mod reference;
@@ -26,15 +28,10 @@ mod user;
 mod values;
 mod wait;
 
-use std::{
-    net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use ipnet::{Ipv4Net, Ipv6Net};
-use quorate_node::cluster_config::MAX_VOTERS;
+use ipnet::Ipv4Net;
 use quorate_objects::meta::jsonpath::JsonPath;
 use quorate_proto::clock::Timestamp;
 
@@ -45,18 +42,19 @@ pub(crate) use self::drain::{Drain, Label, Rebalance, Taint};
 pub(crate) use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};
 pub(crate) use self::explain::{ClientPod, Explain, ExplainCommand};
 pub(crate) use self::image::{Image, Load};
+pub(crate) use self::keys::{Autolock, Ca, Rotate, StoppedNode, Unlock};
 pub(crate) use self::kv::{
     KeySelection, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvWatch, TxnLine, WatchOutput,
 };
 pub(crate) use self::network::PodNetwork;
-
+pub(crate) use self::node::{Join, Node, NodeCommand, RoleChange, Up};
 pub(crate) use self::parse::parse;
 pub(crate) use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
 pub(crate) use self::service::{Daemon, FlagValues, Init, LogFormat, Reset, WithExplicit};
 pub(crate) use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward};
 pub(crate) use self::top::{SortResource, Top, TopNodes, TopPods};
 pub(crate) use self::user::{AddUser, CredentialFormat, User};
-use self::values::{dry_run, duration, endpoint, field, host_port, output, time, voters};
+use self::values::{dry_run, duration, endpoint, field, output, time};
 pub(crate) use self::wait::{Wait, WaitCondition};
 
 /// The default service CIDR.
@@ -119,6 +117,14 @@ pub(crate) enum Verb {
     Doctor(Daemon),
     /// Remove the node, its containers and its service from this machine
     Reset(Reset),
+    /// Unlock this machine's node with its autolock passphrase
+    Unlock(Unlock),
+    /// Seal or unseal the keys of this machine's stopped node, or change their passphrase
+    #[command(subcommand)]
+    Autolock(Autolock),
+    /// Rotate the cluster's certificate authority and keys, and show their state
+    #[command(subcommand)]
+    Ca(Ca),
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(Token),
@@ -193,6 +199,9 @@ pub(crate) enum Verb {
     Events(Events),
     /// List nodes
     Nodes(Nodes),
+    /// Promote workers and demote members
+    #[command(subcommand, after_help = parse::NODE_TIP)]
+    Node(NodeCommand),
     /// Show the cluster's members, voters and current fault tolerance
     Status {
         /// Set the output format
@@ -243,91 +252,6 @@ pub(crate) enum Verb {
     DevInit(DevInit),
 }
 
-/// Options for starting a node.
-#[derive(Debug, Clone, Args)]
-pub(crate) struct Node {
-    /// Store the node's state in this directory
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
-    pub(crate) data_dir: PathBuf,
-    /// Listen on this address, over UDP and TCP; `[::]` stands for all IPv4 and IPv6 addresses
-    #[arg(long, value_name = "ADDRESS", default_value = "[::]:7443")]
-    pub(crate) listen: SocketAddr,
-    /// Advertise this address to other nodes instead of this machine's addresses; may be repeated
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) advertise: Vec<SocketAddr>,
-    /// Add this DNS name or IP address to the HTTPS certificate; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = user::tls_name)]
-    pub(crate) tls_san: Vec<String>,
-    /// Try this HOST:PORT if no node is found at its last known address; may be repeated
-    #[arg(long, value_name = "NODE", value_parser = host_port)]
-    pub(crate) peer: Vec<String>,
-    /// Set the node's name, which is fixed once it is a member [default: the hostname]
-    #[arg(long, value_name = "NAME")]
-    pub(crate) name: Option<String>,
-    /// Connect to the Docker Engine at this socket
-    #[arg(long, value_name = "URL", default_value = "unix:///var/run/docker.sock")]
-    pub(crate) docker: String,
-    /// Send pod traffic to other nodes through an encrypted `tunnel`, by unencrypted `direct` routes on
-    /// the LAN, or through a userspace `relay`
-    #[arg(long, value_name = "MODE", default_value = "tunnel", hide_possible_values = true)]
-    pub(crate) pod_network: PodNetwork,
-    /// Simulate pods instead of running them; requires neither Docker nor root
-    #[arg(long)]
-    pub(crate) simulated: bool,
-    /// Set the stderr log filter: error, warn, info, debug, trace, or per module:
-    /// info,quorate_raft=debug
-    #[arg(
-        long,
-        value_name = "FILTER",
-        default_value = "info,openraft=warn,hickory_server=warn",
-        env = "QUORATE_LOG",
-        hide_env = true
-    )]
-    pub(crate) log: String,
-    /// Write the log as `text`, or as `json` with one object per line
-    #[arg(long, value_name = "FORMAT", default_value = "text", hide_possible_values = true)]
-    pub(crate) log_format: LogFormat,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Up {
-    #[command(flatten)]
-    pub(crate) node: Node,
-    /// Allocate service IPs from this range; applies only at cluster bootstrap
-    #[arg(long, value_name = "CIDR", default_value_t = SERVICES)]
-    pub(crate) service_range: Ipv4Net,
-    /// Allocate pod IPs from this range, one /24 per node; applies only at cluster bootstrap
-    #[arg(long, value_name = "CIDR", default_value_t = PODS)]
-    pub(crate) pod_range: Ipv4Net,
-    /// Also give Services IPv6 addresses, from this range; applies only at cluster bootstrap
-    #[arg(long, value_name = "CIDR")]
-    pub(crate) ipv6_service_range: Option<Ipv6Net>,
-    /// Also give pods IPv6 addresses, from this range; applies only at cluster bootstrap
-    #[arg(long, value_name = "CIDR")]
-    pub(crate) ipv6_pod_range: Option<Ipv6Net>,
-    /// Limit the number of voters to 1, 3, 5 or 7; applies only at cluster bootstrap
-    #[arg(long, value_name = "NUMBER", default_value_t = MAX_VOTERS, value_parser = voters)]
-    pub(crate) max_voters: usize,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Join {
-    /// Use this join token, as printed by `quorate token create`
-    #[arg(env = "QUORATE_TOKEN", hide_env_values = true)]
-    pub(crate) token: String,
-    /// Discard this machine's previous node identity and join as a new node
-    #[arg(long)]
-    pub(crate) fresh: bool,
-    /// Run the node as a systemd service instead of in the foreground, and return when it is Ready
-    #[arg(long)]
-    pub(crate) service: bool,
-    /// Wait at most this long for the node to become Ready; 0s waits indefinitely
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration, requires = "service")]
-    pub(crate) timeout: Duration,
-    #[command(flatten)]
-    pub(crate) node: WithExplicit<Node>,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
     /// Show the cluster's members, voters and current fault tolerance
@@ -371,6 +295,9 @@ pub(crate) enum Token {
         /// Allow this many nodes to join with the token
         #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
         uses: u32,
+        /// Admit only workers, which hold neither the store nor the cluster's keys
+        #[arg(long)]
+        worker: bool,
     },
     /// List tokens, without their secrets
     List,

@@ -7,6 +7,7 @@
 //! Invariant: an error states that nothing changed only if no response was lost and no attempt is
 //! still in flight.
 
+pub(crate) mod administration;
 pub(crate) mod cert_renewal;
 pub(crate) mod discovery;
 pub(crate) mod endpoints;

@@ -4,7 +4,9 @@
 
 pub(crate) mod apply;
 pub(crate) mod attach;
+pub(crate) mod autolock;
 pub(crate) mod backup;
+pub(crate) mod ca;
 pub(crate) mod check;
 pub(crate) mod compose;
 pub(crate) mod context;
@@ -32,6 +34,7 @@ pub(crate) mod label;
 pub(crate) mod leave;
 pub(crate) mod logs;
 pub(crate) mod manual;
+pub(crate) mod node;
 pub(crate) mod patch;
 pub(crate) mod port_forward;
 pub(crate) mod rebalance;

@@ -22,10 +22,10 @@ use crate::{
     },
     commands::{
         apply::{self, WriteMode},
-        attach, backup, check, compose, context, copy, cordon, create, daemon, dashboard, delete, describe, diff,
-        doctor, drain, edit, events, exec, explain, get, image, init, kinds, kubeconfig, kv, label, leave, logs,
-        manual, patch, port_forward, rebalance, recover, reset, rollout, scale, set, status, taint, token, top, up,
-        user, version, wait,
+        attach, autolock, backup, ca, check, compose, context, copy, cordon, create, daemon, dashboard, delete,
+        describe, diff, doctor, drain, edit, events, exec, explain, get, image, init, kinds, kubeconfig, kv, label,
+        leave, logs, manual, node, patch, port_forward, rebalance, recover, reset, rollout, scale, set, status, taint,
+        token, top, up, user, version, wait,
     },
     config::{self, Config},
     dev,
@@ -100,6 +100,8 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         Verb::Reset(arguments) => {
             return Box::pin(reset::run(&path, &arguments, &mut io::stdin().lock(), &mut console)).await;
         }
+        Verb::Unlock(arguments) => return autolock::unlock(&global, &arguments, &mut console).await,
+        Verb::Autolock(command) => return Box::pin(autolock::run(command, &mut console)).await,
         Verb::Check(arguments) => return check::run(&arguments, &mut io::stdin(), &mut console),
         Verb::Explain(Explain { field: Some(field), .. }) => return explain::field::run(&field, &mut console),
         Verb::Compose(arguments) if arguments.is_offline() => {
@@ -122,6 +124,11 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         selected => selected?,
     };
     let mut session = session(&global, &selected, console)?;
+    if let Verb::Ca(command) = verb {
+        // A rotation replaces the context's certificate, so the background renewal must not run.
+        let contexts = ca::Contexts { path: &path, selected: &selected, request_timeout: global.request_timeout };
+        return Box::pin(ca::run(&mut session, command, Some(&contexts))).await;
+    }
     let (client, wall) = (session.client.clone(), session.clock.wall());
     let background = async {
         let (discovered, renewed) = tokio::join!(
@@ -138,7 +145,7 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
     Box::pin(discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin()))).await
 }
 
-/// Selects the endpoints, preferring this machine's node if it belongs to the selected cluster.
+/// Selects the endpoints, preferring this machine's node if it is a member of the selected cluster.
 async fn select_endpoints<'a>(global: &Global, config: &'a Config) -> Result<SelectedEndpoints<'a>, ApiError> {
     let socket = up::local_socket();
     let is_node = socket.exists() || Path::new(config_file::DEFAULT_PATH).exists();
@@ -190,6 +197,8 @@ pub(crate) async fn client_command(
         Verb::Nodes(arguments) => get::run(session, nodes(arguments.output, arguments.watch)).await,
         Verb::Status { output } | Verb::Cluster(Cluster::Status { output }) => status::run(session, output).await,
         Verb::Leave(arguments) => leave::run(session, arguments).await,
+        Verb::Node(command) => node::run(session, command).await,
+        Verb::Ca(command) => Box::pin(ca::run(session, command, None)).await,
         Verb::Token(arguments) => token::run(session, arguments).await,
         Verb::User(verb) => user::run(session, verb).await,
         Verb::Backup(verb) => backup::run(session, verb).await,
@@ -201,6 +210,8 @@ pub(crate) async fn client_command(
         | Verb::Daemon(_)
         | Verb::Doctor(_)
         | Verb::Reset(_)
+        | Verb::Unlock(_)
+        | Verb::Autolock(_)
         | Verb::Version { client: true }
         | Verb::Completion { .. }
         | Verb::Man { .. }

@@ -13,6 +13,7 @@ mod dispatch;
 mod error;
 mod in_process;
 mod output;
+mod passphrase;
 mod resource;
 mod service;
 mod session;

@@ -12,6 +12,10 @@ use clap::{
 
 use super::Arguments;
 
+/// The alternatives to the subcommands of `docker node` that `quorate node` lacks.
+pub(super) const NODE_TIP: &str = "quorate nodes lists nodes, quorate leave n3 removes one gracefully, and quorate \
+    delete node n3 removes one that is permanently lost";
+
 /// Unsupported `kubectl` and `docker` commands, with the suggested alternative for each.
 const SUGGESTIONS: &[(&[&str], &str)] = &[
     (
@@ -39,11 +43,6 @@ const SUGGESTIONS: &[(&[&str], &str)] = &[
     (&["ps", "ls"], "quorate get pods (add -A for all namespaces)"),
     (&["inspect"], "quorate describe pod/web, or quorate get pod/web -o yaml"),
     (&["rm"], "quorate delete deploy/web"),
-    (
-        &["node"],
-        "quorate nodes lists nodes, quorate leave n3 removes one gracefully, and quorate delete node n3 removes one \
-         that is permanently lost",
-    ),
     (&["debug"], "quorate exec -it web -- sh, or kubectl debug node/n1"),
     (&["stack"], "quorate compose -f stack.yaml up"),
     (&["-k", "--kustomize", "kustomize"], "kustomize build DIRECTORY | quorate apply -f -"),
@@ -62,7 +61,7 @@ pub(crate) fn parse(words: impl IntoIterator<Item = impl Into<OsString>>) -> Res
     loop {
         match Arguments::try_parse_from(&words) {
             Err(error) if normalize_bool_flag(&error, &mut words) || rewrite_node_rm(&error, &mut words) => {}
-            read => return read.map_err(with_tip),
+            read => return read.map_err(|error| with_tip(error, &words)),
         }
     }
 }
@@ -86,22 +85,25 @@ fn normalize_bool_flag(error: &Error, words: &mut Vec<OsString>) -> bool {
 
 /// Rewrites Swarm's `node rm` as `delete node`. Returns whether `words` changed.
 fn rewrite_node_rm(error: &Error, words: &mut [OsString]) -> bool {
-    let position = words.windows(2).position(|pair| pair == ["node", "rm"]);
-    let Some(at) = position.filter(|_| error_context(error, ContextKind::InvalidSubcommand) == Some("node")) else {
-        return false;
-    };
+    let Some(at) = unknown_node_subcommand(error, words).filter(|at| words[at + 1] == "rm") else { return false };
     (words[at], words[at + 1]) = ("delete".into(), "node".into());
     true
 }
 
-fn with_tip(mut error: Error) -> Error {
+/// Returns the position of `node` in `words`, if the error rejects its subcommand.
+fn unknown_node_subcommand(error: &Error, words: &[OsString]) -> Option<usize> {
+    let unknown = error_context(error, ContextKind::InvalidSubcommand)?;
+    words.windows(2).position(|pair| pair == ["node", unknown])
+}
+
+fn with_tip(mut error: Error, words: &[OsString]) -> Error {
     let word = error_context(&error, ContextKind::InvalidSubcommand)
         .or_else(|| error_context(&error, ContextKind::InvalidArg));
     let tip = SUGGESTIONS.iter().find(|(words, _)| word.is_some_and(|word| words.contains(&word)));
-    if let Some((_, tip)) = tip {
+    if let Some(tip) = unknown_node_subcommand(&error, words).map(|_| NODE_TIP).or(tip.map(|(_, tip)| *tip)) {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![(*tip).into()]));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }

@@ -1,8 +1,9 @@
 //! Endpoint and identity selection: a context's nodes, or the local node's Unix socket.
 //!
 //! The local socket is the default only if no context is specified or configured, because a user
-//! who has contexts means one of them. If the local node belongs to the context's cluster, its socket
-//! is tried first, so that root's commands survive changed addresses and an expired certificate.
+//! who has contexts means one of them. If the local node is a member of the context's cluster, its
+//! socket is tried first, so that root's commands survive changed addresses and an expired
+//! certificate.
 
 use std::path::Path;
 
@@ -63,9 +64,9 @@ pub(crate) fn select_endpoints<'a>(
     Ok(SelectedEndpoints { context: Some(context), name: uses_identity.then_some(name), endpoints: endpoints.clone() })
 }
 
-/// Returns whether the node at `socket` serves this user and belongs to the context's cluster.
+/// Returns whether the node at `socket` serves this user and is a member of the context's cluster.
 pub(crate) async fn is_local_cluster(context: &Context, socket: &Path) -> bool {
-    local_node::cluster(socket).await.is_some_and(|cluster| cluster.to_string() == context.cluster)
+    local_node::member_cluster(socket).await.is_some_and(|cluster| cluster.to_string() == context.cluster)
 }
 
 #[cfg(test)]

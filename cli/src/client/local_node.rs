@@ -73,10 +73,13 @@ pub(crate) async fn request(socket: &Path, request: &Request, limit: Duration) -
     timeout(limit, exchange).await.unwrap_or_else(|_| Err(response_lost(format!("no response within {limit:?}"))))
 }
 
-/// Returns the cluster of the local node, or `None` if no node serves this user on the socket.
-pub(crate) async fn cluster(socket: &Path) -> Option<ClusterId> {
+/// Returns the cluster of the local node, or `None` if no member serves this user on the socket.
+/// Root on a worker or witness is not an administrator.
+pub(crate) async fn member_cluster(socket: &Path) -> Option<ClusterId> {
     match request(socket, &Request::Status, IDENTIFY_TIMEOUT).await {
-        Ok(Response::Status(status)) => Some(status.cluster),
+        Ok(Response::Status(status)) if status.members.iter().any(|member| member.id == status.node) => {
+            Some(status.cluster)
+        }
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use quorate_node::daemon::{
     setup::{self, ResumeError},
 };
 
-use super::up;
+use super::{autolock::daemon_passphrase, up};
 use crate::{
     args::Daemon,
     error::CliError,
@@ -26,7 +26,8 @@ pub(crate) fn run(arguments: &Daemon) -> Result<(), CliError> {
 fn configure(arguments: &Daemon) -> Result<Settings, CliError> {
     let flags = ConfigFile::read(arguments.config.as_deref())?.resolve(&arguments.flags.explicit)?;
     up::init_logging(&flags.node)?;
-    up::bootstrap_settings(flags)
+    let passphrase = daemon_passphrase(&flags.node, false)?;
+    Ok(Settings { passphrase, ..up::bootstrap_settings(flags)? })
 }
 
 fn resume(settings: Settings) -> Result<(), CliError> {

@@ -5,7 +5,7 @@
 use std::{io::Read, time::Duration};
 
 use quorate_objects::{
-    kinds::{Kind, PODS},
+    kinds::{Kind, NODES, PODS},
     object::Object,
 };
 use quorate_proto::{
@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{apply::in_namespace, get};
+use super::{apply::in_namespace, get, node};
 use crate::{
     args::{Cascade, Delete, Files, Selectors},
     client::unexpected,
@@ -60,6 +60,9 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Delete, stdin: &mu
             Ok(WriteResult { object: last, warnings, .. }) => {
                 session.warn(&warnings)?;
                 writeln!(session.console.out, "{} deleted", qualified_name(kind, &object.name))?;
+                if kind == &NODES {
+                    node::advise_after_removal(&last, &mut session.console)?;
+                }
                 deleted.push((kind, object, last));
             }
             Err(error) if error.reason == Reason::NotFound && may_be_gone => {}

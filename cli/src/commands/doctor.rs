@@ -27,7 +27,7 @@ use quorate_node::daemon::{
     Engine, PodNetworkMode, Settings, maintenance,
     setup::{self, StoredNode},
 };
-use quorate_proto::rpc::{Request, Response, cluster_status::ClusterHealth};
+use quorate_proto::rpc::{Request, Response, cluster::NodeRole, cluster_status::ClusterHealth};
 use tokio::time::{Instant, timeout};
 
 use self::{
@@ -97,7 +97,9 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
     }
     let is_member = node.as_ref().is_some_and(|node| !node.left);
     findings.push(check_service(is_member).await);
-    if let Engine::Docker(socket) = &settings.engine {
+    if node.as_ref().is_some_and(|node| node.role == NodeRole::Witness) {
+        findings.push(Finding::ok("docker", "a witness runs no pods and needs no Docker Engine"));
+    } else if let Engine::Docker(socket) = &settings.engine {
         findings.extend(checks::docker(maintenance::engine_settings(socket, settings).await));
         let [unified, legacy] = ["/sys/fs/cgroup/cgroup.controllers", "/proc/cgroups"].map(fs::read_to_string);
         findings.push(checks::cgroups(unified.ok().as_deref(), &legacy.unwrap_or_default()));

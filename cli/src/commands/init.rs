@@ -13,16 +13,18 @@ use quorate_node::{
     clock::SystemClock,
     daemon::{
         Settings,
+        autolock::is_sealed,
         setup::{self, StoredNode},
     },
 };
 use quorate_proto::{
     clock::Clock as _,
     error::{ApiError, Reason},
+    rpc::cluster::NodeRole,
 };
 use tokio::time::{Instant, sleep};
 
-use super::{context, token, up};
+use super::{autolock, context, token, up};
 use crate::{
     args::{FlagValues, Global, Init, Join},
     client::{
@@ -33,8 +35,9 @@ use crate::{
     config::Config,
     error::CliError,
     output::{Console, progress::Progress},
+    passphrase,
     service::{
-        config_file::{ConfigFile, DATA_DIR},
+        config_file::{ConfigFile, DATA_DIR, PASSPHRASE_FILE},
         systemd::{self, JOURNAL_HINT, Systemd},
     },
     socket_url,
@@ -50,12 +53,20 @@ const TOKEN_USES: u32 = 10;
 /// Interval between checks while waiting for the node.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Timeout for the locked service to verify the passphrase.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
 const NEXT_STEPS: &str = "\
 Next steps:
   quorate status                         show the members and the fault tolerance
   quorate apply -f FILE                  run a workload
   quorate kubeconfig > ~/.kube/config    connect kubectl
   quorate doctor                         check this machine";
+
+const NON_MEMBER_NEXT_STEPS: &str = "\
+Root on this machine cannot administer the cluster. Next steps:
+  quorate doctor                         check this machine
+  quorate nodes                          on a member or with a context: list the nodes";
 
 /// Runs `quorate init`.
 pub(crate) async fn init(
@@ -90,8 +101,10 @@ pub(crate) async fn init(
         writeln!(console.out, "  quorate join --service {token}\n")?;
         writeln!(console.out, "The token admits {TOKEN_USES} machines within an hour.")?;
     }
-    writeln!(console.out, "`quorate token create` prints a new join token.\n\n{NEXT_STEPS}")?;
-    Ok(())
+    if node.role == NodeRole::Member {
+        writeln!(console.out, "`quorate token create` prints a new join token.")?;
+    }
+    Ok(print_next_steps(&node, console)?)
 }
 
 /// Runs `quorate join --service`.
@@ -101,8 +114,9 @@ pub(crate) async fn join(
     arguments: Join,
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
-    let Join { token, fresh, node, timeout, .. } = arguments;
-    let plan = Plan::new(JOIN_FAILED, node.explicit, fresh).await?;
+    let Join { token, fresh, witness, node, timeout, .. } = arguments;
+    let mut plan = Plan::new(JOIN_FAILED, node.explicit, fresh).await?;
+    plan.settings.witness = witness;
     if plan.keeps_running {
         setup::check_token(&plan.settings.data, &token)?;
     } else {
@@ -115,11 +129,17 @@ pub(crate) async fn join(
         Some(_) => print_already_member(&node, console)?,
     }
     plan.start(timeout, console).await?;
-    if plan.existing.is_none() {
+    if plan.existing.is_none() && node.role == NodeRole::Member {
         select_cluster(&plan.client(global)?, contexts, &node, console).await?;
     }
-    writeln!(console.out, "\n{NEXT_STEPS}")?;
-    Ok(())
+    Ok(print_next_steps(&node, console)?)
+}
+
+fn print_next_steps(node: &StoredNode, console: &mut Console<'_>) -> std::io::Result<()> {
+    match node.role {
+        NodeRole::Member => writeln!(console.out, "\n{NEXT_STEPS}"),
+        role => writeln!(console.out, "\nNode {} is a {role}. {NON_MEMBER_NEXT_STEPS}", node.name),
+    }
 }
 
 fn print_already_member(node: &StoredNode, console: &mut Console<'_>) -> std::io::Result<()> {
@@ -199,11 +219,23 @@ impl Plan {
         for path in explicit.get_mut(DATA_DIR).into_iter().flatten() {
             *path = std::path::absolute(&*path)?.into();
         }
+        // Standard input is not a source that the service could use, so it is not saved.
+        let reads_stdin = explicit.get(PASSPHRASE_FILE).is_some_and(|paths| *paths == [passphrase::STDIN]);
+        if reads_stdin {
+            explicit.remove(PASSPHRASE_FILE);
+        }
+        for path in explicit.get_mut(PASSPHRASE_FILE).into_iter().flatten() {
+            *path = std::path::absolute(&*path)?.into();
+        }
         let current = ConfigFile::read(None)?;
         let file = current.with_flags(&explicit)?;
         let flags = file.resolve(&explicit)?;
         up::parse_log_filter(&flags.node.log)?;
-        let settings = up::bootstrap_settings(flags)?;
+        let mut node_flags = flags.node.clone();
+        if reads_stdin {
+            node_flags.autolock_passphrase_file = Some(passphrase::STDIN.into());
+        }
+        let mut settings = up::bootstrap_settings(flags)?;
         require_same_data_dir(what, &current, &settings.data)?;
 
         let systemd = Systemd { what };
@@ -224,6 +256,9 @@ impl Plan {
                 format!("this machine is already a running node with another value of {}", changed.join(", "));
             let hint = format!("edit {}, then run `systemctl restart quorate`", current.path().display());
             return Err(conflict(because, hint).into());
+        }
+        if !keeps_running {
+            settings.passphrase = autolock::daemon_passphrase(&node_flags, fresh)?;
         }
         Ok(Self { systemd, file, settings, local_unit, existing, was_running: unit.is_running, keeps_running })
     }
@@ -259,16 +294,29 @@ impl Plan {
         drop(progress);
         let path = self.file.path().display();
         writeln!(console.out, "Node {name} is Ready. quorate.service is enabled, and its flags are in {path}.")?;
+        if is_sealed(&self.settings.data) {
+            writeln!(console.out, "Its keys are sealed. After a restart, a member or its passphrase must unlock it.")?;
+        }
         Ok(())
     }
 
     async fn wait_until_ready(&self, timeout: Duration, progress: &Progress) -> Result<String, ApiError> {
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
+        let mut passphrase = self.settings.passphrase.clone();
         loop {
             let health = match local_node::health(&self.settings.socket).await {
                 Health::Ready(name) => return Ok(name),
                 health => health,
             };
+            // The service has no access to a passphrase that was typed for this command.
+            if let (Health::Degraded(_), Some(typed)) = (&health, passphrase.clone()) {
+                match autolock::send_passphrase(&self.settings.socket, typed, UNLOCK_TIMEOUT).await {
+                    Ok(()) => passphrase = None,
+                    Err(error) if error.reason == Reason::Unauthorized => return Err(error),
+                    // The node may be degraded for another reason, which `health` reports.
+                    Err(_) => {}
+                }
+            }
             if matches!(health, Health::Unreachable(_)) {
                 let unit = self.systemd.state().await?;
                 if !unit.is_running {

@@ -4,7 +4,7 @@
 //! certificates share one extra server name, which proves cluster membership whichever node is at
 //! an address.
 //!
-//! On a node, root needs no context: the node supplies the current addresses and, if necessary, new
+//! On a member, root needs no context: the node supplies the current addresses and, if necessary, new
 //! credentials.
 //!
 //! Invariant: if stdout is a file, it is made private to its owner before the key is written.
@@ -106,9 +106,11 @@ pub(super) async fn https_access(
 }
 
 /// Builds a context from the local node. It keeps the namespace and the unexpired credentials of
-/// `stored`. Returns `None` if no node responds, or if `stored` belongs to another cluster.
+/// `stored`. Returns `None` if no member responds, or if `stored` belongs to another cluster.
 async fn local_context(global: &Global, socket: &Path, stored: Option<&Context>) -> Result<Option<Context>, ApiError> {
-    let Some(cluster) = local_node::cluster(socket).await.map(|cluster| cluster.to_string()) else { return Ok(None) };
+    let Some(cluster) = local_node::member_cluster(socket).await.map(|cluster| cluster.to_string()) else {
+        return Ok(None);
+    };
     if stored.is_some_and(|stored| stored.cluster != cluster) {
         return Ok(None);
     }

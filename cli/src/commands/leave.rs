@@ -8,11 +8,12 @@ use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::{Request, Response, cluster_status::ClusterHealth},
+    rpc::Request,
 };
 use tokio::time::{Instant, sleep};
 
-use crate::{args::Leave, error::CliError, output::qualified_name, session::Session};
+use super::node::advise_after_removal;
+use crate::{args::Leave, client::administration, error::CliError, output::qualified_name, session::Session};
 
 /// Interval between checks for the node's removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,7 +24,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
     let name = qualified_name(&NODES, &arguments.name);
     if !arguments.wait {
         writeln!(session.console.out, "{name} is leaving")?;
-        return Ok(());
+        return Ok(advise_after_removal(&node, &mut session.console)?);
     }
     let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
     let mut last_reported = None;
@@ -59,7 +60,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
         let remedy = "run `quorate reset` on it to stop its daemon and erase the cluster key";
         session.warn(&[format!("{name} was unreachable and may not know that it has left: {remedy}")])?;
     }
-    Ok(())
+    Ok(advise_after_removal(&node, &mut session.console)?)
 }
 
 fn is_node_reachable(node: &Object) -> bool {
@@ -68,17 +69,15 @@ fn is_node_reachable(node: &Object) -> bool {
 
 /// Returns the leader's reason why the node cannot leave yet, if it is known.
 async fn pending_reason(session: &Session<'_>, node: &str) -> Option<String> {
-    let response = session.client.request(Request::Overview { forwarded: false }).await.ok()?;
-    let Response::Overview(document) = response else { return None };
-    let overview: ClusterHealth = serde_json::from_slice(&document.0).ok()?;
+    let overview = administration::health(&session.client).await.ok()?;
     overview.waits.into_iter().find(|wait| is_about_node(wait, node))
 }
 
-/// Returns whether an entry of [`ClusterHealth::waits`] concerns a node.
+/// Returns whether an entry of `ClusterHealth::waits` concerns a node.
 ///
 /// The leader sends these entries only as sentences. In every release, a sentence about a node
 /// starts with the node's name.
-fn is_about_node(wait: &str, node: &str) -> bool {
+pub(super) fn is_about_node(wait: &str, node: &str) -> bool {
     wait.split(' ').next() == Some(node)
 }
 

@@ -13,7 +13,10 @@ use quorate_node::daemon::{
     maintenance::{self, RESET_FAILED},
     setup::{self, StoredNode},
 };
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::cluster::NodeRole,
+};
 
 use super::{init, up};
 use crate::{
@@ -88,9 +91,9 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Returns whether other nodes still count this node as a member.
-const fn has_peers(node: &StoredNode) -> bool {
-    !node.left && node.members > 1
+/// Returns whether other nodes still have this node registered.
+fn has_peers(node: &StoredNode) -> bool {
+    !node.left && (node.members > 1 || node.role == NodeRole::Worker)
 }
 
 /// Asks for confirmation unless the flags give it. Returns whether to delete the volumes.
@@ -102,6 +105,8 @@ fn confirm(
     console: &mut Console<'_>,
 ) -> Result<bool, CliError> {
     match node {
+        // A worker has no effect on the quorum.
+        Some(node) if node.role == NodeRole::Worker => {}
         Some(node) if has_peers(node) => writeln!(
             console.err,
             "warning: node {0} is one of {1} members, and the others may lose their quorum; to remove it safely, run \

@@ -6,10 +6,11 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
         ClusterStatus, Request, Response,
-        cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState},
+        cluster_status::{ClusterHealth, ElectionTiming, EncryptionState, MemberHealth, MemberState, WorkerCounts},
     },
 };
 
+use super::ca;
 use crate::{
     args::StatusOutput,
     client::{Client, unexpected},
@@ -56,6 +57,17 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
     if let Some(ElectionTiming { heartbeat, shortest, longest }) = overview.elections {
         writeln!(out, "Elections:  timeout {shortest} to {longest} ms, heartbeat every {heartbeat} ms")?;
     }
+    if let Some(WorkerCounts { total, ready }) = overview.workers {
+        writeln!(out, "Workers:    {total} ({ready} ready)")?;
+    }
+    if let Some(keys) = &overview.keys {
+        if keys.encryption != EncryptionState::Encrypted {
+            writeln!(out, "Secrets:    {}", ca::describe_encryption(keys.encryption))?;
+        }
+        if let Some(rotation) = &keys.rotation {
+            writeln!(out, "Rotation:   {}", ca::describe_rotation(rotation))?;
+        }
+    }
     if let Some(problem) = &overview.problem {
         writeln!(out, "Problem:    {problem}")?;
     }
@@ -67,6 +79,9 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
     }
     for (index, wait) in overview.waits.iter().enumerate() {
         writeln!(out, "{:<12}{wait}", if index == 0 { "Waits:" } else { "" })?;
+    }
+    for advice in &overview.advice {
+        writeln!(out, "Advice:     {advice}")?;
     }
     writeln!(out)?;
     let headings = ["NAME", "ROLE", "READY", "LAG", "HEARD", "DISK", "ZONE", "VERSION", "ID"].map(str::to_owned);
@@ -94,10 +109,11 @@ fn row(member: &MemberHealth) -> Vec<String> {
         Some(_) => "unknown".to_owned(),
         None => unknown(),
     };
+    let witness = if member.witness { ",witness" } else { "" };
     let leaving = if member.leaving { ",leaving" } else { "" };
     vec![
         member.name.clone(),
-        format!("{}{leaving}", member.role),
+        format!("{}{witness}{leaving}", member.role),
         ready,
         member.lag.map_or_else(unknown, |lag| lag.to_string()),
         millis(member.heard_millis),
@@ -117,4 +133,4 @@ pub(crate) async fn fetch_status(client: &Client) -> Result<ClusterStatus, ApiEr
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::{
     apply::{self, WriteMode},
-    cordon, create, delete, describe, diff, drain, events, get, kv, label, leave, logs, patch, rollout, scale, set,
-    status, taint, token, top, wait,
+    ca, cordon, create, delete, describe, diff, drain, events, get, kv, label, leave, logs, node, patch, rollout,
+    scale, set, status, taint, token, top, wait,
 };
 use crate::{
     args::{Arguments, Cluster, Verb},
@@ -58,6 +58,8 @@ pub(super) async fn run_with_transport(transport: &Arc<MockTransport>, line: &st
             Verb::Status { output } | Verb::Cluster(Cluster::Status { output }) => status::run(session, output).await,
             Verb::Top(arguments) => top::run(session, arguments).await,
             Verb::Leave(arguments) => leave::run(session, arguments).await,
+            Verb::Node(command) => node::run(session, command).await,
+            Verb::Ca(command) => ca::run(session, command, None).await,
             Verb::Token(arguments) => token::run(session, arguments).await,
             Verb::Kv(verb) => kv::run(session, verb, &mut stdin.as_bytes()).await,
             _ => panic!("unexpected verb"),
@@ -430,6 +432,10 @@ fn help_and_usage_errors_match_snapshot() {
             "quorate up --help",
             "quorate join --help",
             "quorate token create --help",
+            "quorate node --help",
+            "quorate ca rotate --help",
+            "quorate unlock --help",
+            "quorate autolock enable --help",
             "quorate apply --help",
             "quorate get --help",
             "quorate delete --help",

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use quorate_proto::{
     error::ApiError,
-    rpc::{Request, Response},
+    rpc::{Request, Response, cluster::ClusterRequest},
 };
 
 use crate::{
     args::Token,
-    client::{Client, unexpected},
+    client::{Client, administration, unexpected},
     error::CliError,
     output::TableWriter,
     session::Session,
@@ -19,8 +19,11 @@ use crate::{
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Token) -> Result<(), CliError> {
     match arguments {
-        Token::Create { ttl, uses } => {
-            let token = create(&session.client, ttl, uses).await?;
+        Token::Create { ttl, uses, worker } => {
+            let token = match worker {
+                true => create_for_workers(&session.client, ttl, uses).await?,
+                false => create(&session.client, ttl, uses).await?,
+            };
             writeln!(session.console.out, "{token}")?;
             writeln!(session.console.err, "Run on the joining machine:  quorate join --service <the token above>")?;
             Ok(())
@@ -42,6 +45,15 @@ pub(crate) async fn create(client: &Client, lifetime: Duration, uses: u32) -> Re
     let request = client.request_id();
     let request = Request::CreateToken { request, lifetime_seconds: lifetime.as_secs(), uses };
     match client.request(request.clone()).await? {
+        Response::Token(token) => Ok(token),
+        response => Err(unexpected(&request, &response)),
+    }
+}
+
+async fn create_for_workers(client: &Client, lifetime: Duration, uses: u32) -> Result<String, ApiError> {
+    let request = client.request_id();
+    let request = ClusterRequest::CreateWorkerToken { request, lifetime_seconds: lifetime.as_secs(), uses };
+    match administration::request(client, request.clone(), "failed to create a worker token").await? {
         Response::Token(token) => Ok(token),
         response => Err(unexpected(&request, &response)),
     }

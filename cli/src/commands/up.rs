@@ -19,6 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_subscriber::{EnvFilter, filter::ParseError};
 
+use super::autolock::daemon_passphrase;
 use crate::{
     args::{FlagValues, Global, Join, LogFormat, Node, Up},
     config::{self, Config, Context},
@@ -36,7 +37,8 @@ const CLUSTER_DOMAIN: &str = "cluster.local";
 pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), CliError> {
     init_logging(&arguments.node)?;
     let named = global.context();
-    let settings = bootstrap_settings(arguments)?;
+    let passphrase = daemon_passphrase(&arguments.node, false)?;
+    let settings = Settings { passphrase, ..bootstrap_settings(arguments)? };
     if !daemon::contains_node(&settings.data) {
         // Check the config file before bootstrapping, or the new administrator key could be lost. A
         // restart does not need the file.
@@ -56,7 +58,8 @@ fn config_path() -> Result<PathBuf, ApiError> {
 
 pub(crate) fn join(arguments: Join) -> Result<(), CliError> {
     init_logging(&arguments.node.parsed)?;
-    let settings = settings(arguments.node.parsed)?;
+    let passphrase = daemon_passphrase(&arguments.node.parsed, arguments.fresh)?;
+    let settings = Settings { witness: arguments.witness, passphrase, ..settings(arguments.node.parsed)? };
     run(async |shutdown| Ok(daemon::join(settings, &arguments.token, arguments.fresh, shutdown).await?))
 }
 
@@ -138,6 +141,9 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         ipv6: None,
         zone: CLUSTER_DOMAIN.to_owned(),
         max_voters: MAX_VOTERS,
+        witness: false,
+        autolock: node.autolock,
+        passphrase: None,
         socket,
         frontend: Some(super::dashboard::frontend()),
     })

@@ -28,6 +28,9 @@ pub(crate) const DEFAULT_PATH: &str = "/etc/quorate/config.toml";
 /// The key of the data directory.
 pub(crate) const DATA_DIR: &str = "data-dir";
 
+/// The key of the file with the autolock passphrase.
+pub(crate) const PASSPHRASE_FILE: &str = "autolock-passphrase-file";
+
 /// Maximum file size in bytes.
 const MAX_FILE_SIZE: usize = 64 << 10;
 
@@ -220,7 +223,9 @@ fn flag_values(flag: &Arg, value: &Value) -> Result<Vec<OsString>, String> {
     };
     flags().try_get_matches_from(command_line(flag, &values)).map_err(|error| describe(&error))?;
     // The service and the CLI have different working directories.
-    if flag.get_long() == Some(DATA_DIR) && !values.iter().all(|path| Path::new(path).is_absolute()) {
+    if matches!(flag.get_long(), Some(DATA_DIR | PASSPHRASE_FILE))
+        && !values.iter().all(|path| Path::new(path).is_absolute())
+    {
         return Err("expected an absolute path".to_owned());
     }
     Ok(values)

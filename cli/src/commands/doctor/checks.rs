@@ -258,6 +258,7 @@ mod tests {
             name: "n1".to_owned(),
             cluster: ClusterId(1),
             left: false,
+            role: quorate_proto::rpc::cluster::NodeRole::Member,
             members: 3,
             service_range: network,
             pod_range: network,

@@ -23,6 +23,7 @@ fn member(id: u64, role: Role) -> MemberHealth {
         role,
         ready: Some("True".to_owned()),
         leaving: false,
+        witness: false,
         lag: Some(0),
         heard_millis: Some(42 * id),
         disk_millis: Some(3),
@@ -31,7 +32,7 @@ fn member(id: u64, role: Role) -> MemberHealth {
     }
 }
 
-fn overview() -> ClusterHealth {
+pub(in crate::commands) fn overview() -> ClusterHealth {
     ClusterHealth {
         cluster: ClusterId::from(7),
         answered: "n2".to_owned(),
@@ -48,10 +49,13 @@ fn overview() -> ClusterHealth {
         alarms: Vec::new(),
         elections: Some(ElectionTiming { heartbeat: 75, shortest: 200, longest: 350 }),
         problem: None,
+        workers: None,
+        keys: None,
+        advice: Vec::new(),
     }
 }
 
-fn health_response(overview: &ClusterHealth) -> Result<Vec<Response>, ApiError> {
+pub(in crate::commands) fn health_response(overview: &ClusterHealth) -> Result<Vec<Response>, ApiError> {
     Ok(vec![Response::Overview(Document(serde_json::to_vec(overview).unwrap().into()))])
 }
 

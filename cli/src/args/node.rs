@@ -1,0 +1,135 @@
+//! Arguments of the commands that start a node or change its role.
+
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+use ipnet::{Ipv4Net, Ipv6Net};
+use quorate_node::cluster_config::MAX_VOTERS;
+
+use super::{
+    LogFormat, PODS, PodNetwork, SERVICES, WithExplicit, user,
+    values::{duration, host_port, voters},
+};
+
+/// Options for starting a node.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct Node {
+    /// Store the node's state in this directory
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
+    pub(crate) data_dir: PathBuf,
+    /// Listen on this address, over UDP and TCP; `[::]` stands for all IPv4 and IPv6 addresses
+    #[arg(long, value_name = "ADDRESS", default_value = "[::]:7443")]
+    pub(crate) listen: SocketAddr,
+    /// Advertise this address to other nodes instead of this machine's addresses; may be repeated
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) advertise: Vec<SocketAddr>,
+    /// Add this DNS name or IP address to the HTTPS certificate; may be repeated
+    #[arg(long, value_name = "NAME", value_parser = user::tls_name)]
+    pub(crate) tls_san: Vec<String>,
+    /// Try this HOST:PORT if no node is found at its last known address; may be repeated
+    #[arg(long, value_name = "NODE", value_parser = host_port)]
+    pub(crate) peer: Vec<String>,
+    /// Set the node's name, which is fixed once it is a member [default: the hostname]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<String>,
+    /// Connect to the Docker Engine at this socket
+    #[arg(long, value_name = "URL", default_value = "unix:///var/run/docker.sock")]
+    pub(crate) docker: String,
+    /// Send pod traffic to other nodes through an encrypted `tunnel`, by unencrypted `direct` routes on
+    /// the LAN, or through a userspace `relay`
+    #[arg(long, value_name = "MODE", default_value = "tunnel", hide_possible_values = true)]
+    pub(crate) pod_network: PodNetwork,
+    /// Simulate pods instead of running them; requires neither Docker nor root
+    #[arg(long)]
+    pub(crate) simulated: bool,
+    /// Keep the node's keys sealed on disk; a passphrase or a member unlocks them at each start
+    #[arg(long)]
+    pub(crate) autolock: bool,
+    /// Read the autolock passphrase from this file [default: the systemd credential
+    /// quorate-passphrase, or a prompt]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) autolock_passphrase_file: Option<PathBuf>,
+    /// Set the stderr log filter: error, warn, info, debug, trace, or per module:
+    /// info,quorate_raft=debug
+    #[arg(
+        long,
+        value_name = "FILTER",
+        default_value = "info,openraft=warn,hickory_server=warn",
+        env = "QUORATE_LOG",
+        hide_env = true
+    )]
+    pub(crate) log: String,
+    /// Write the log as `text`, or as `json` with one object per line
+    #[arg(long, value_name = "FORMAT", default_value = "text", hide_possible_values = true)]
+    pub(crate) log_format: LogFormat,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Up {
+    #[command(flatten)]
+    pub(crate) node: Node,
+    /// Allocate service IPs from this range; applies only at cluster bootstrap
+    #[arg(long, value_name = "CIDR", default_value_t = SERVICES)]
+    pub(crate) service_range: Ipv4Net,
+    /// Allocate pod IPs from this range, one /24 per node; applies only at cluster bootstrap
+    #[arg(long, value_name = "CIDR", default_value_t = PODS)]
+    pub(crate) pod_range: Ipv4Net,
+    /// Also give Services IPv6 addresses, from this range; applies only at cluster bootstrap
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) ipv6_service_range: Option<Ipv6Net>,
+    /// Also give pods IPv6 addresses, from this range; applies only at cluster bootstrap
+    #[arg(long, value_name = "CIDR")]
+    pub(crate) ipv6_pod_range: Option<Ipv6Net>,
+    /// Limit the number of voters to 1, 3, 5 or 7; applies only at cluster bootstrap
+    #[arg(long, value_name = "NUMBER", default_value_t = MAX_VOTERS, value_parser = voters)]
+    pub(crate) max_voters: usize,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Join {
+    /// Use this join token, as printed by `quorate token create`
+    #[arg(env = "QUORATE_TOKEN", hide_env_values = true)]
+    pub(crate) token: String,
+    /// Discard this machine's previous node identity and join as a new node
+    #[arg(long)]
+    pub(crate) fresh: bool,
+    /// Join as a witness, which votes but runs no pods, cannot read Secrets and needs no Docker
+    #[arg(long)]
+    pub(crate) witness: bool,
+    /// Run the node as a systemd service instead of in the foreground, and return when it is Ready
+    #[arg(long)]
+    pub(crate) service: bool,
+    /// Wait at most this long for the node to become Ready; 0s waits indefinitely
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration, requires = "service")]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) node: WithExplicit<Node>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Turn a worker into a member, which replicates the store and holds the cluster's keys
+    Promote(RoleChange),
+    /// Turn a member into a worker, which erases its store and the cluster's keys
+    Demote(RoleChange),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RoleChange {
+    /// Name of the node
+    #[arg(value_name = "NODE")]
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) waiting: WaitFlags,
+}
+
+/// Options of a command whose operation continues in the cluster.
+#[derive(Debug, Args)]
+pub(crate) struct WaitFlags {
+    /// Wait until the operation has finished
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) wait: bool,
+    /// Wait at most this long; 0s waits indefinitely
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    pub(crate) timeout: Duration,
+}
