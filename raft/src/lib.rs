@@ -48,7 +48,7 @@ pub use open::{OpenError, Storage, is_store};
 pub use status::{Member, Status};
 pub use storage::disk_space::{BALLAST, DiskSpace, FLOOR, RESERVE, check_free_space};
 pub use storage::{DiskFault, MemoryEngine};
-pub use store::{CommandError, OPENRAFT_LOG_FILTER, ProposeError, ReadError, StepError, Store};
+pub use store::{CommandError, EraseError, OPENRAFT_LOG_FILTER, ProposeError, ReadError, StepError, Store};
 pub use transport::{FrameSink, FrameStream, MessagePriority, Network, NetworkError, Pipe};
 pub use watch::{ChangeBatch, RangeWatch, RangeWatchEvent, SharedUpdate, Watch, WatchError};
 

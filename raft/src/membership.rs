@@ -8,6 +8,9 @@
 //! an improvement (replacing an unresponsive voter, or one in an overrepresented zone). A cordon is
 //! not such a request, because a cordoned node is expected to return.
 //!
+//! A witness is a voter that must not lead. Witnesses fill only the seats that other nodes cannot,
+//! and are always a minority of the voters, so every quorum includes a node that may lead.
+//!
 //! Invariant: no step leaves an even number of voters, and a step requires a healthy majority of
 //! both the old and the new voters. An unresponsive voter is either replaced or retained, never
 //! just removed.
@@ -85,6 +88,9 @@ pub struct RegisteredNode {
     /// Whether the node is eligible to vote. False while it is leaving or is labelled as a
     /// non-voter.
     pub may_vote: bool,
+    /// Whether the node may stay leader. False for a witness, which can win an election but then
+    /// transfers leadership.
+    pub may_lead: bool,
     /// The node's zone, or empty if it has none. Voters are spread across zones.
     pub zone: String,
 }
@@ -144,6 +150,9 @@ impl Plan {
 #[must_use]
 pub fn plan(view: &MembershipView) -> Plan {
     let [voters] = view.voters.as_slice() else { return Plan::step(Step::Finish, Reason::Unfinished) };
+    if let Some(plan) = plan_witness_transfer(view, voters) {
+        return plan;
+    }
     let member = |node: &NodeId| voters.contains(node) || view.learners.contains(node);
     if let Some(node) = view.registered.keys().find(|node| !member(node)) {
         return Plan::step(Step::AddLearner(*node), Reason::Joined(*node));
@@ -158,6 +167,18 @@ pub fn plan(view: &MembershipView) -> Plan {
     Plan { step: Some((Step::Remove(deleted), reasons)), waits: plan.waits }
 }
 
+/// Plans a leadership transfer if the leader is a witness. A voter that is leaving is the last
+/// choice, because it would transfer leadership again.
+fn plan_witness_transfer(view: &MembershipView, voters: &BTreeSet<NodeId>) -> Option<Plan> {
+    if !view.is_witness(view.leader) {
+        return None;
+    }
+    let eligible = voters.iter().copied().filter(|node| view.may_lead(*node));
+    let staying = best_successor_among(view, eligible.clone().filter(|node| view.may_vote(*node)));
+    let target = staying.or_else(|| best_successor_among(view, eligible))?;
+    Some(Plan::step(Step::Transfer(target), Reason::WitnessLeads(view.leader)))
+}
+
 /// A leader's disk is slow if persisting entries takes at least this long, and several times as
 /// long as on the transfer target.
 const SLOW_DISK_LATENCY: Duration = Duration::from_millis(100);
@@ -167,7 +188,7 @@ const SLOW_DISK_FACTOR: u32 = 8;
 /// Leadership does not flap, because disk space outranks speed and the latency thresholds are far
 /// apart.
 fn plan_disk_transfer(view: &MembershipView) -> Option<Plan> {
-    let target = best_successor(view).filter(|target| view.may_vote(*target))?;
+    let target = best_successor(view).filter(|target| view.may_vote(*target) && view.may_lead(*target))?;
     let target_latency = view.health(target);
     let reason = match (view.disk_space.shortage(), target_latency.disk_space.shortage()) {
         (Some(free), None) => Reason::FullDisk { node: view.leader, free, target },
@@ -182,8 +203,8 @@ fn plan_disk_transfer(view: &MembershipView) -> Option<Plan> {
     Some(Plan::step(Step::Transfer(target), reason))
 }
 
-/// Returns the best voter to take over leadership, or `None` if no voter can. Prefers free disk
-/// space, then the least lag, then the lowest latency.
+/// Returns the best voter to take over leadership, or `None` if no voter can. Prefers a node
+/// that is not a witness, then free disk space, then the least lag, then the lowest latency.
 #[must_use]
 pub fn best_successor(view: &MembershipView) -> Option<NodeId> {
     let mut sets = view.voters.iter();
@@ -196,7 +217,7 @@ fn best_successor_among(view: &MembershipView, nodes: impl Iterator<Item = NodeI
     let rank = |node: &NodeId| {
         let health = view.health(*node);
         // Smaller differences in lag are noise.
-        (health.disk_space.shortage().is_some(), health.lag / 32, latency_rank(health), *node)
+        (view.is_witness(*node), health.disk_space.shortage().is_some(), health.lag / 32, latency_rank(health), *node)
     };
     able.min_by_key(rank)
 }
@@ -218,6 +239,19 @@ impl MembershipView {
 
     fn may_vote(&self, node: NodeId) -> bool {
         self.registered.get(&node).is_some_and(|registered| registered.may_vote)
+    }
+
+    fn may_lead(&self, node: NodeId) -> bool {
+        self.registered.get(&node).is_some_and(|registered| registered.may_lead)
+    }
+
+    fn is_witness(&self, node: NodeId) -> bool {
+        self.registered.get(&node).is_some_and(|registered| !registered.may_lead)
+    }
+
+    /// Counts the nodes of a set that may lead.
+    fn may_lead_count(&self, set: &BTreeSet<NodeId>) -> usize {
+        set.iter().filter(|node| self.may_lead(**node)).count()
     }
 
     fn is_healthy(&self, node: NodeId) -> bool {

@@ -45,7 +45,7 @@ use self::dedup::{DedupIndex, DedupUpdate};
 pub(crate) use cache::{ApplyCache, KeyCache};
 pub(crate) use compaction::compaction_step;
 pub(crate) use conditional_txn::exceeds_scan_limit;
-pub(crate) use dedup::MAX_OUTCOMES;
+pub(crate) use dedup::{MAX_OUTCOMES, redact_outcomes};
 pub(crate) use key_count::KeyCounter;
 pub(crate) use key_meta::KeyMeta;
 pub(crate) use leases::{LeaseChange, LeaseRow, attached_keys, leases};

@@ -135,6 +135,23 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// [`Engine::persist_state`] reports if that space was lacking. The log needs no extra space.
     fn reclaim(&self, column: Column) -> io::Result<()>;
 
+    /// Seals the log's files: they are no longer appended to or recycled. The next write starts a
+    /// new file. The default is for engines without files.
+    fn seal_log(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Deletes the sealed log files whose entries are all purged. Returns `true` if none remains.
+    fn delete_sealed_log(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
+    /// Persists the state so that no file holds a row that has been deleted or overwritten. Waits
+    /// for a limited time for older views, and temporarily needs as much space again as a column.
+    fn erase_deleted_rows(&self) -> io::Result<()> {
+        self.persist_state()
+    }
+
     /// Returns the simulated latency of the next sync. A real disk spends that time in
     /// [`Engine::sync`].
     fn delay(&self) -> Duration;

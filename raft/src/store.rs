@@ -31,7 +31,7 @@ use crate::{
     config::{self, Config, Timing},
     consensus::{
         leader_contact::LeaderContact,
-        log_store::AckedStateReader,
+        log_store::{AckedStateReader, LogFlusher},
         runtime::TimeScaler,
         snapshot_builder::SnapshotBuilder,
         state_machine::{StateMachine, progress},
@@ -40,6 +40,7 @@ use crate::{
     },
     fault::{Fault, Fence},
     integrity::{ack_history::AckHistory, scrub},
+    membership::RegisteredNode,
     mvcc::{self, KeyCache},
     open::{self, OpenError, OpenedStorage, Storage},
     status::{MetricsReceiver, PeerHealthTracker, Status, StatusTracker},
@@ -61,6 +62,7 @@ mod backup;
 mod command;
 mod compaction;
 mod disk_quota;
+mod erase;
 mod forward;
 mod hash_check;
 mod latency_monitor;
@@ -79,6 +81,7 @@ pub use command::CommandError;
 pub(crate) use command::MAX_LEASES;
 #[cfg(test)]
 pub(crate) use compaction::CompactionCursor;
+pub use erase::EraseError;
 use forward::Forwarder;
 pub use membership::StepError;
 pub use proposal_batch::OPENRAFT_LOG_FILTER;
@@ -120,6 +123,11 @@ pub(crate) struct Inner {
     status: watch::Receiver<Status>,
     has_leader: watch::Receiver<bool>,
     health: Arc<Mutex<PeerHealthTracker>>,
+    /// The nodes in the membership planner's last input.
+    registered: Mutex<BTreeMap<NodeId, RegisteredNode>>,
+    /// Held while history is erased.
+    erasing: tokio::sync::Mutex<()>,
+    log_flusher: LogFlusher,
     /// Proposals waiting for the next log batch.
     batcher: proposal_batch::ProposalBatcher,
     forwards: mpsc::Sender<forward::ForwardedProposal>,
@@ -222,6 +230,7 @@ impl Store {
         let health = Arc::new(Mutex::new(PeerHealthTracker::default()));
         let leader_contact = Arc::new(LeaderContact::new(Arc::clone(&scaler)));
         let (local_latency, durable_state, leases) = (log.latency(), log.acked_state_reader(), feed.leases());
+        let log_flusher = log.flusher();
         let (sender, status) = watch::channel(Status::default());
         let (leader_sender, has_leader) = watch::channel(false);
         let tracker = StatusTracker {
@@ -268,6 +277,9 @@ impl Store {
             shutdown: shutdown.clone(),
             status,
             health,
+            registered: Mutex::default(),
+            erasing: tokio::sync::Mutex::default(),
+            log_flusher,
             batcher,
             forwards,
             proposing: TaskTracker::new(),

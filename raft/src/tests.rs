@@ -5,6 +5,7 @@ mod cluster;
 mod corruption;
 mod dedup;
 mod disk;
+mod erase;
 pub(crate) mod fixture;
 mod formats;
 mod hash_check;

@@ -121,6 +121,8 @@ struct StoreSim {
     timing_factor: u64,
     /// The latest term whose leader was told to transfer its leadership.
     transfer_term: Option<u64>,
+    /// The node that votes but must not lead, if this seed has one.
+    witness: Option<NodeId>,
 }
 
 /// Runs the simulation for one seed.
@@ -132,6 +134,7 @@ pub fn run(seed: u64) -> SimReport {
     crate::seeds::init_logging();
     let mut world = StoreSim::new(seed);
     world.bootstrap();
+    world.witness = world.registered.last().copied().filter(|_| seed % 8 == 7 && world.registered.len() >= 3);
     let mut workload = Workload::new(&mut world);
     let mut faults = FaultInjector::new(seed, world.now(), &mut world.random);
     let end = world.now() + FAULT_TICKS;
@@ -228,6 +231,7 @@ impl StoreSim {
             duplicate_identity: false,
             timing_factor: 1,
             transfer_term: None,
+            witness: None,
         }
     }
 
@@ -456,8 +460,9 @@ impl StoreSim {
     fn plan(&mut self) {
         let policy =
             Policy { max_voters: 5, promote_after: Duration::from_millis(500), replace_after: Duration::from_secs(4) };
-        let registered = RegisteredNode { may_vote: true, zone: String::new() };
-        let registered: BTreeMap<_, _> = self.registered.iter().map(|node| (*node, registered.clone())).collect();
+        let registration =
+            |node| RegisteredNode { may_vote: true, may_lead: Some(node) != self.witness, zone: String::new() };
+        let registered: BTreeMap<_, _> = self.registered.iter().map(|node| (*node, registration(*node))).collect();
         for host in self.hosts.values().filter(|host| host.is_active()) {
             let Some(running) = &host.running else { continue };
             // Enter the host's runtime, because the real clock applies outside it.
@@ -613,7 +618,8 @@ impl StoreSim {
         let leader = leader.store.status().borrow().clone();
         let belongs: BTreeSet<NodeId> = leader.members.iter().map(|member| member.id).collect();
         let is_same = |status: Status| status.revision == leader.revision && !status.changing;
-        statuses.all(|status| status.is_some_and(is_same)) && !leader.changing && belongs == self.registered
+        let is_settled = !leader.changing && belongs == self.registered && self.leader() != self.witness;
+        statuses.all(|status| status.is_some_and(is_same)) && is_settled
     }
 
     /// Returns whether the cluster can tolerate the permanent loss of a member: it has converged,

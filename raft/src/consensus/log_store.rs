@@ -123,6 +123,9 @@ pub(crate) type PurgedReader = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
 /// Returned by [`LogStore::committed`].
 pub(crate) type CommittedReader = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
 
+/// Returned by [`LogStore::flusher`].
+pub(crate) type LogFlusher = Box<dyn Fn() + Send + Sync>;
+
 /// The writer loop that [`LogStore::open`] returns. It must run where blocking is acceptable.
 pub(crate) type WriterLoop = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -183,6 +186,18 @@ impl LogStore {
     pub(crate) fn committed(&self) -> CommittedReader {
         let tail = Arc::clone(&self.tail);
         Arc::new(move || tail.lock().unwrap_or_else(PoisonError::into_inner).committed)
+    }
+
+    /// Returns a function that makes the writer write and sync a batch, even an empty one. It does
+    /// not keep the writer alive.
+    pub(crate) fn flusher(&self) -> LogFlusher {
+        let jobs = self.jobs.downgrade();
+        Box::new(move || {
+            if let Some(jobs) = jobs.upgrade() {
+                // A full queue causes a write anyway.
+                drop(jobs.try_send(Job::Flush));
+            }
+        })
     }
 
     /// Reads one chunk of the entries in `from..to`. The result is empty only if the range has no

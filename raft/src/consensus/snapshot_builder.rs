@@ -210,6 +210,14 @@ impl SnapshotBuilder {
         Ok(Snapshot { meta: snapshot_meta(&file.read()?.0)?, snapshot: LazySnapshot::Written(file) })
     }
 
+    /// Deletes the snapshot file, after waiting for one that is being written. The next follower
+    /// that needs a snapshot gets a new one.
+    pub(crate) async fn discard_file(&self) -> io::Result<()> {
+        let _writing = self.writing.lock().await;
+        let files = self.files.clone();
+        self.run_blocking(move || files.discard()).await
+    }
+
     /// Makes the state durable, so that the log up to it can be purged.
     fn persist_state(&self) -> io::Result<()> {
         // Read the position before persisting, so that the disk holds at least this much.

@@ -9,7 +9,7 @@ use std::{
 
 use quorate_proto::ids::NodeId;
 
-use super::{MembershipView, Plan, Reason, Step, best_successor_among, latency_rank, round_down_to_odd};
+use super::{MembershipView, Plan, Reason, Step, best_successor_among, is_majority, latency_rank, round_down_to_odd};
 
 /// A voter set under construction, with the reasons for its changes and for deferred ones.
 struct VoterSelection<'v> {
@@ -36,11 +36,13 @@ pub(super) fn choose(view: &MembershipView, voters: &BTreeSet<NodeId>) -> Plan {
         return Plan { step: Some((step, choice.reasons)), waits: choice.waits };
     }
     choice.replace_unhealthy();
+    choice.limit_witnesses();
     choice.grow();
+    choice.replace_witness();
     choice.spread();
     let is_odd = choice.make_odd();
     let VoterSelection { next, mut reasons, mut waits, .. } = choice;
-    if next == *voters || !is_odd {
+    if next == *voters || !is_odd || !is_majority(&next, |node| view.may_lead(node)) {
         waits.extend(reasons.into_iter().filter(|reason| !matches!(reason, Reason::Surplus(_))));
         return Plan { step: None, waits };
     }
@@ -79,11 +81,12 @@ impl<'v> VoterSelection<'v> {
         if self.next.contains(&self.view.leader) {
             return None;
         }
-        let target = best_successor_among(self.view, self.next.iter().copied());
+        let target =
+            best_successor_among(self.view, self.next.iter().copied().filter(|node| self.view.may_lead(*node)));
         if let Some(target) = target {
             return Some(Step::Transfer(target));
         }
-        if self.candidates.is_empty() {
+        if self.view.may_lead_count(&self.candidates) == 0 {
             // If every voter is leaving, the leader stays.
             self.next.insert(self.view.leader);
             self.waits.push(Reason::NoSuccessor(self.view.leader));
@@ -100,12 +103,13 @@ impl<'v> VoterSelection<'v> {
             if health.healthy_for.is_some() {
                 continue;
             }
+            let remaining = self.view.may_lead_count(&self.next) - usize::from(self.view.may_lead(node));
             if health.unhealthy_for < self.view.policy.replace_after {
                 self.waits.push(Reason::Unhealthy {
                     node,
                     left: self.view.policy.replace_after.saturating_sub(health.unhealthy_for),
                 });
-            } else if let Some(by) = self.take_best() {
+            } else if let Some(by) = self.take_best(remaining * 2 > self.next.len()) {
                 self.next.remove(&node);
                 self.next.insert(by);
                 self.reasons.push(Reason::Replaced { node, by });
@@ -115,18 +119,56 @@ impl<'v> VoterSelection<'v> {
         }
     }
 
-    /// Promotes as many stable, eligible learners as the policy allows, keeping the total odd.
+    /// Demotes the witnesses that would not be a minority of the voters, unhealthy ones first.
+    /// Learners that will soon be stable count, so that the voters do not shrink only to grow again.
+    fn limit_witnesses(&mut self) {
+        let view = self.view;
+        let eligible = |node: &&NodeId| view.may_vote(**node) && view.may_lead(**node) && view.is_healthy(**node);
+        let learners = view.learners.difference(&self.next).filter(eligible).count();
+        let limit = (view.may_lead_count(&self.next) + learners).saturating_sub(1).min(self.max_voters() / 2);
+        let mut witnesses: Vec<_> = self.next.iter().copied().filter(|node| view.is_witness(*node)).collect();
+        witnesses.sort_by_key(|node| !view.is_healthy(*node));
+        for node in witnesses.into_iter().skip(limit) {
+            self.next.remove(&node);
+            self.reasons.push(Reason::WitnessLimit(node));
+        }
+    }
+
+    /// Moves one vote from a witness to a candidate that may lead.
+    fn replace_witness(&mut self) {
+        let witnesses = self.next.iter().copied().filter(|node| self.view.is_witness(*node));
+        if self.next == *self.voters
+            && let Some(node) = witnesses.min_by_key(|node| self.view.is_healthy(*node))
+            && let Some(by) = self.take_best(false)
+        {
+            self.next.remove(&node);
+            self.next.insert(by);
+            self.reasons.push(Reason::WitnessReplaced { node, by });
+        }
+    }
+
+    fn max_voters(&self) -> usize {
+        round_down_to_odd(self.view.policy.max_voters.max(1))
+    }
+
+    /// Promotes as many stable, eligible learners as the policy allows, keeping the total odd and
+    /// the witnesses a minority.
     fn grow(&mut self) {
-        let max_voters = round_down_to_odd(self.view.policy.max_voters.max(1));
-        let slots = max_voters.saturating_sub(self.next.len()).min(self.candidates.len());
+        let max_voters = self.max_voters();
+        let may_lead = self.view.may_lead_count(&self.next) + self.view.may_lead_count(&self.candidates);
+        let witness_limit = (2 * may_lead).saturating_sub(1);
+        let slots = max_voters.min(witness_limit).saturating_sub(self.next.len()).min(self.candidates.len());
         let added = if (self.next.len() + slots).is_multiple_of(2) { slots.saturating_sub(1) } else { slots };
         for _ in 0..added {
-            let best = self.take_best();
+            let best = self.take_best(true);
             self.next.extend(best);
         }
         if self.next.len() < max_voters {
             self.waits.extend(self.pending_learners());
-            let spare = self.candidates.iter().copied().map(Reason::Spare);
+            let spare = self.candidates.iter().map(|node| match self.view.is_witness(*node) {
+                true if self.next.len() >= witness_limit => Reason::WitnessLimit(*node),
+                _ => Reason::Spare(*node),
+            });
             self.waits.extend(spare.filter(|_| !self.next.len().is_multiple_of(2)));
         }
     }
@@ -138,11 +180,8 @@ impl<'v> VoterSelection<'v> {
         }
         let per_zone = self.voters_per_zone();
         let zone_voters = |node: &NodeId| per_zone.get(self.view.zone(*node)).copied().unwrap_or_default();
-        let Some(by) =
-            self.candidates.iter().copied().filter(|node| !self.view.zone(*node).is_empty()).min_by_key(zone_voters)
-        else {
-            return;
-        };
+        let zoned = self.candidates.iter().copied().filter(|node| !self.view.zone(*node).is_empty());
+        let Some(by) = zoned.filter(|node| self.view.may_lead(*node)).min_by_key(zone_voters) else { return };
         let movable =
             self.next.iter().copied().filter(|node| *node != self.view.leader && !self.view.zone(*node).is_empty());
         let Some(node) = movable.max_by_key(|node| (zone_voters(node), Reverse(self.view.is_healthy(*node)), *node))
@@ -159,8 +198,8 @@ impl<'v> VoterSelection<'v> {
     /// Makes the voter count odd. Returns false if it is better to wait for a learner that will
     /// soon be stable.
     ///
-    /// Drops an unhealthy node first, then one that would be a new voter, then one in the fullest
-    /// zone, then the slowest. Never drops the leader.
+    /// Drops an unhealthy node first, then a witness, then one that would be a new voter, then one
+    /// in the fullest zone, then the slowest. Never drops the leader.
     fn make_odd(&mut self) -> bool {
         if !self.next.len().is_multiple_of(2) {
             return true;
@@ -172,7 +211,8 @@ impl<'v> VoterSelection<'v> {
         let rank = |node: &NodeId| {
             let zone_voters = per_zone.get(self.view.zone(*node)).copied().unwrap_or_default();
             let slowness = latency_rank(self.view.health(*node));
-            (self.view.is_healthy(*node), self.voters.contains(node), Reverse((zone_voters, slowness)), Reverse(*node))
+            let merit = (self.view.is_healthy(*node), self.view.may_lead(*node), self.voters.contains(node));
+            (merit, Reverse((zone_voters, slowness)), Reverse(*node))
         };
         let out = self.next.iter().copied().filter(|node| *node != self.view.leader).min_by_key(rank);
         let Some(out) = out else { return false };
@@ -203,15 +243,16 @@ impl<'v> VoterSelection<'v> {
     }
 
     /// Takes the candidate whose zone has the fewest voters. Ties go to the fastest, then to the
-    /// one that has been healthy longest.
-    fn take_best(&mut self) -> Option<NodeId> {
+    /// one that has been healthy longest. A witness is the last choice, and only if `allow_witness`.
+    fn take_best(&mut self, allow_witness: bool) -> Option<NodeId> {
         let per_zone = self.voters_per_zone();
         let rank = |node: &NodeId| {
             let health = self.view.health(*node);
             let zone_voters = per_zone.get(self.view.zone(*node)).copied().unwrap_or_default();
-            (zone_voters, latency_rank(health), Reverse(health.healthy_for), *node)
+            (self.view.is_witness(*node), zone_voters, latency_rank(health), Reverse(health.healthy_for), *node)
         };
-        let best = self.candidates.iter().copied().min_by_key(rank)?;
+        let allowed = self.candidates.iter().copied().filter(|node| allow_witness || self.view.may_lead(*node));
+        let best = allowed.min_by_key(rank)?;
         self.candidates.remove(&best);
         Some(best)
     }

@@ -51,6 +51,17 @@ pub enum Reason {
         /// The transfer target.
         target: NodeId,
     },
+    /// The leader is a witness.
+    WitnessLeads(NodeId),
+    /// With this witness, the witnesses would not be a minority of the voters.
+    WitnessLimit(NodeId),
+    /// A node that may lead can take the vote of a witness.
+    WitnessReplaced {
+        /// The witness.
+        node: NodeId,
+        /// Its replacement.
+        by: NodeId,
+    },
     /// Too many voters are in one zone.
     Spread {
         /// A voter in that zone.
@@ -122,6 +133,13 @@ impl Reason {
                     free >> 20,
                     name(*target)
                 )
+            }
+            Self::WitnessLeads(node) => format!("{} is a witness and must not stay leader", name(*node)),
+            Self::WitnessLimit(node) => {
+                format!("witness {} cannot vote, because most voters must be members: add a member", name(*node))
+            }
+            Self::WitnessReplaced { node, by } => {
+                format!("member {} can vote in place of witness {}", name(*by), name(*node))
             }
             Self::Spread { node, by, zone } => {
                 format!("{} is in a zone with more voters than zone {zone}, where {} can vote", name(*node), name(*by))

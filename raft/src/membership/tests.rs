@@ -1,6 +1,7 @@
 //! Tests for the membership planner.
 
 mod walk;
+mod witness;
 
 use proptest::prelude::*;
 
@@ -37,7 +38,7 @@ fn ids(nodes: &[u64]) -> BTreeSet<NodeId> {
 fn view(voters: &[u64], others: &[(u64, Health)]) -> MembershipView {
     let learners = others.iter().map(|(node, _)| *node).filter(|node| !voters.contains(node)).collect::<Vec<_>>();
     let all = voters.iter().chain(&learners).copied().collect::<Vec<_>>();
-    let registered = RegisteredNode { may_vote: true, zone: String::new() };
+    let registered = RegisteredNode { may_vote: true, may_lead: true, zone: String::new() };
     MembershipView {
         leader: NodeId(1),
         voters: vec![ids(voters)],
@@ -119,7 +120,7 @@ fn no_change_without_healthy_majority() {
 #[test]
 fn leaving_leader_transfers_leadership_first() {
     let mut view = view(&[1, 2, 3], &[(2, STABLE), (3, STABLE)]);
-    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, may_lead: true, zone: String::new() });
     assert_eq!(step(&view), Some(Step::Transfer(NodeId(2))));
 }
 
@@ -128,7 +129,7 @@ fn voters_are_spread_over_zones() {
     let mut view = view(&[1], &[(2, STABLE), (3, STABLE), (4, STABLE)]);
     view.policy.max_voters = 3;
     for (node, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
-        view.registered.insert(NodeId(node), RegisteredNode { may_vote: true, zone: zone.to_owned() });
+        view.registered.insert(NodeId(node), RegisteredNode { may_vote: true, may_lead: true, zone: zone.to_owned() });
     }
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1, 3, 4]))));
 }
@@ -158,14 +159,14 @@ fn deleted_voter_waits_for_learner_that_is_almost_stable() {
 #[test]
 fn shrinking_from_five_drops_the_unhealthy_voter() {
     let mut view = view(&[1, 2, 3, 4, 5], &[(2, STABLE), (3, QUIET), (4, STABLE), (5, STABLE)]);
-    view.registered.insert(NodeId(5), RegisteredNode { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(5), RegisteredNode { may_vote: false, may_lead: true, zone: String::new() });
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1, 2, 4]))));
 }
 
 #[test]
 fn transfer_prefers_least_lag_then_lowest_latency() {
     let mut view = view(&[1, 2, 3, 4, 5], &[(2, QUIET), (3, STABLE), (4, STABLE), (5, STABLE)]);
-    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, may_lead: true, zone: String::new() });
     let health = |lag, millis| Health { lag, delay: Some(Duration::from_millis(millis)), ..STABLE };
     view.health.extend([(NodeId(3), health(4000, 1)), (NodeId(4), health(3, 90)), (NodeId(5), health(9, 5))]);
     assert_eq!(step(&view), Some(Step::Transfer(NodeId(5))));
@@ -175,7 +176,7 @@ fn transfer_prefers_least_lag_then_lowest_latency() {
 #[test]
 fn leaving_sole_voter_is_replaced_once_learner_is_stable() {
     let mut view = view(&[1], &[(2, FRESH)]);
-    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, zone: String::new() });
+    view.registered.insert(NodeId(1), RegisteredNode { may_vote: false, may_lead: true, zone: String::new() });
     assert_eq!(step(&view), None);
     assert_eq!(waits(&view)[0], "n1 must stop voting, but no other node has been healthy for long enough");
     view.health.insert(NodeId(2), STABLE);
@@ -231,7 +232,7 @@ fn vote_moves_from_crowded_zone_to_empty_zone() {
     let mut view = view(&[1, 2, 3], &[(2, STABLE), (3, STABLE), (4, STABLE)]);
     view.policy.max_voters = 3;
     for (node, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "c")] {
-        view.registered.insert(NodeId(node), RegisteredNode { may_vote: true, zone: zone.to_owned() });
+        view.registered.insert(NodeId(node), RegisteredNode { may_vote: true, may_lead: true, zone: zone.to_owned() });
     }
     assert_eq!(step(&view), Some(Step::SetVoters(ids(&[1, 3, 4]))));
     view.health.insert(NodeId(4), FRESH);
@@ -333,7 +334,7 @@ proptest! {
         let mut view = view(&(1..=voters).collect::<Vec<_>>(), &others);
         view.policy.max_voters = max_voters;
         for ((registered, may_vote), zone) in view.registered.values_mut().zip(may).zip(zones) {
-            *registered = RegisteredNode { may_vote, zone: zone.to_string() };
+            *registered = RegisteredNode { may_vote, may_lead: true, zone: zone.to_string() };
         }
         let healthy = |node: &NodeId| *node == view.leader || view.health[node].healthy_for.is_some();
         let majority = |set: &BTreeSet<NodeId>| set.iter().filter(|node| healthy(node)).count() * 2 > set.len();

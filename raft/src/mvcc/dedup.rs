@@ -21,8 +21,9 @@ use hashbrown::HashTable;
 use quorate_proto::{
     ids::RequestId,
     kv::{
-        conditional_txn::ConditionalTxnResult,
-        txn::{Command, CommandOutcome},
+        conditional_txn::{ConditionalTxnResult, OperationResult},
+        query::Row,
+        txn::{Command, CommandOutcome, Revision},
     },
 };
 
@@ -277,6 +278,39 @@ fn trim_outcome(outcome: &CommandOutcome) -> io::Result<CommandOutcome> {
         }
         _ => Ok(outcome.clone()),
     }
+}
+
+/// Returns the batch that drops the stored read results that contain a value written before
+/// `before`. A retry of such a request gets its outcome without results, like one with large results.
+///
+/// The batch may recreate a row that has just been evicted. The index ignores such a row, and
+/// evicts it again after its next load.
+pub(crate) fn redact_outcomes(view: &dyn View, before: Revision) -> io::Result<Batch> {
+    let mut batch = Batch::default();
+    view.scan(Column::Dedup, &columns::dedup_key(0), Some(&columns::dedup_key(u64::MAX)), &mut |key, row| {
+        let mut row: Vec<(RequestId, CommandOutcome)> = record::decode(row)?;
+        let mut changed = false;
+        for (_, outcome) in &mut row {
+            if let CommandOutcome::Conditional(outcome) = outcome {
+                changed |= outcome.results.take_if(|results| has_value_before(results, before)).is_some();
+            }
+        }
+        if changed {
+            batch.put(Column::Dedup, key.to_vec(), record::encode(&row)?);
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(batch)
+}
+
+fn has_value_before(results: &[OperationResult], before: Revision) -> bool {
+    let is_old = |row: &Row| row.document.is_some() && row.modified < before;
+    results.iter().any(|result| match result {
+        OperationResult::Put(previous) => previous.iter().any(is_old),
+        OperationResult::Deleted { previous, .. } => previous.iter().any(is_old),
+        OperationResult::Found(page) => page.rows.iter().any(is_old),
+        OperationResult::Nested { results, .. } => has_value_before(results, before),
+    })
 }
 
 #[cfg(test)]

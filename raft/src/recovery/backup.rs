@@ -31,9 +31,11 @@ use crate::{
 
 mod read;
 mod restore;
+mod rewrite;
 
 pub use read::{Backup, BackupSummary};
 pub use restore::{RestoreError, restore};
+pub use rewrite::Rewrite;
 
 /// Magic bytes at the start of every backup.
 const MAGIC: &[u8; 15] = b"quorate backup\n";

@@ -48,6 +48,8 @@ use crate::{
     },
 };
 
+mod erase;
+
 pub(super) type Db = DBWithThreadMode<MultiThreaded>;
 
 /// The `sm_meta` key of the current state generation, stored as a bare number without a record
@@ -361,6 +363,18 @@ impl Engine for DiskEngine {
         let generation = *open.generation();
         open.db.compact_range_cf(&open.family(column, generation)?, None::<&[u8]>, None::<&[u8]>);
         Ok(())
+    }
+
+    fn seal_log(&self) -> io::Result<()> {
+        self.get()?.wal.seal()
+    }
+
+    fn delete_sealed_log(&self) -> io::Result<bool> {
+        self.get()?.wal.delete_sealed()
+    }
+
+    fn erase_deleted_rows(&self) -> io::Result<()> {
+        self.get()?.erase_deleted_rows(&database(&self.directory))
     }
 
     fn delay(&self) -> Duration {

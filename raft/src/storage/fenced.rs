@@ -61,6 +61,22 @@ impl Engine for FencedEngine {
         self.engine.reclaim(column)
     }
 
+    fn seal_log(&self) -> io::Result<()> {
+        self.fence.check()?;
+        self.engine.seal_log()
+    }
+
+    fn delete_sealed_log(&self) -> io::Result<bool> {
+        self.fence.check()?;
+        self.engine.delete_sealed_log()
+    }
+
+    fn erase_deleted_rows(&self) -> io::Result<()> {
+        // Only the flush writes new data, so only its failure raises the fence.
+        self.persist_state()?;
+        self.engine.erase_deleted_rows()
+    }
+
     fn delay(&self) -> Duration {
         self.engine.delay()
     }

@@ -1,10 +1,10 @@
 //! Write-ahead log (WAL) for Raft entries: a sequence of append-only segment files that are
 //! recycled.
 //!
-//! Every segment but the last is full. Each starts with a copy of the log's metadata, so earlier
-//! segments can be released once they hold no live entries. Released files are overwritten in
-//! place. Their size does not change and their blocks are already allocated, so a sync writes no
-//! file system metadata.
+//! Every segment but the last is full or sealed. Each starts with a copy of the log's metadata, so
+//! earlier segments can be released once they hold no live entries. Released files are overwritten
+//! in place, unless they are sealed. Their size does not change and their blocks are already
+//! allocated, so a sync writes no file system metadata.
 //!
 //! The in-memory index of entry locations always equals the result of replaying the files, because
 //! appends update it with the same function that parses the files on open.
@@ -85,6 +85,8 @@ struct Writer {
     salt: u64,
     /// Offset from which the last segment may not be durable, if any.
     unsynced: Option<u64>,
+    /// Segments with a lower number are sealed.
+    sealed_below: u64,
 }
 
 impl Wal {
@@ -189,6 +191,31 @@ impl Wal {
         std::mem::take(&mut writer.spares).into_iter().try_for_each(fs::remove_file)
     }
 
+    /// Seals all segments and deletes the spare files, whose old contents would otherwise survive
+    /// in the unwritten part of a new segment. Writes nothing, so any thread may call it.
+    pub(crate) fn seal(&self) -> io::Result<()> {
+        let mut writer = self.writer();
+        while let Some(spare) = writer.spares.last() {
+            fs::remove_file(spare)?;
+            writer.spares.pop_last();
+        }
+        writer.sealed_below = writer.next;
+        Ok(())
+    }
+
+    /// Deletes the sealed segments without live entries. Returns `true` once all are durably gone.
+    pub(crate) fn delete_sealed(&self) -> io::Result<bool> {
+        self.trim()?;
+        let remains = {
+            let writer = self.writer();
+            writer.segments.front().is_some_and(|segment| writer.is_sealed(segment))
+        };
+        if !remains {
+            File::open(&self.directory)?.sync_all()?;
+        }
+        Ok(!remains)
+    }
+
     fn append(&self, body: &[u8]) -> io::Result<()> {
         let mut writer = self.writer();
         let mut number = writer.next;
@@ -216,7 +243,11 @@ impl Wal {
 impl Writer {
     /// Returns `true` if the next frame starts a new segment.
     fn is_full(&self) -> bool {
-        self.segments.is_empty() || self.end >= SEGMENT_SIZE
+        self.segments.back().is_none_or(|last| self.is_sealed(last)) || self.end >= SEGMENT_SIZE
+    }
+
+    const fn is_sealed(&self, segment: &Segment) -> bool {
+        segment.number < self.sealed_below
     }
 
     /// Replays an existing segment and positions the writer after its last frame.
@@ -338,7 +369,8 @@ impl Writer {
             // A segment that a reader still references is deleted instead of recycled, so it is
             // never overwritten and is freed when the reader drops it.
             let is_read = Arc::strong_count(segment) > 1;
-            if !is_read && self.spares.len() < MAX_SPARES && segment.file.metadata()?.len() <= MAX_SPARE_SIZE {
+            let is_reusable = !is_read && !self.is_sealed(segment);
+            if is_reusable && self.spares.len() < MAX_SPARES && segment.file.metadata()?.len() <= MAX_SPARE_SIZE {
                 let spare = path.with_extension("spare");
                 fs::rename(path, &spare)?;
                 self.spares.insert(spare);

@@ -125,6 +125,19 @@ impl Engine for BufferedEngine {
         self.engine.reclaim(column)
     }
 
+    fn seal_log(&self) -> io::Result<()> {
+        self.engine.seal_log()
+    }
+
+    fn delete_sealed_log(&self) -> io::Result<bool> {
+        self.engine.delete_sealed_log()
+    }
+
+    fn erase_deleted_rows(&self) -> io::Result<()> {
+        self.flush()?;
+        self.engine.erase_deleted_rows()
+    }
+
     fn delay(&self) -> Duration {
         self.engine.delay()
     }

@@ -15,7 +15,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 
 use super::{ReadError, Store};
 use crate::{
-    recovery::backup,
+    recovery::backup::{self, Rewrite},
     storage::{Engine, with_view},
 };
 
@@ -28,7 +28,8 @@ const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Store {
     /// Streams a backup of one revision, in chunks of at most [`backup::MAX_CHUNK_SIZE`] bytes.
-    /// `read` specifies how fresh the revision must be.
+    /// `read` specifies how fresh the revision must be. `rewrite` replaces one document in the
+    /// backup, but not in the store.
     ///
     /// `taken` is the wall-clock time to record in the backup. The stream ends with an error if the
     /// state cannot be read completely, if the reader pauses for more than a minute, or if the
@@ -40,11 +41,15 @@ impl Store {
         &self,
         read: ReadConsistency,
         taken: Timestamp,
+        rewrite: Option<Rewrite>,
     ) -> Result<BoxStream<'static, io::Result<Bytes>>, ReadError> {
         self.read(read).await?;
         let (engine, cluster, taken) = (Arc::clone(&self.inner.engine), self.inner.cluster, taken.as_second());
         let write = move |engine: &dyn Engine, send: &mut dyn FnMut(Bytes) -> io::Result<()>| {
-            with_view(engine, |view| backup::write(view, cluster, taken, send))
+            with_view(engine, |view| match &rewrite {
+                Some(rewrite) => backup::write(&rewrite.apply(view)?, cluster, taken, send),
+                None => backup::write(view, cluster, taken, send),
+            })
         };
         if !self.inner.blocking {
             // The in-memory engine never blocks, and a simulation must stay on one thread.

@@ -33,7 +33,7 @@ use self::{defrag::DefragSchedule, history_size::HistorySize, low_space::LowSpac
 /// Operations examined per step of physical compaction. A pause after each step gives reads and
 /// writes priority.
 const STEP_OPERATIONS: usize = 256;
-const STEP_INTERVAL: Duration = Duration::from_millis(2);
+pub(super) const STEP_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Delay before a failed step is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

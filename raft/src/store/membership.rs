@@ -36,12 +36,14 @@ pub enum StepError {
 
 impl Store {
     /// Returns the input for [`plan`](crate::voters::plan), or `None` if this node is not the
-    /// leader.
+    /// leader. The store remembers `registered`, so that it avoids witnesses when it transfers
+    /// leadership at shutdown.
     #[must_use]
     pub fn view(&self, registered: BTreeMap<NodeId, RegisteredNode>, policy: Policy) -> Option<MembershipView> {
         if !self.inner.status.borrow().leading {
             return None;
         }
+        self.inner.registered.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&registered);
         let membership = Arc::clone(&self.inner.metrics.borrow_watched().membership_config);
         let health = self.inner.health.lock().unwrap_or_else(PoisonError::into_inner);
         Some(MembershipView {
@@ -100,8 +102,8 @@ impl Store {
     /// must respond to a probe, because a dead node still counts as healthy for a while and a
     /// transfer to it would leave the cluster without a leader.
     pub(super) async fn transfer_target(&self) -> Option<NodeId> {
-        // Registration does not affect which node can lead.
-        let mut view = self.view(BTreeMap::new(), Policy::default())?;
+        let registered = self.inner.registered.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut view = self.view(registered, Policy::default())?;
         loop {
             let candidate = membership::best_successor(&view)?;
             if self.inner.is_live_follower(candidate).await {

@@ -19,7 +19,7 @@ use super::fixture::{CLUSTER, document, key, open_alone, verified_key_count};
 use crate::{
     OpenError, Status, Store, WatchError,
     recovery::{
-        backup::{Backup, BackupOrigin, BackupSummary, MAX_CHUNK_SIZE, RestoreError, restore},
+        backup::{Backup, BackupOrigin, BackupSummary, MAX_CHUNK_SIZE, RestoreError, Rewrite, restore},
         force_new_cluster::revision_bump,
     },
 };
@@ -44,8 +44,10 @@ async fn store_with_history(path: &Path) -> Store {
 }
 
 async fn backup_bytes(store: &Store) -> Vec<u8> {
-    let chunks =
-        store.backup(ReadConsistency::Linearizable, Timestamp::from_second(1_800_000_000).unwrap()).await.unwrap();
+    let chunks = store
+        .backup(ReadConsistency::Linearizable, Timestamp::from_second(1_800_000_000).unwrap(), None)
+        .await
+        .unwrap();
     let chunks: Vec<Bytes> = chunks.try_collect().await.unwrap();
     assert!(chunks.iter().all(|piece| piece.len() <= MAX_CHUNK_SIZE));
     chunks.concat()
@@ -89,7 +91,7 @@ async fn backup_is_consistent_under_concurrent_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = store_with_history(directory.path()).await;
     let taken = Timestamp::from_second(0).unwrap();
-    let mut chunks = store.backup(ReadConsistency::Linearizable, taken).await.unwrap();
+    let mut chunks = store.backup(ReadConsistency::Linearizable, taken, None).await.unwrap();
     let mut file = chunks.try_next().await.unwrap().unwrap().to_vec();
     for number in 0..50 {
         let txn = Txn::new().put(key("a"), document("later")).put(key("b"), document("later"));
@@ -114,7 +116,8 @@ async fn shutdown_does_not_wait_for_backup_reader() {
         let txn = Txn::new().put(key(&number.to_string()), document(&"x".repeat(1 << 20)));
         store.propose(RequestId(number), txn).await.unwrap();
     }
-    let mut chunks = store.backup(ReadConsistency::Linearizable, Timestamp::from_second(0).unwrap()).await.unwrap();
+    let mut chunks =
+        store.backup(ReadConsistency::Linearizable, Timestamp::from_second(0).unwrap(), None).await.unwrap();
     chunks.try_next().await.unwrap().unwrap();
     timeout(Duration::from_secs(30), store.shutdown()).await.expect("shutdown waited for the backup reader");
     chunks.try_collect::<Vec<Bytes>>().await.expect_err("a truncated backup must end with an error");
@@ -176,4 +179,31 @@ async fn restore_rejects_non_empty_directory() {
     store.shutdown().await;
     let error = restore(Backup::open(file.as_slice()).unwrap(), &directory.path().join("old"), NEW_CLUSTER, NodeId(9));
     assert!(matches!(error, Err(RestoreError::NotEmpty(_))), "{error:?}");
+}
+
+#[tokio::test]
+async fn rewrite_changes_the_backup_but_not_the_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = store_with_history(&directory.path().join("old")).await;
+    let (taken, before) = (Timestamp::from_second(0).unwrap(), store.rows("/").unwrap().1);
+    let mut expected = before.clone();
+    expected.iter_mut().find(|(name, _)| *name == key("3")).unwrap().1.document = document("rewritten");
+
+    let rewrite = Rewrite::new(key("3"), |_| Ok(document("rewritten")));
+    let chunks = store.backup(ReadConsistency::Stale, taken, Some(rewrite)).await.unwrap();
+    let file = chunks.try_collect::<Vec<Bytes>>().await.unwrap().concat();
+    assert!(read_backup(&file).0.contains(&(key("3"), document("rewritten"))));
+    assert_eq!(store.rows("/").unwrap().1, before);
+
+    let failing = Rewrite::new(key("3"), |_| Err(std::io::Error::other("no key")));
+    let chunks = store.backup(ReadConsistency::Stale, taken, Some(failing)).await.unwrap();
+    assert_eq!(chunks.try_collect::<Vec<Bytes>>().await.unwrap_err().to_string(), "no key");
+    store.shutdown().await;
+
+    let new = directory.path().join("new");
+    restore(Backup::open(file.as_slice()).unwrap(), &new, NEW_CLUSTER, NodeId(9)).unwrap();
+    let store = open_alone(&new, NEW_CLUSTER, 9).await.unwrap();
+    assert_eq!(store.rows("/").unwrap().1, expected);
+    assert_eq!(verified_key_count(&store), Some(expected.len() as u64));
+    store.shutdown().await;
 }

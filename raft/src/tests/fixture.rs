@@ -311,7 +311,7 @@ impl Cluster {
     /// Runs the membership planner until there are `voters` voters and no step remains.
     pub(super) async fn converge_voters(&self, voters: usize) {
         wait_until("the membership has converged", || async {
-            let registered = RegisteredNode { may_vote: true, zone: String::new() };
+            let registered = RegisteredNode { may_vote: true, may_lead: true, zone: String::new() };
             let registered = self.running.keys().map(|node| (NodeId::from(*node), registered.clone())).collect();
             let policy = Policy { promote_after: Duration::ZERO, ..Policy::default() };
             let store = self.store(self.leader().await);

@@ -22,7 +22,7 @@ use crate::{
 /// Executes the planner's steps until none remains. Returns the voters and the members.
 async fn run_planner(cluster: &Cluster, nodes: &[(u64, bool)]) -> (Vec<u64>, Vec<u64>) {
     let node = |(node, may_vote): &(u64, bool)| {
-        (NodeId::from(*node), RegisteredNode { may_vote: *may_vote, zone: String::new() })
+        (NodeId::from(*node), RegisteredNode { may_vote: *may_vote, may_lead: true, zone: String::new() })
     };
     let registered: BTreeMap<_, _> = nodes.iter().map(node).collect();
     let policy = Policy { promote_after: Duration::ZERO, ..Policy::default() };

@@ -54,6 +54,8 @@ pub(super) enum Job {
     Truncate { after: Option<LogId> },
     /// Removes all entries up to and including the given one.
     Purge { upto: LogId },
+    /// Changes nothing, but causes a write. After [`Engine::seal_log`], that starts a new segment.
+    Flush,
 }
 
 pub(super) struct LogWriter {
@@ -229,6 +231,7 @@ impl LogWriter {
                     batch.put(Column::LogMeta, b"purged".to_vec(), record::encode(upto)?);
                     batch.delete_range(Column::RaftLog, columns::log_key(0), columns::log_key(upto.index + 1));
                 }
+                Job::Flush => {}
             }
         }
         if let Some(committed) = self.take_unsaved_commit(written) {
@@ -313,7 +316,7 @@ fn complete_jobs(jobs: Vec<Job>, result: &io::Result<()>) {
             Job::Append { done, .. } => done.io_completed(outcome),
             // The caller may have been dropped, in which case nothing acts on the vote.
             Job::Vote { done, .. } => drop(done.send(outcome)),
-            Job::Truncate { .. } | Job::Purge { .. } => {}
+            Job::Truncate { .. } | Job::Purge { .. } | Job::Flush => {}
         }
     }
 }

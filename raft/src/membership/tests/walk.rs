@@ -10,7 +10,8 @@ enum Event {
     Plan,
     Fail(usize),
     Heal(usize),
-    Join(u8),
+    /// A node joins in this zone. It is a witness unless the flag is set.
+    Join(u8, bool),
     /// A user makes a node leave, whether or not it is alive.
     Leave(usize),
     /// A user deletes a dead node.
@@ -48,18 +49,22 @@ impl Model {
             leaving: BTreeSet::new(),
             alive: BTreeMap::new(),
         };
-        model.join(0);
+        model.join(0, true);
         model
     }
 
-    fn join(&mut self, zone: u8) {
+    fn join(&mut self, zone: u8, may_lead: bool) {
         let node = NodeId(self.alive.len() as u128 + 1);
-        self.registered.insert(node, RegisteredNode { may_vote: true, zone: format!("z{zone}") });
+        self.registered.insert(node, RegisteredNode { may_vote: true, may_lead, zone: format!("z{zone}") });
         self.alive.insert(node, (true, self.now));
     }
 
     fn is_alive(&self, node: NodeId) -> bool {
         self.alive[&node].0
+    }
+
+    fn may_lead(&self, node: NodeId) -> bool {
+        self.registered.get(&node).is_some_and(|node| node.may_lead)
     }
 
     fn has_majority(&self, set: &BTreeSet<NodeId>) -> bool {
@@ -95,7 +100,9 @@ impl Model {
         if !self.has_majority(&self.voters) {
             self.leader = None;
         } else if !self.leader.as_ref().is_some_and(leads) {
-            self.leader = self.voters.iter().copied().find(|node| self.is_alive(*node));
+            // A witness wins whenever it can, which is the worst case.
+            let alive = self.voters.iter().copied().filter(|node| self.is_alive(*node));
+            self.leader = alive.min_by_key(|node| self.may_lead(*node));
             self.since = self.now;
         }
     }
@@ -112,6 +119,7 @@ impl Model {
             Some(Step::SetVoters(next)) => {
                 prop_assert!(next.len() % 2 == 1, "{next:?}");
                 prop_assert!(self.has_majority(&self.voters) && self.has_majority(next), "{self:?}");
+                prop_assert!(is_majority(next, |node| self.may_lead(node)), "{next:?} in {self:?}");
                 let members: BTreeSet<_> = self.voters.union(&self.learners).copied().collect();
                 prop_assert!(next.is_subset(&members));
                 self.learners = members.difference(next).copied().collect();
@@ -125,6 +133,7 @@ impl Model {
             }
             Some(Step::Transfer(to)) => {
                 prop_assert!(self.voters.contains(to) && self.is_alive(*to) && *to != leader);
+                prop_assert!(self.may_lead(*to), "{self:?}");
                 (self.leader, self.since) = (Some(*to), self.now);
             }
         }
@@ -143,8 +152,8 @@ impl Model {
         match event {
             Event::Plan => drop(self.plan()?),
             Event::Pass(seconds) => self.now += u64::from(seconds),
-            Event::Join(zone) if self.alive.len() < 12 => self.join(zone),
-            Event::Join(_) => {}
+            Event::Join(zone, may_lead) if self.alive.len() < 12 => self.join(zone, may_lead),
+            Event::Join(..) => {}
             Event::Fail(index) | Event::Heal(index) => {
                 let alive = matches!(event, Event::Heal(_));
                 if let Some(node) = pick(index).filter(|node| self.is_alive(*node) != alive) {
@@ -181,7 +190,7 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         8 => Just(Event::Plan),
         3 => (1..400_u16).prop_map(Event::Pass),
-        3 => (0..3_u8).prop_map(Event::Join),
+        3 => (0..3_u8, prop::bool::weighted(0.7)).prop_map(|(zone, may_lead)| Event::Join(zone, may_lead)),
         2 => any::<usize>().prop_map(Event::Fail),
         3 => any::<usize>().prop_map(Event::Heal),
         1 => any::<usize>().prop_map(Event::Leave),
@@ -222,12 +231,16 @@ proptest! {
         }
         let eligible: BTreeSet<_> = model.registered.iter().filter(|(_, node)| node.may_vote).map(|(node, _)| *node).collect();
         prop_assert_eq!(&model.learners | &model.voters, &model.registered.keys().copied().collect() | &model.voters);
-        if eligible.is_empty() {
+        prop_assert!(model.leader.is_some_and(|leader| model.may_lead(leader)), "{:?}", &model);
+        let may_lead = eligible.iter().filter(|node| model.may_lead(**node)).count();
+        if may_lead == 0 {
             prop_assert_eq!(model.voters.len(), 1);
         } else {
-            let size = eligible.len().min(5);
+            let size = eligible.len().min(5).min(2 * may_lead - 1);
             prop_assert_eq!(model.voters.len(), size - usize::from(size % 2 == 0), "{:?}", &model);
             prop_assert!(model.voters.is_subset(&eligible), "{:?}", &model);
+            let voting = model.voters.iter().filter(|node| model.may_lead(**node)).count();
+            prop_assert_eq!(voting, may_lead.min(model.voters.len()), "a witness displaces a member: {:?}", &model);
         }
     }
 }
