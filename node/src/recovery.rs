@@ -1,8 +1,13 @@
 //! Disaster recovery commands: backup, restore and recovery from quorum loss.
 
 pub mod backup;
+pub mod backup_encryption;
+pub mod backup_file;
+pub mod backup_schedule;
+pub(crate) mod backup_stream;
 mod log_position;
 pub(crate) mod member_cleanup;
 mod peer_check;
 pub mod quorum_loss;
+pub(crate) mod scheduled_backup;
 pub(crate) mod volume_adoption;

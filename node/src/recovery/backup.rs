@@ -4,7 +4,8 @@
 //! DATA/restoring/store     the store, built from the backup; while `restoring` exists without a
 //!                          record, all other files are ignored
 //! DATA/store               moved into place by a rename
-//! identity, cluster key    newly generated, so that a backup alone cannot impersonate a member
+//! identity, cluster key    newly generated, so that a backup alone cannot impersonate a member;
+//!                          the backup's data keys are sealed with the new cluster key
 //! node.json                written last; the first start then removes the old members' objects
 //!                          (member_cleanup.rs)
 //! ```
@@ -37,16 +38,29 @@ pub use crate::recovery::member_cleanup::CleanupSummary;
 use crate::{
     cluster_config::ClusterSettings,
     data_dir::{self, DataDir, DataDirError, RecoveryKind},
+    keys::{sealer::SecretSealer, state},
     membership::{
         bootstrap::{self, BootstrapCredentials, NewCluster},
         registration,
     },
     peer::local_addresses,
-    recovery::member_cleanup::{self, SuccessorNode},
+    recovery::{
+        backup_encryption::{self, DecryptionKey},
+        member_cleanup::{self, SuccessorNode},
+    },
 };
 
 /// The summary line of restore errors.
 const NOT_RESTORED: &str = "failed to restore the backup";
+
+/// The backup to restore.
+#[derive(Clone, Copy)]
+pub struct RestoreSource<'a> {
+    /// The backup file.
+    pub file: &'a Path,
+    /// Its key, if it is encrypted.
+    pub key: Option<&'a DecryptionKey>,
+}
 
 /// The node that a backup is restored to.
 #[derive(Debug, Clone)]
@@ -82,7 +96,7 @@ pub struct RestoreReport {
     pub cleanup: CleanupSummary,
 }
 
-/// Reads and verifies an entire backup, and returns its summary.
+/// Reads and verifies an entire unencrypted backup, and returns its summary.
 ///
 /// # Errors
 /// Fails if the source is not a backup, or is truncated or corrupt.
@@ -98,9 +112,10 @@ pub fn inspect(source: impl Read) -> Result<BackupSummary, BackupError> {
 /// and, except in a dry run, again to build the store.
 ///
 /// # Errors
-/// Fails if the backup is truncated or corrupt, or if the data directory is in use.
+/// Fails if the backup is truncated or corrupt, if the key is missing or wrong, or if the data
+/// directory is in use.
 pub fn restore(
-    file: &Path,
+    source: RestoreSource<'_>,
     target: &RestoreTarget,
     dry_run: bool,
     clock: &dyn Clock,
@@ -108,21 +123,32 @@ pub fn restore(
     on_read: &(dyn Fn(usize) + Sync),
     on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
 ) -> Result<RestoreReport, ApiError> {
-    let name = file.display().to_string();
+    let (file, name) = (source.file, source.file.display().to_string());
     let unusable = |error: &BackupError| backup_error(error, &name, NOT_RESTORED);
-    let mut source = open(file)?;
-    let (summary, snapshot) = load(ObservedFile(&source, on_read)).map_err(|error| match error {
+    let opened = open(file)?;
+    let decrypted = || {
+        let decrypted = backup_encryption::decrypt(ObservedFile(&opened, on_read), source.key);
+        decrypted.map_err(|error| error.to_api_error(&name, NOT_RESTORED))
+    };
+    let (summary, snapshot) = load(decrypted()?).map_err(|error| match error {
         LoadError::Backup(error) => unusable(&error),
         LoadError::Object(because) => restore_error(Reason::Invalid, format!("{name}: {because}")),
     })?;
     registration::check_name(&target.name, NOT_RESTORED)?;
-    let old = ClusterSettings::read(&snapshot)
+    let (old, old_cluster) = ClusterSettings::read(&snapshot)
+        .zip(state::cluster(&snapshot))
         .ok_or_else(|| restore_error(Reason::Invalid, format!("{name}: the backup contains no cluster record")))?;
     let settings = ClusterSettings { cluster_id: ClusterId(random.id()), ..old };
     let NewCluster { identity, key, mut record, administrator } =
         bootstrap::generate(settings, &target.name, random, clock.wall())
             .map_err(|error| restore_error(Reason::Invalid, chain(&error)))?;
-    let adoption = RecoveryKind::Restored { secrets: record.founding.take().unwrap_or_default() };
+    let sealer = SecretSealer::new(key.clone(), Arc::clone(random));
+    let secrets = sealer.import_from_backup(&record.founding.take().unwrap_or_default(), &old_cluster.object);
+    let secrets = secrets.map_err(|error| {
+        restore_error(Reason::Invalid, format!("{name}: the data keys of its Secrets are unusable: {}", chain(&error)))
+            .hint("use a backup that a member of the current release served")
+    })?;
+    let adoption = RecoveryKind::Restored { secrets };
     let successor =
         SuccessorNode { settings: &record.cluster, node: identity.node, name: &target.name, kind: &adoption };
     let leftovers = member_cleanup::summarize(&snapshot, &successor);
@@ -141,8 +167,8 @@ pub fn restore(
         restore_error(Reason::Internal, format!("{}: {error}", path.display())).hint("check the disk, then retry")
     };
     begin(&data_dir).map_err(|error| failed(&staging, &error))?;
-    source.rewind().map_err(|error| failed(file, &error))?;
-    let reopened = Backup::open(BufReader::new(ObservedFile(&source, on_read))).map_err(|error| unusable(&error))?;
+    (&opened).rewind().map_err(|error| failed(file, &error))?;
+    let reopened = Backup::open(BufReader::new(decrypted()?)).map_err(|error| unusable(&error))?;
     let cluster = record.cluster.cluster_id;
     let restored = backup::restore(reopened, &staging.join("store"), cluster, identity.node);
     if restored.map_err(|error| restore_error(Reason::Internal, chain(&error)))? != summary {

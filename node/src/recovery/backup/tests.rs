@@ -13,7 +13,10 @@ use crate::{
     clock::{SystemClock, SystemRandom},
     data_dir::FenceRecord,
     membership::registration::CreationContext,
-    recovery::quorum_loss::{self, RecoveryPoint},
+    recovery::{
+        backup_stream,
+        quorum_loss::{self, RecoveryPoint},
+    },
 };
 
 /// A network without peers.
@@ -48,11 +51,11 @@ async fn backup_of_new_cluster(data: &Path) -> Vec<u8> {
         max_voters: crate::cluster_config::MAX_VOTERS,
     };
     let clock = SystemClock::start();
-    let NewCluster { identity, key, mut record, .. } =
+    let NewCluster { identity, key: cluster_key, mut record, .. } =
         bootstrap::generate(settings, "n1", &random, clock.wall()).unwrap();
     let data_dir = DataDir::open(data).unwrap();
     identity.store(data_dir.path()).unwrap();
-    data_dir.save_cluster_key(&key).unwrap();
+    data_dir.save_cluster_key(&cluster_key).unwrap();
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let config = Config::new(record.cluster.cluster_id, identity.node, Timing::QUICK);
     let storage = Storage::Disk(data_dir.store());
@@ -70,8 +73,12 @@ async fn backup_of_new_cluster(data: &Path) -> Vec<u8> {
     assert!(matches!(store.propose(random.request_id(), txn).await.unwrap(), Outcome::Applied(_)));
     data_dir.save_record(&record).unwrap();
     let read = quorate_proto::kv::query::ReadConsistency::Linearizable;
-    let chunks: Vec<bytes::Bytes> =
-        futures_util::TryStreamExt::try_collect(store.backup(read, clock.wall()).await.unwrap()).await.unwrap();
+    let sealer = SecretSealer::new(cluster_key, Arc::clone(&random));
+    let chunks: Vec<bytes::Bytes> = futures_util::TryStreamExt::try_collect(
+        backup_stream::stream(&store, &sealer, read, clock.wall()).await.unwrap(),
+    )
+    .await
+    .unwrap();
     store.shutdown().await;
     tasks.close();
     tasks.wait().await;
@@ -100,9 +107,15 @@ async fn fixture() -> Fixture {
 
 fn restore_to(file: &Path, target: &RestoreTarget, dry_run: bool) -> Result<RestoreReport, ApiError> {
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
-    restore(file, target, dry_run, &FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap()), &random, &|_| {}, |_| {
-        Ok(())
-    })
+    restore(
+        RestoreSource { file, key: None },
+        target,
+        dry_run,
+        &FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap()),
+        &random,
+        &|_| {},
+        |_| Ok(()),
+    )
 }
 
 fn because(result: Result<impl std::fmt::Debug, ApiError>) -> String {
@@ -233,7 +246,7 @@ async fn fenced_node_is_recoverable_only_after_manual_override() {
     let because = "store data is an older copy".to_owned();
     let since = "2027-01-01T12:00:00Z".to_owned();
     let request = SystemRandom.request_id();
-    data_dir.fence(&FenceRecord { because, node, request, since, left_behind: None }).unwrap();
+    data_dir.fence(&FenceRecord { because, node, request, since, left_behind: None, promotion: false }).unwrap();
     drop(data_dir);
     for failure in [quorum_loss::inspect(&old), quorum_loss::recover(&old, RecoveryPoint::Last)] {
         let failure = failure.unwrap_err();
@@ -253,4 +266,17 @@ fn non_backup_file_and_newer_format_have_distinct_errors() {
         "error: failed to read f\n  because: f: the file is not a backup: it does not start with `quorate backup`\n  hint: create a backup with `quorate backup save FILE`"
     );
     assert!(message(b"quorate backup\n\x02").contains("has format version 2"));
+}
+
+#[tokio::test]
+async fn restore_seals_the_data_keys_with_the_new_cluster_key() {
+    let Fixture { file, target, _directory, .. } = fixture().await;
+    let Ok((_, snapshot)) = load(File::open(&file).unwrap()) else { panic!("the backup is unreadable") };
+    let exported = state::KeyState::read(&snapshot).unwrap().encryption.unwrap().keys.remove(0);
+    assert!(exported.key.is_some());
+    restore_to(&file, &target, false).unwrap();
+    let record = DataDir::open(&target.data).unwrap().load_for_start().unwrap().unwrap();
+    let Some(RecoveryKind::Restored { secrets }) = record.adoption else { panic!("the node was not restored") };
+    let keys = serde_json::from_value::<state::KeyState>(secrets).unwrap().encryption.unwrap().keys;
+    assert_eq!((keys.len(), &keys[1].id, &keys[1].key), (2, &exported.id, &None));
 }

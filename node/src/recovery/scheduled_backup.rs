@@ -1,0 +1,265 @@
+//! Scheduled backups: each member saves encrypted backups of its local state to its data directory.
+//!
+//! The file names are the only record of earlier runs, so a run that was missed while the node was
+//! down is due at startup. The names include the cluster ID, and retention ignores the files of
+//! other clusters, such as the one that this cluster was restored from.
+//!
+//! Invariant: a backup is deleted only after a newer one has been written and verified.
+
+use std::{
+    fs::{self, DirBuilder},
+    io::{self, Write as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::StreamExt as _;
+use nix::sys::statvfs::statvfs;
+use quorate_objects::{
+    kinds::CONFIGMAPS,
+    snapshot::{Snapshot, Stored},
+};
+use quorate_proto::{
+    clock::{Clock, Timestamp, rfc3339},
+    error::chain,
+    ids::ClusterId,
+    kv::query::ReadConsistency,
+};
+use quorate_raft::{RESERVE, Store};
+use thiserror::Error;
+use tokio::{runtime::Handle, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    backup_encryption::EncryptionKey,
+    backup_file::{PARTIAL_PREFIX, PartialBackup},
+    backup_schedule::{NAME, NAMESPACE, Schedule},
+    backup_stream,
+};
+use crate::{cache::Snapshots, cluster_config::ClusterSettings, keys::sealer::SecretSealer};
+
+const EXTENSION: &str = ".backup.age";
+
+/// A backup is aborted below this much free space, long before the store would restrict writes.
+const MIN_FREE_BYTES: u64 = 4 * RESERVE;
+
+/// Maximum time between two readings of the wall clock, which may jump.
+const MAX_SLEEP: Duration = Duration::from_secs(60);
+
+/// Delay before a failed backup is retried, unless the interval is shorter.
+const RETRY_DELAY: Duration = Duration::from_secs(300);
+
+/// Time after which a due backup raises an alarm, in seconds.
+const OVERDUE_SECONDS: i64 = 600;
+
+#[derive(Debug, Error)]
+enum RunError {
+    #[error("the disk has only {} MiB free, and backups must leave {} MiB", .0 >> 20, MIN_FREE_BYTES >> 20)]
+    DiskFull(u64),
+    #[error("{0}")]
+    Stream(String),
+    #[error("the node is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Saves the scheduled backups to `directory` until `shutdown` is cancelled.
+pub(crate) async fn run(
+    store: Store,
+    sealer: SecretSealer,
+    mut snapshots: Snapshots,
+    directory: PathBuf,
+    clock: Arc<dyn Clock>,
+    shutdown: CancellationToken,
+) {
+    loop {
+        let (seen, schedule, cluster) = {
+            let snapshot = snapshots.borrow_and_update();
+            let stored = config_map(&snapshot);
+            let cluster = ClusterSettings::read(&snapshot).map(|settings| settings.cluster_id);
+            (stored.map(|stored| stored.modified), stored.map(|stored| Schedule::parse(&stored.object)), cluster)
+        };
+        let delay = match schedule.zip(cluster) {
+            None => None,
+            Some((Err(error), _)) => {
+                tracing::error!(
+                    error = chain(&error),
+                    "scheduled backups are suspended: {NAMESPACE}/{NAME} is invalid"
+                );
+                None
+            }
+            Some((Ok(schedule), cluster)) => {
+                let job = BackupJob {
+                    store: store.clone(),
+                    sealer: sealer.clone(),
+                    files: BackupFiles { directory: directory.clone(), cluster },
+                    schedule,
+                    shutdown: shutdown.clone(),
+                };
+                Some(job.run(clock.wall()).await)
+            }
+        };
+        let changed = async {
+            let is_changed = |snapshot: &Arc<Snapshot>| config_map(snapshot).map(|stored| stored.modified) != seen;
+            snapshots.wait_for(is_changed).await.is_ok()
+        };
+        tokio::select! {
+            biased;
+            () = shutdown.cancelled() => return,
+            is_open = changed => if !is_open { return },
+            () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
+        }
+    }
+}
+
+/// Returns an alarm for `quorate status` if the schedule is invalid, or if a backup of the member
+/// `node` is overdue.
+pub(crate) fn alarm(node: &str, snapshot: &Snapshot, directory: &Path, now: Timestamp) -> Option<String> {
+    let stored = config_map(snapshot)?;
+    let schedule = match Schedule::parse(&stored.object) {
+        Ok(schedule) => schedule,
+        Err(error) => {
+            return Some(format!("scheduled backups are suspended: {}; run `quorate backup schedule`", chain(&error)));
+        }
+    };
+    let files = BackupFiles { directory: directory.to_owned(), cluster: ClusterSettings::read(snapshot)?.cluster_id };
+    let created = || Some(stored.object.creation_timestamp()?.parse::<Timestamp>().ok()?.as_second());
+    let due = schedule.next_due(&files.list().unwrap_or_default(), now.as_second()).or_else(created)?;
+    let since = Timestamp::from_second(due).ok().filter(|_| now.as_second() - due > OVERDUE_SECONDS)?;
+    Some(format!("the scheduled backup of {node} has been overdue since {since}: see its log for the cause"))
+}
+
+fn config_map(snapshot: &Snapshot) -> Option<&Stored> {
+    snapshot.find(&CONFIGMAPS, Some(NAMESPACE), NAME).map(AsRef::as_ref)
+}
+
+/// One run of the schedule.
+struct BackupJob {
+    store: Store,
+    sealer: SecretSealer,
+    files: BackupFiles,
+    schedule: Schedule,
+    shutdown: CancellationToken,
+}
+
+impl BackupJob {
+    /// Saves a backup if one is due. Returns the delay until the next run.
+    async fn run(self, now: Timestamp) -> Duration {
+        let (runtime, directory) = (Handle::current(), self.files.directory.clone());
+        let retry_delay = self.schedule.every.min(RETRY_DELAY);
+        let result = tokio::task::spawn_blocking(move || self.save_if_due(&runtime, now)).await;
+        match result.unwrap_or(Err(RunError::Stopping)) {
+            Ok(delay) => return delay.min(MAX_SLEEP),
+            Err(RunError::Stopping) => {}
+            Err(error) => {
+                tracing::error!(error = chain(&error), directory = %directory.display(), "scheduled backup failed");
+            }
+        }
+        retry_delay
+    }
+
+    fn save_if_due(&self, runtime: &Handle, now: Timestamp) -> Result<Duration, RunError> {
+        let (mut taken, second) = (self.files.list()?, now.as_second());
+        if let Some(due) = self.schedule.next_due(&taken, second).filter(|due| *due > second) {
+            return Ok(Duration::from_secs(due.abs_diff(second)));
+        }
+        self.save(runtime, now)?;
+        taken.push(second);
+        for time in self.schedule.surplus(&taken, second) {
+            fs::remove_file(self.files.path(time)?)?;
+        }
+        // The backup took time, so the next run computes the delay. The pause limits the load if
+        // that time exceeded the interval.
+        Ok(Duration::from_secs(1))
+    }
+
+    fn save(&self, runtime: &Handle, now: Timestamp) -> Result<(), RunError> {
+        self.files.prepare()?;
+        self.files.check_free_space()?;
+        let key = EncryptionKey::Recipients(self.schedule.recipients.clone());
+        let mut file = PartialBackup::create(&self.files.directory, Some(&key))?;
+        let opened = runtime.block_on(backup_stream::stream(&self.store, &self.sealer, ReadConsistency::Stale, now));
+        let mut chunks = opened.map_err(|error| RunError::Stream(error.because))?;
+        let mut next = || runtime.block_on(self.shutdown.run_until_cancelled(chunks.next())).ok_or(RunError::Stopping);
+        while let Some(chunk) = next()? {
+            file.write_all(&chunk.map_err(|error| RunError::Stream(error.because))?)?;
+            self.files.check_free_space()?;
+        }
+        let path = self.files.path(now.as_second())?;
+        let summary = file.commit(&path, false)?;
+        tracing::info!(path = %path.display(), revision = %summary.origin.revision, "saved scheduled backup");
+        Ok(())
+    }
+}
+
+/// The scheduled backups of one cluster, identified by their Unix times.
+struct BackupFiles {
+    directory: PathBuf,
+    cluster: ClusterId,
+}
+
+impl BackupFiles {
+    /// Returns the path of a backup. The name has no colons, which `scp` and FAT do not accept.
+    fn path(&self, time: i64) -> io::Result<PathBuf> {
+        let time = rfc3339(Timestamp::from_second(time).map_err(io::Error::other)?).replace(':', "-");
+        Ok(self.directory.join(format!("{}-{time}{EXTENSION}", self.cluster)))
+    }
+
+    /// Returns the time of the backup at `path`, or `None` for any other file.
+    fn time_of(&self, path: &Path) -> Option<i64> {
+        let name = path.file_name()?.to_str()?.strip_suffix(EXTENSION)?;
+        let (date, time) = name.strip_prefix(&format!("{}-", self.cluster))?.split_once('T')?;
+        let time = format!("{date}T{}", time.replace('-', ":")).parse::<Timestamp>().ok()?.as_second();
+        (self.path(time).ok()? == path).then_some(time)
+    }
+
+    fn entries(&self) -> io::Result<Vec<PathBuf>> {
+        match fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+        }
+    }
+
+    fn list(&self) -> io::Result<Vec<i64>> {
+        Ok(self.entries()?.iter().filter_map(|path| self.time_of(path)).collect())
+    }
+
+    /// Creates the directory, and deletes the partial files of runs that a crash interrupted.
+    fn prepare(&self) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+        let is_partial =
+            |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PARTIAL_PREFIX));
+        self.entries()?.into_iter().filter(is_partial).try_for_each(fs::remove_file)
+    }
+
+    fn check_free_space(&self) -> Result<(), RunError> {
+        let disk = statvfs(&self.directory).map_err(io::Error::from)?;
+        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        if free < MIN_FREE_BYTES { Err(RunError::DiskFull(free)) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_own_backups_are_listed_and_partial_files_are_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let [own, other] =
+            [7, 8].map(|cluster| BackupFiles { directory: directory.path().join("b"), cluster: ClusterId(cluster) });
+        assert!(own.list().unwrap().is_empty());
+        own.prepare().unwrap();
+        let (path, partial) = (own.path(1_800_000_000).unwrap(), own.directory.join(format!("{PARTIAL_PREFIX}x")));
+        assert!(path.ends_with("00000000000000000000000000000007-2027-01-15T08-00-00Z.backup.age"), "{path:?}");
+        for file in [&path, &path.with_extension("copy"), &other.path(5).unwrap(), &partial] {
+            fs::write(file, "").unwrap();
+        }
+        own.prepare().unwrap();
+        assert_eq!((own.list().unwrap(), other.list().unwrap()), (vec![1_800_000_000], vec![5]));
+        assert_eq!((own.entries().unwrap().len(), partial.exists()), (3, false));
+    }
+}
