@@ -35,7 +35,7 @@ use ipnet::Ipv4Net;
 use quorate_objects::meta::jsonpath::JsonPath;
 use quorate_proto::clock::Timestamp;
 
-pub(crate) use self::backup::{Backup, Cut, Recover, Restore};
+pub(crate) use self::backup::{Backup, BackupKey, BackupSchedule, Cut, Recover, Restore, SaveBackup};
 pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret};
 pub(crate) use self::dev::{Dev, DevInit, DevTarget, DevUp};
 pub(crate) use self::drain::{Drain, Label, Rebalance, Taint};
@@ -215,7 +215,7 @@ pub(crate) enum Verb {
     Cluster(Cluster),
     /// Remove a node gracefully: transfer its vote and pods to other nodes, then stop its daemon
     Leave(Leave),
-    /// Save, inspect and restore the state of a cluster
+    /// Save, schedule, inspect and restore backups
     #[command(subcommand)]
     Backup(Backup),
     /// Load images into the cluster without a registry

@@ -1,32 +1,80 @@
 //! Arguments of `quorate backup` and `quorate cluster recover`.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_node::recovery::quorum_loss::LogSummary;
+use quorate_node::recovery::{backup_encryption::Recipient, quorum_loss::LogSummary};
+
+use super::values::duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Save the full state of a running cluster, including secrets
-    Save {
-        /// Output file, or - for standard output
-        #[arg(value_name = "FILE")]
-        file: PathBuf,
-        /// Overwrite an existing file
-        #[arg(long)]
-        force: bool,
-        /// Back up the contacted node's local state, even without a quorum
-        #[arg(long)]
-        stale: bool,
-    },
+    /// Save the full state of a running cluster, including Secrets
+    Save(SaveBackup),
     /// Verify a backup and summarize its contents, without a cluster
     Inspect {
         /// Backup file, or - for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        #[command(flatten)]
+        key: BackupKey,
     },
     /// Create a single-node cluster on this machine from a backup
     Restore(Restore),
+    /// Generate an age identity for encrypted backups, and print its recipient
+    Keygen {
+        /// Identity file to create; an existing file is never overwritten
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
+    /// Show or change the schedule on which each member saves encrypted backups
+    Schedule(BackupSchedule),
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct SaveBackup {
+    /// Output file, or - for standard output
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Overwrite an existing file
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Back up the contacted node's local state, even without a quorum
+    #[arg(long)]
+    pub(crate) stale: bool,
+    /// Encrypt the backup to this age recipient; may be repeated
+    #[arg(long, value_name = "RECIPIENT", conflicts_with = "passphrase_file")]
+    pub(crate) recipient: Vec<Recipient>,
+    /// Encrypt the backup with the passphrase in this file, or - for a prompt or standard input
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct BackupKey {
+    /// Decrypt the backup with the age identities in this file
+    #[arg(long, value_name = "FILE", conflicts_with = "passphrase_file")]
+    pub(crate) identity: Option<PathBuf>,
+    /// Decrypt the backup with the passphrase in this file, or - for a prompt or standard input
+    #[arg(long, value_name = "FILE")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupSchedule {
+    /// Interval between backups [default: unchanged, or 24h]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) every: Option<Duration>,
+    /// Number of backups that each member retains [default: unchanged, or 7]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) keep: Option<usize>,
+    /// Encrypt the backups to this age recipient; may be repeated, and is required for a new
+    /// schedule
+    #[arg(long, value_name = "RECIPIENT")]
+    pub(crate) recipient: Vec<Recipient>,
+    /// Stop scheduled backups and keep the existing files
+    #[arg(long, conflicts_with_all = ["every", "keep", "recipient"])]
+    pub(crate) off: bool,
 }
 
 #[derive(Debug, Args)]
@@ -53,6 +101,8 @@ pub(crate) struct Restore {
     /// Node name [default: the hostname]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) key: BackupKey,
 }
 
 #[derive(Debug, Args)]

@@ -1,13 +1,15 @@
-//! `quorate backup`: save a running cluster's state, inspect a backup, or restore it as a new
-//! cluster.
+//! `quorate backup`: save a running cluster's state, schedule backups, inspect a backup, or restore
+//! it as a new cluster.
 //!
 //! Invariant: a backup file appears under its final name only after it has been completely
-//! received, verified and written. Only its owner can read it.
+//! received, written and verified. Only its owner can read it.
+
+mod keys;
+mod schedule;
 
 use std::{
-    fs::{File, Permissions},
-    io::{self, Write},
-    os::unix::fs::PermissionsExt as _,
+    fs::File,
+    io::{self, Read, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -15,7 +17,11 @@ use std::{
 use futures_util::StreamExt as _;
 use quorate_node::{
     clock::{SystemClock, SystemRandom},
-    recovery::backup::{self, BackupError, BackupSummary, RestoreReport, RestoreTarget},
+    recovery::{
+        backup::{self, BackupError, BackupSummary, RestoreReport, RestoreSource, RestoreTarget},
+        backup_encryption::{EncryptingWriter, decrypt},
+        backup_file::PartialBackup,
+    },
 };
 use quorate_proto::{
     clock::Timestamp,
@@ -24,12 +30,11 @@ use quorate_proto::{
     random::Random,
     rpc::{Request, Response},
 };
-use tempfile::NamedTempFile;
 
 use super::up;
 use crate::{
-    args::{Backup, Global, Restore},
-    client::unexpected,
+    args::{Backup, BackupKey, Global, Restore, SaveBackup},
+    client::{Client, unexpected},
     config::{self, Config, ConfigError},
     error::CliError,
     output::{Console, TableWriter, progress::Progress},
@@ -44,20 +49,51 @@ const READ_FAILED: &str = "failed to read the backup";
 /// Runs the subcommands that need no cluster. Returns `None` for the others.
 pub(crate) fn run_offline(global: &Global, verb: &Backup, console: &mut Console<'_>) -> Option<Result<(), CliError>> {
     match verb {
-        Backup::Save { .. } => None,
-        Backup::Inspect { file } => Some(inspect(file, console)),
+        Backup::Save(_) | Backup::Schedule(_) => None,
+        Backup::Inspect { file, key } => Some(inspect(file, key, console)),
+        Backup::Keygen { file } => Some(keys::generate(file, console)),
         Backup::Restore(arguments) => Some(restore(global, arguments, console)),
     }
 }
 
-/// Runs `backup save`, which needs a cluster.
+/// Runs the subcommands that need a cluster.
 pub(crate) async fn run(session: &mut Session<'_>, verb: Backup) -> Result<(), CliError> {
-    let Backup::Save { file, force, stale } = verb else { return Ok(()) };
-    let read = if stale { ReadConsistency::Stale } else { ReadConsistency::Linearizable };
-    if file == Path::new("-") {
-        let summary = receive(session, read, None).await?;
-        return Ok(print_summary(&summary, session.console.err)?);
+    match verb {
+        Backup::Save(arguments) => save(session, &arguments).await,
+        Backup::Schedule(arguments) => schedule::run(session, arguments).await,
+        Backup::Inspect { .. } | Backup::Restore(_) | Backup::Keygen { .. } => Ok(()),
     }
+}
+
+async fn save(session: &mut Session<'_>, arguments: &SaveBackup) -> Result<(), CliError> {
+    let read = if arguments.stale { ReadConsistency::Stale } else { ReadConsistency::Linearizable };
+    if arguments.file == Path::new("-") {
+        let key = keys::encryption_key(arguments)?;
+        let mut output =
+            EncryptingWriter::new(&mut *session.console.out, key.as_ref()).map_err(|error| write_error(&error))?;
+        let summary = receive(&session.client, read, &mut output).await?;
+        output.finish().map_err(|error| write_error(&error))?;
+        print_summary(&summary, session.console.err)?;
+    } else {
+        let summary = save_to_file(&session.client, read, arguments).await?;
+        print_summary(&summary, session.console.out)?;
+    }
+    if arguments.recipient.is_empty() && arguments.passphrase_file.is_none() {
+        writeln!(
+            session.console.err,
+            "warning: the backup is not encrypted and contains the keys of all Secrets: store it where only \
+             administrators can read it, or use --recipient or --passphrase-file"
+        )?;
+    }
+    Ok(())
+}
+
+async fn save_to_file(
+    client: &Client,
+    read: ReadConsistency,
+    arguments: &SaveBackup,
+) -> Result<BackupSummary, CliError> {
+    let (file, force) = (&arguments.file, arguments.force);
     let failed = |error: &io::Error| {
         ApiError::new(Reason::Invalid, SAVE_FAILED, format!("{}: {error}", file.display()))
             .hint("choose a file in an existing, writable directory")
@@ -76,42 +112,22 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Backup) -> Result<(), C
             .hint("create it, or choose another directory")
             .into());
     }
-    let mut partial = NamedTempFile::new_in(directory).map_err(|error| failed(&error))?;
-    let summary = receive(session, read, Some(partial.as_file_mut())).await?;
-    let sync = || {
-        partial.as_file().set_permissions(Permissions::from_mode(0o600))?;
-        partial.as_file().sync_all()
-    };
-    sync().map_err(|error| failed(&error))?;
-    let persisted = if force { partial.persist(&file) } else { partial.persist_noclobber(&file) };
-    persisted.map_err(|error| match error.error.kind() {
+    let key = keys::encryption_key(arguments)?;
+    let mut partial = PartialBackup::create(directory, key.as_ref()).map_err(|error| failed(&error))?;
+    receive(client, read, &mut partial).await?;
+    let _progress = Progress::spinner("Verifying the file");
+    Ok(partial.commit(file, force).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => taken(),
-        _ => failed(&error.error),
-    })?;
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| failed(&error))?;
-    print_summary(&summary, session.console.out)?;
-    writeln!(
-        session.console.err,
-        "{} contains the cluster's secrets: store it where only administrators can read it",
-        file.display()
-    )?;
-    Ok(())
+        _ => failed(&error).hint("check the disk and its free space, or choose another location"),
+    })?)
 }
 
-/// Streams a backup from the cluster to the output and verifies it concurrently.
-async fn receive(
-    session: &mut Session<'_>,
-    read: ReadConsistency,
-    file: Option<&mut File>,
-) -> Result<BackupSummary, CliError> {
+/// Streams a backup from the cluster to `sink` and verifies it concurrently.
+async fn receive(client: &Client, read: ReadConsistency, sink: &mut dyn Write) -> Result<BackupSummary, CliError> {
     let request = Request::Backup { read };
-    let mut responses = session.client.stream(&request).await?;
+    let mut responses = client.stream(&request).await?;
     let (sender, receiver) = blocking_io::chunk_channel();
     let check = tokio::task::spawn_blocking(move || backup::inspect(ChannelReader::new(receiver)));
-    let sink: &mut dyn Write = match file {
-        Some(file) => file,
-        None => &mut *session.console.out,
-    };
     let progress = Progress::bytes("Saving the backup", None);
     let mut ended = false;
     while let Some(response) = responses.next().await {
@@ -152,17 +168,23 @@ fn write_error(error: &io::Error) -> CliError {
     }
 }
 
-fn inspect(file: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
-    let name = file.display().to_string();
-    let summary = if file == Path::new("-") {
-        backup::inspect(io::stdin().lock())
-            .map_err(|error| backup::backup_error(&error, "standard input", READ_FAILED))?
+fn inspect(file: &Path, key: &BackupKey, console: &mut Console<'_>) -> Result<(), CliError> {
+    let is_stdin = file == Path::new("-");
+    if is_stdin && key.passphrase_file.as_deref() == Some(file) {
+        let because = "the backup and the passphrase cannot both come from standard input";
+        return Err(CliError::usage(READ_FAILED, because, "specify a file for one of them"));
+    }
+    let name = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
+    let source: Box<dyn Read> = if is_stdin {
+        Box::new(io::stdin())
     } else {
-        let opened = File::open(file).map_err(|error| {
+        Box::new(File::open(file).map_err(|error| {
             ApiError::new(Reason::NotFound, READ_FAILED, format!("{name}: {error}")).hint("check the file name")
-        })?;
-        backup::inspect(opened).map_err(|error| backup::backup_error(&error, &name, READ_FAILED))?
+        })?)
     };
+    let key = keys::decryption_key(key)?;
+    let source = decrypt(source, key.as_ref()).map_err(|error| error.to_api_error(&name, READ_FAILED))?;
+    let summary = backup::inspect(source).map_err(|error| backup::backup_error(&error, &name, READ_FAILED))?;
     print_summary(&summary, console.out)?;
     writeln!(console.out)?;
     let mut rows = vec![vec!["KIND".to_owned(), "OBJECTS".to_owned()]];
@@ -172,8 +194,10 @@ fn inspect(file: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
 }
 
 fn restore(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> Result<(), CliError> {
-    let Restore { file, dry_run, fresh, data_dir, listen, advertise, name } = arguments;
+    let Restore { file, dry_run, fresh, data_dir, listen, advertise, name, key } = arguments;
     let (contexts, context) = unused_context(global)?;
+    let key = keys::decryption_key(key)?;
+    let source = RestoreSource { file, key: key.as_ref() };
     let target =
         RestoreTarget { fresh: *fresh, ..RestoreTarget::new(data_dir.clone(), name.clone(), *listen, advertise) };
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
@@ -181,7 +205,7 @@ fn restore(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> R
     let total = file.metadata().ok().map(|metadata| metadata.len().saturating_mul(if *dry_run { 1 } else { 2 }));
     let progress = Progress::bytes("Verifying and restoring", total);
     let on_read = |size: usize| progress.advance(size as u64);
-    let restored = backup::restore(file, &target, *dry_run, &SystemClock::start(), &random, &on_read, |founded| {
+    let restored = backup::restore(source, &target, *dry_run, &SystemClock::start(), &random, &on_read, |founded| {
         up::save_context(&contexts, &context, &founded)
     })?;
     drop(progress);

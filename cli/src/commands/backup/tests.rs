@@ -19,7 +19,7 @@ fn backup_responses(file: &[u8]) -> Vec<Response> {
 }
 
 async fn save(responses: Vec<Response>, file: &Path, force: bool) -> String {
-    let verb = Backup::Save { file: file.to_owned(), force, stale: false };
+    let verb = Backup::Save(SaveBackup { file: file.to_owned(), force, ..SaveBackup::default() });
     let printed = run_in(&MockTransport::new([Ok(responses)]), async |session| run(session, verb).await).await;
     printed.replace(&file.parent().unwrap().display().to_string(), "/backups")
 }
@@ -28,7 +28,8 @@ fn run_offline_captured(verb: &Backup) -> String {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let mut console = Console { out: &mut out, err: &mut err };
     let result = match verb {
-        Backup::Inspect { file } => inspect(file, &mut console),
+        Backup::Inspect { file, key } => inspect(file, key, &mut console),
+        Backup::Keygen { file } => keys::generate(file, &mut console),
         _ => panic!("unexpected verb"),
     };
     let mut printed = String::from_utf8([out, err].concat()).unwrap();
@@ -50,7 +51,7 @@ async fn save_writes_private_file_and_requires_force_to_overwrite() {
     assert_eq!(fs::read(&file).unwrap(), b"mine");
     save(backup_responses(&golden()), &file, true).await;
     assert_eq!(fs::read(&file).unwrap(), golden());
-    let inspected = run_offline_captured(&Backup::Inspect { file: file.clone() });
+    let inspected = run_offline_captured(&Backup::Inspect { file: file.clone(), key: BackupKey::default() });
     insta::assert_snapshot!([first, refused, inspected].join("\n"));
 }
 
@@ -78,7 +79,7 @@ async fn failed_save_leaves_no_file() {
 #[tokio::test]
 async fn save_to_stdout_writes_only_the_backup() {
     let recorded = MockTransport::new([Ok(backup_responses(&golden()))]);
-    let verb = Backup::Save { file: PathBuf::from("-"), force: false, stale: true };
+    let verb = Backup::Save(SaveBackup { file: PathBuf::from("-"), stale: true, ..SaveBackup::default() });
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let mut session = Session {
         client: recorded.client(),
@@ -112,7 +113,32 @@ fn inspect_names_invalid_or_missing_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("web.yaml");
     fs::write(&file, "kind: Pod\n").unwrap();
-    let output = [file, directory.path().join("nothing")].map(|file| run_offline_captured(&Backup::Inspect { file }));
+    let output = [file, directory.path().join("nothing")]
+        .map(|file| run_offline_captured(&Backup::Inspect { file, key: BackupKey::default() }));
     let output = output.join("\n").replace(&directory.path().display().to_string(), "/backups");
     insta::assert_snapshot!(output);
+}
+
+#[tokio::test]
+async fn keygen_identity_opens_backup_saved_to_its_recipient() {
+    let directory = tempfile::tempdir().unwrap();
+    let (file, identity) = (directory.path().join("backup"), directory.path().join("identity"));
+    let keygen = Backup::Keygen { file: identity.clone() };
+    let recipient = run_offline_captured(&keygen).lines().next().unwrap().parse().unwrap();
+    assert_eq!(fs::metadata(&identity).unwrap().mode() & 0o777, 0o600);
+    assert!(run_offline_captured(&keygen).contains("already exists"));
+
+    let verb = Backup::Save(SaveBackup { file: file.clone(), recipient: vec![recipient], ..SaveBackup::default() });
+    let transport = MockTransport::new([Ok(backup_responses(&golden()))]);
+    let saved = run_in(&transport, async |session| run(session, verb).await).await;
+    assert!(saved.contains("Objects:    5") && !saved.contains("warning"), "{saved}");
+    assert!(fs::read(&file).unwrap().starts_with(b"age-encryption.org/v1\n"));
+    let inspect_with = |identity| {
+        run_offline_captured(&Backup::Inspect {
+            file: file.clone(),
+            key: BackupKey { identity, passphrase_file: None },
+        })
+    };
+    assert!(inspect_with(None).contains("--identity FILE"));
+    assert!(inspect_with(Some(identity)).contains("Objects:    5"));
 }

@@ -1,0 +1,92 @@
+//! `quorate backup schedule`: show, change or remove the ConfigMap of the backup schedule.
+
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use quorate_node::recovery::backup_schedule::{NAME, NAMESPACE, Schedule, ScheduleError};
+use quorate_objects::{kinds::CONFIGMAPS, object::Object};
+use quorate_proto::{
+    error::{ApiError, Reason, chain},
+    kv::{query::ReadConsistency, txn::Document},
+    rpc::{Propagation, Reference, Request},
+};
+use serde_json::json;
+
+use crate::{args::BackupSchedule, error::CliError, session::Session};
+
+const SET_FAILED: &str = "failed to set the backup schedule";
+
+pub(super) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) -> Result<(), CliError> {
+    let stored = match session.get_by_reference(reference(), ReadConsistency::Linearizable).await {
+        Err(error) if error.reason == Reason::NotFound => None,
+        found => Some(found?),
+    };
+    let BackupSchedule { every, keep, recipient, off } = arguments;
+    let current = stored.as_ref().map(Schedule::parse);
+    let schedule = if off {
+        if stored.is_some() {
+            let (request, propagation) = (session.client.request_id(), Propagation::Background);
+            session.write(Request::Delete { request, object: reference(), grace_seconds: None, propagation }).await?;
+        }
+        None
+    } else if every.is_none() && keep.is_none() && recipient.is_empty() {
+        current.transpose().map_err(|error| {
+            ApiError::new(
+                Reason::Invalid,
+                "scheduled backups are suspended",
+                format!("{NAMESPACE}/{NAME}: {}", chain(&error)),
+            )
+            .hint("replace the schedule with `quorate backup schedule --recipient RECIPIENT`")
+        })?
+    } else {
+        let current = current.and_then(Result::ok).unwrap_or_default();
+        let schedule = Schedule {
+            every: every.unwrap_or(current.every),
+            keep: keep.unwrap_or(current.keep),
+            recipients: if recipient.is_empty() { current.recipients } else { recipient },
+        };
+        store(session, stored, &schedule).await?;
+        Some(schedule)
+    };
+    Ok(print(schedule.as_ref(), session.console.out)?)
+}
+
+fn reference() -> Reference {
+    Reference { kind: CONFIGMAPS.request_name(), namespace: Some(NAMESPACE.to_owned()), name: NAME.to_owned() }
+}
+
+/// Creates the ConfigMap, or replaces the data of `stored` unless it has changed since it was read.
+async fn store(session: &Session<'_>, stored: Option<Object>, schedule: &Schedule) -> Result<(), CliError> {
+    schedule.validate().map_err(|error| match error {
+        ScheduleError::RecipientCount if schedule.recipients.is_empty() => CliError::usage(
+            SET_FAILED,
+            "scheduled backups are always encrypted, and no recipient was specified",
+            "run `quorate backup keygen FILE`, and pass its output with --recipient",
+        ),
+        error => CliError::usage(SET_FAILED, error.to_string(), "see `quorate backup schedule --help`"),
+    })?;
+    let (request, data) = (session.client.request_id(), json!(schedule.to_data()));
+    let request = match stored {
+        Some(mut object) => {
+            object.set(&["data"], data);
+            Request::Replace { request, object: object.to_document(), dry_run: false }
+        }
+        None => {
+            let metadata = json!({"name": NAME, "namespace": NAMESPACE});
+            let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+            Request::Create { request, object: Document(Bytes::from(object.to_string())), dry_run: false }
+        }
+    };
+    session.write(request).await?;
+    Ok(())
+}
+
+fn print(schedule: Option<&Schedule>, out: &mut dyn Write) -> io::Result<()> {
+    let Some(schedule) = schedule else { return writeln!(out, "Scheduled backups are off") };
+    writeln!(out, "Every:      {}", schedule.interval_text())?;
+    writeln!(out, "Keep:       {}", schedule.keep)?;
+    for recipient in &schedule.recipients {
+        writeln!(out, "Recipient:  {recipient}")?;
+    }
+    writeln!(out, "Location:   backups/ in the data directory of each member")
+}
