@@ -2,6 +2,7 @@
 
 mod address_change;
 mod autolock;
+mod backup;
 mod chaos;
 mod corruption;
 mod dev_simulated;
