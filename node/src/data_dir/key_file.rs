@@ -88,6 +88,7 @@ impl Seal {
     }
 
     fn encrypt(&self, keys: &[ClusterKey]) -> Result<SealedKeys, SealError> {
+        #[expect(deprecated, reason = "see `Self::generate`")]
         let recipient: x25519::Recipient = self.recipient.parse().map_err(malformed)?;
         Ok(SealedKeys { seal: self.clone(), keys: BASE64.encode(&age::encrypt(&recipient, &encode_records(keys))?) })
     }

@@ -66,7 +66,8 @@ fn sealed_directory_contains_neither_key_nor_passphrase() {
     let data = machines.data_dir("n1");
     let sealed = file_contents(&data);
     let (file, directory) = (passphrase_file(&machines), data.display().to_string());
-    machines.run(&["autolock", "disable", "--data-dir", &directory, "--passphrase-file", &file]).expect_success();
+    let _ =
+        machines.run(&["autolock", "disable", "--data-dir", &directory, "--passphrase-file", &file]).expect_success();
 
     let clear = fs::read(data.join("cluster.key")).unwrap();
     assert_eq!(clear.len(), 36);
@@ -128,7 +129,7 @@ fn peer_unlocks_a_member_and_keeps_its_passphrase() {
     machines.stop("n1");
     machines.start("n2", None);
     wait_until_locked(&machines, "n2");
-    machines.run_with_stdin("n2", "unlock", PASSPHRASE).expect_success();
+    let _ = machines.run_with_stdin("n2", "unlock", PASSPHRASE).expect_success();
 }
 
 #[test]
@@ -143,7 +144,7 @@ fn peer_unlocks_a_worker_until_it_is_removed() {
     wait_for_log(&machines, "n2", "unlocked the node");
 
     machines.kill("n2");
-    machines.run_on("n1", "delete node n2 --timeout 3m").expect_success();
+    let _ = machines.run_on("n1", "delete node n2 --timeout 3m").expect_success();
     machines.start("n2", None);
     wait_for_log(&machines, "n2", "it was removed from its cluster");
     wait_until_locked(&machines, "n2");
