@@ -7,6 +7,7 @@
 //! Invariant: the API server's authorisation table covers every variant. A variant without an entry
 //! does not compile.
 
+pub mod cluster;
 pub mod cluster_status;
 pub mod handshake;
 pub mod image;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::{
+    cluster::ClusterRequest,
     image::{ImageRequest, ImageResponse, TemplateImage},
     kv::{KvRequest, KvResponse},
     streaming::Connect,
@@ -238,6 +240,9 @@ pub enum Request {
         /// The part of the list to return.
         page: ListPage,
     },
+    /// Administers node roles and keys. Release 0.1 cannot decode it. Response: see
+    /// [`ClusterRequest`].
+    Cluster(ClusterRequest),
 }
 
 /// The part of a list that [`Request::ListPage`] returns.
@@ -267,6 +272,7 @@ impl Request {
             | Self::CreateToken { .. }
             | Self::RevokeToken { .. }
             | Self::Report { .. }
+            | Self::Cluster(_)
             | Self::Leave { .. } => true,
             Self::Write(write) => !write.dry_run,
             Self::Store(request) => matches!(request, KvRequest::Execute(_)),

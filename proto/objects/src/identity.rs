@@ -5,10 +5,7 @@ pub mod token;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use crate::{
-    kinds::{CLUSTERS, NODES},
-    snapshot::Snapshot,
-};
+use crate::{kinds::CLUSTERS, snapshot::Snapshot};
 
 /// The group whose members bypass RBAC.
 pub const MASTERS: &str = "system:masters";
@@ -81,10 +78,14 @@ pub fn issuer(snapshot: &Snapshot) -> String {
     format!("https://{API_SERVICE}.default.svc.{zone}")
 }
 
-/// Returns the cluster's CA certificate in PEM.
+/// Returns the cluster's CA certificate in PEM. The outgoing one follows it during a rotation.
 #[must_use]
 pub fn root_ca(snapshot: &Snapshot) -> Option<String> {
-    let mut rest = encoded_root_ca(snapshot)?;
+    let previous = cluster_setting(snapshot, &["spec", "rotation", "previousCertificate"]);
+    [encoded_root_ca(snapshot)?].into_iter().chain(previous).map(to_pem).collect()
+}
+
+fn to_pem(mut rest: &str) -> Option<String> {
     let mut pem = format!("{PEM_DASHES}BEGIN CERTIFICATE{PEM_DASHES}\n");
     while !rest.is_empty() {
         let (line, tail) = rest.split_at_checked(PEM_LINE.min(rest.len()))?;
@@ -98,7 +99,7 @@ pub fn root_ca(snapshot: &Snapshot) -> Option<String> {
 /// tokens.
 #[must_use]
 pub fn node_without_rbac(snapshot: &Snapshot) -> Option<&str> {
-    let mut nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+    let mut nodes = snapshot.members().map(|stored| &stored.object);
     let is_old = |version: &str| version.starts_with("v0.1.");
     Some(nodes.find(|node| node.text(&["status", "nodeInfo", "kubeletVersion"]).is_some_and(is_old))?.name())
 }
@@ -110,7 +111,9 @@ pub fn is_supported(snapshot: &Snapshot) -> bool {
     encoded_root_ca(snapshot).is_some() && node_without_rbac(snapshot).is_none()
 }
 
-fn encoded_root_ca(snapshot: &Snapshot) -> Option<&str> {
+/// Returns the certificate of the issuing CA in base64. It changes with the key that signs tokens.
+#[must_use]
+pub fn encoded_root_ca(snapshot: &Snapshot) -> Option<&str> {
     cluster_setting(snapshot, &["spec", "authority", "certificate"])
 }
 

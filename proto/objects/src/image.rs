@@ -9,7 +9,8 @@ use quorate_proto::{
 };
 
 use crate::{
-    kinds::{CONTROLLERREVISIONS, IMAGES, JOBS, PODS, REPLICASETS},
+    kinds::{CONTROLLERREVISIONS, IMAGES, JOBS, NODES, PODS, REPLICASETS},
+    node_role::{self, NodeRole},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -82,6 +83,13 @@ pub fn pinned_for_pod(
 ) -> Option<TemplateImage> {
     let pod = snapshot.find(&PODS, Some(namespace), pod).filter(|stored| stored.object.uid() == uid)?;
     pinned(&template_owner(&pod.object, snapshot)?.object, container, name)
+}
+
+/// Returns whether a pod runs on a worker, which follows pins but cannot set them.
+#[must_use]
+pub fn is_on_worker(namespace: &str, pod: &str, snapshot: &Snapshot) -> bool {
+    let node = || snapshot.find(&NODES, None, snapshot.find(&PODS, Some(namespace), pod)?.object.as_pod().node_name()?);
+    node().is_some_and(|node| node_role::role(&node.object) == NodeRole::Worker)
 }
 
 /// Looks up the pin for a container with image `name` in a template.

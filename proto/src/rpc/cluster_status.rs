@@ -48,6 +48,62 @@ pub struct ClusterHealth {
     pub elections: Option<ElectionTiming>,
     /// The reason the leader's information is missing.
     pub problem: Option<String>,
+    /// The workers, if the cluster has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workers: Option<WorkerCounts>,
+    /// The state of the cluster's keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeyStatus>,
+    /// Recommendations for the operator, one sentence each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advice: Vec<String>,
+}
+
+/// The number of workers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerCounts {
+    /// All workers.
+    pub total: usize,
+    /// The workers that are Ready.
+    pub ready: usize,
+}
+
+/// The state of the CA and of the encryption of Secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyStatus {
+    /// The fingerprint of the CA that issues certificates.
+    pub authority: String,
+    /// The ID of the key that encrypts Secrets.
+    pub data_key: Option<String>,
+    /// The form in which Secrets are stored.
+    pub encryption: EncryptionState,
+    /// The progress of the CA rotation, if one is running.
+    pub rotation: Option<RotationProgress>,
+}
+
+/// The form in which Secrets are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum EncryptionState {
+    /// All Secrets are encrypted with the current data key.
+    Encrypted,
+    /// The leader is encrypting them with the current data key.
+    Migrating,
+    /// They are stored in clear text, because a member runs release 0.1.
+    Paused,
+}
+
+/// The progress of a CA rotation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RotationProgress {
+    /// The number of nodes.
+    pub nodes: usize,
+    /// The number of nodes that have a certificate from the new CA.
+    pub renewed: usize,
+    /// The conditions that the rotation still waits for, one phrase each.
+    pub waits: Vec<String>,
 }
 
 /// Raft election timing in milliseconds.
@@ -103,6 +159,9 @@ pub struct MemberHealth {
     /// Whether the member is leaving the cluster.
     #[serde(default)]
     pub leaving: bool,
+    /// Whether the member is a witness.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
     /// The number of log entries by which the member trails the leader.
     pub lag: Option<u64>,
     /// The time since the leader last had contact with the member, in milliseconds.

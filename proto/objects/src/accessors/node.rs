@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_proto::ids::NodeId;
 use serde_json::Value;
 
 use super::{Condition, Items, field::Field};
@@ -28,6 +29,12 @@ impl<'a> Node<'a> {
     #[must_use]
     pub fn spec(self) -> NodeSpec<'a> {
         Field::read(self.0.at(&["spec"]))
+    }
+
+    /// Returns the node ID in `spec.providerID`.
+    #[must_use]
+    pub fn id(self) -> Option<NodeId> {
+        self.spec().provider_id()?.rsplit('/').next()?.parse().ok()
     }
 
     /// Returns `status`.

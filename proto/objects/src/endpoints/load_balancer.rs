@@ -84,7 +84,7 @@ pub fn is_builtin_load_balancer(service: &Object) -> bool {
 /// Returns whether a node has the label that keeps external traffic away from it.
 #[must_use]
 pub fn is_excluded_from_load_balancers(node: &Object) -> bool {
-    node.label(EXCLUDED).is_some()
+    node.label(EXCLUDED).is_some() || crate::node_role::is_witness(node)
 }
 
 /// Returns the ports of a Service that the built-in load balancer exposes.

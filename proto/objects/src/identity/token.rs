@@ -27,6 +27,20 @@ pub const MAX_LIFETIME_SECONDS: u64 = 1 << 32;
 /// accordingly but stays valid for a year, for programs that read it only once.
 pub const AUTOMOUNT_LIFETIME_SECONDS: u64 = 3607;
 
+/// The actual lifetime of an automounted token. It also outlasts a stopped daemon, whose containers
+/// keep running.
+const EXTENDED_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Returns the lifetime of a projected token for its `expirationSeconds`.
+#[must_use]
+pub const fn projected_lifetime(requested_seconds: u64) -> Duration {
+    if requested_seconds == AUTOMOUNT_LIFETIME_SECONDS {
+        EXTENDED_LIFETIME
+    } else {
+        Duration::from_secs(requested_seconds)
+    }
+}
+
 /// Length of each coordinate of a P-256 public key.
 const COORDINATE_LENGTH: usize = 32;
 
@@ -43,6 +57,15 @@ pub trait TokenKey: Send + Sync + 'static {
     /// # Errors
     /// Fails if this node cannot load the key.
     fn public_key(&self) -> Result<Vec<u8>, ApiError>;
+
+    /// Returns the public keys whose tokens are valid. During a rotation, these include the outgoing
+    /// one.
+    ///
+    /// # Errors
+    /// Fails if this node cannot load the keys.
+    fn trusted_keys(&self) -> Result<Vec<Vec<u8>>, ApiError> {
+        Ok(vec![self.public_key()?])
+    }
 }
 
 /// The claims of a token.
@@ -156,9 +179,12 @@ impl Claims {
 
 /// Returns the JSON Web Key Set (RFC 7517) with which other systems verify tokens.
 #[must_use]
-pub fn key_set(public_key: &[u8]) -> Value {
-    let [x, y] = [0, 1].map(|index| coordinate(public_key, index));
-    json!({"keys": [{"use": "sig", "kty": "EC", "kid": key_id(public_key), "crv": "P-256", "alg": "ES256", "x": x, "y": y}]})
+pub fn key_set(public_keys: &[Vec<u8>]) -> Value {
+    let keys = public_keys.iter().map(|key| {
+        let [x, y] = [0, 1].map(|index| coordinate(key, index));
+        json!({"use": "sig", "kty": "EC", "kid": key_id(key), "crv": "P-256", "alg": "ES256", "x": x, "y": y})
+    });
+    json!({"keys": keys.collect::<Vec<_>>()})
 }
 
 /// The x coordinate identifies a key as well as a digest would.

@@ -7,14 +7,15 @@
 use std::sync::Arc;
 
 use imbl::OrdSet;
-use quorate_proto::kv::key::Key;
+use quorate_proto::{ids::NodeId, kv::key::Key};
 use serde_json::Value;
 
 use super::{Snapshot, Stored, term::Term};
 use crate::{
     accessors::HOST_PORT_CONFLICT,
-    kinds::{Kind, PODS, SERVICES},
+    kinds::{Kind, NODES, PODS, SERVICES},
     meta::selector::Selector,
+    node_role::{self, NodeRole},
     object::Object,
 };
 
@@ -27,10 +28,12 @@ pub enum Flag {
     HostPortPod,
     /// A Service of type `LoadBalancer`.
     LoadBalancer,
+    /// A Node that replicates the store: a member or a witness.
+    Replica,
 }
 
 impl Flag {
-    const ALL: [Self; 3] = [Self::EvictedPod, Self::HostPortPod, Self::LoadBalancer];
+    const ALL: [Self; 4] = [Self::EvictedPod, Self::HostPortPod, Self::LoadBalancer, Self::Replica];
 
     fn is_set(self, key: &Key, object: &Object) -> bool {
         match self {
@@ -40,6 +43,7 @@ impl Flag {
             }
             Self::HostPortPod => PODS.matches_key(key) && uses_host_ports(object),
             Self::LoadBalancer => SERVICES.matches_key(key) && object.text(&["spec", "type"]) == Some("LoadBalancer"),
+            Self::Replica => NODES.matches_key(key) && node_role::role(object) != NodeRole::Worker,
         }
     }
 }
@@ -65,6 +69,8 @@ pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
     if PODS.matches_key(key) {
         terms.extend(object.as_pod().node_name().map(Term::node));
         terms.extend(object.as_pod().claims().map(|claim| Term::claim(namespace, claim)));
+    } else if NODES.matches_key(key) {
+        terms.extend(object.as_node().id().map(Term::node_id));
     }
     terms
 }
@@ -132,6 +138,18 @@ impl Snapshot {
     pub fn pods_on_node<'a>(&'a self, node: &str) -> impl Iterator<Item = &'a Arc<Stored>> {
         let pods = self.lookup(Term::node(node)).filter(|stored| PODS.matches_key(&stored.key));
         pods.filter(move |pod| pod.object.as_pod().node_name() == Some(node))
+    }
+
+    /// Returns the Node with an ID.
+    #[must_use]
+    pub fn node_by_id(&self, id: NodeId) -> Option<&Arc<Stored>> {
+        let mut nodes = self.lookup(Term::node_id(id)).filter(|stored| NODES.matches_key(&stored.key));
+        nodes.find(|node| node.object.as_node().id() == Some(id))
+    }
+
+    /// Iterates over the Nodes that are members, by name.
+    pub fn members(&self) -> impl Iterator<Item = &Arc<Stored>> {
+        self.flagged(Flag::Replica).filter(|node| node_role::role(&node.object) == NodeRole::Member)
     }
 
     /// Iterates over the pods that mount a PersistentVolumeClaim, in key order.

@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use quorate_proto::kv::key::Key;
+use quorate_proto::{ids::NodeId, kv::key::Key};
 
 /// The hash of a description of a set of objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +41,11 @@ impl Term {
     /// The pods that are bound to a node.
     pub(super) fn node(name: &str) -> Self {
         Self::new(("node", name))
+    }
+
+    /// The Node with an ID.
+    pub(super) fn node_id(id: NodeId) -> Self {
+        Self::new(("node-id", id))
     }
 
     /// The pods that mount a claim.
