@@ -1,4 +1,4 @@
-//! QUIC client for the CLI: opens streams to any cluster member.
+//! QUIC client for the CLI: opens streams to any cluster member, directly or through a worker.
 //!
 //! Invariant: the server's certificate is verified against the CAs of the client's own cluster.
 
@@ -7,6 +7,7 @@ use std::{net::SocketAddr, sync::Arc};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
+    rpc::cluster::NodeRole,
 };
 use thiserror::Error;
 use tokio_util::task::TaskTracker;
@@ -130,8 +131,15 @@ impl Client {
             };
             for address in resolved {
                 let introducer =
-                    AnyNodeVerifier::from_authorities(&credentials.authorities).map_err(IdentityError::Untrusted)?;
-                match Outbound::dial(address, Alpn::Client, Some(credentials), &introducer, &clock).await {
+                    AnyNodeVerifier::for_any_role(&credentials.authorities).map_err(IdentityError::Untrusted)?;
+                let dialled = match Outbound::dial(address, Alpn::Client, Some(credentials), &introducer, &clock).await
+                {
+                    Ok(gateway) if gateway.role != NodeRole::Member => {
+                        Box::pin(gateway.tunnel(credentials, &clock)).await
+                    }
+                    dialled => dialled,
+                };
+                match dialled {
                     Ok(outbound) => return Ok(Self { outbound, address }),
                     Err(failure) => {
                         other |= matches!(failure, DialError::OtherCluster(_));
@@ -180,7 +188,7 @@ impl Client {
     fn classify_close(&self, reason: &quinn::ConnectionError) -> ClientError {
         let because = describe_close(reason);
         let refused = matches!(reason, quinn::ConnectionError::ConnectionClosed(_))
-            || [CloseReason::Forbidden, CloseReason::NotMember, CloseReason::Expired]
+            || [CloseReason::Forbidden, CloseReason::NotMember, CloseReason::Expired, CloseReason::Distrusted]
                 .iter()
                 .any(|close| close.is(reason));
         if refused {

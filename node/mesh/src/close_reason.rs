@@ -27,6 +27,7 @@ pub(crate) enum CloseReason {
     LeftBehind,
     DuplicateIdentity,
     StaleIncarnation,
+    Distrusted,
 }
 
 impl CloseReason {
@@ -44,6 +45,7 @@ impl CloseReason {
             Self::LeftBehind => 0x111,
             Self::DuplicateIdentity => 0x112,
             Self::StaleIncarnation => 0x113,
+            Self::Distrusted => 0x114,
         })
     }
 
@@ -63,6 +65,7 @@ impl CloseReason {
             Self::LeftBehind => "this node was left behind when the cluster was recovered",
             Self::DuplicateIdentity => "a newer incarnation of this node is connected",
             Self::StaleIncarnation => "a newer incarnation of this node was seen",
+            Self::Distrusted => "the CA of the certificate has been replaced",
         }
     }
 

@@ -16,6 +16,7 @@ use quorate_proto::{
     error::ApiError,
     ids::{NodeId, RequestId},
     join_token::{Secret, TokenId},
+    rpc::cluster::NodeRole,
 };
 use ring::{
     digest::{SHA256, digest},
@@ -30,11 +31,13 @@ mod client;
 pub mod errors;
 mod pending;
 pub(crate) mod rejoin;
+mod renewal;
 pub(crate) mod server;
 
 pub use client::{Joiner, join};
 pub use pending::{clear_pending, is_pending};
 pub use rejoin::{RejoinAttempt, RejoinParams, replace};
+pub use renewal::{RenewalAttempt, renew};
 
 /// The TLS exporter label that binds a proof to its session.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-quorate-join/1";
@@ -112,6 +115,17 @@ fn exporter(connection: &quinn::Connection) -> Option<[u8; 32]> {
 pub enum JoinRequest {
     /// Since 0.1.
     V1(JoinParams),
+    /// Requests another role than that of a member. Release 0.1 cannot decode it.
+    V2(JoinParams, NodeRole),
+}
+
+impl JoinRequest {
+    fn into_parts(self) -> (JoinParams, NodeRole) {
+        match self {
+            Self::V1(params) => (params, NodeRole::Member),
+            Self::V2(params, role) => (params, role),
+        }
+    }
 }
 
 /// The parameters of a join request.
@@ -145,13 +159,12 @@ pub struct JoinAttempt {
 }
 
 impl JoinAttempt {
-    /// Decodes the request. Its contents are untrusted until [`check_proof`] succeeds.
+    /// Decodes the request and its role. Both are untrusted until [`check_proof`] succeeds.
     ///
     /// # Errors
     /// Fails if the request is malformed.
-    pub fn params(&self) -> Result<JoinParams, WireError> {
-        let JoinRequest::V1(join_params) = codec::decode(&self.request, cap::CONTROL)?;
-        Ok(join_params)
+    pub fn params(&self) -> Result<(JoinParams, NodeRole), WireError> {
+        codec::decode(&self.request, cap::CONTROL).map(JoinRequest::into_parts)
     }
 }
 
@@ -181,8 +194,7 @@ pub struct JoinGrantParts {
     pub leaf: Bytes,
     /// The cluster's authorities, in DER; the first one signed the certificate.
     pub authorities: Vec<Bytes>,
-    /// The cluster key. It can be sent because the connection is encrypted and the receiver is now
-    /// a member.
+    /// The cluster key for a member. Any other node gets a key of its own, for its local files.
     pub cluster_key: WireClusterKey,
     /// The other members.
     pub peers: Vec<Peer>,
@@ -225,7 +237,7 @@ pub struct JoinGrant {
     pub identity: Identity,
     /// Its node name.
     pub name: String,
-    /// The cluster key.
+    /// The cluster key, or the node's own key if it is not a member.
     pub cluster_key: ClusterKey,
     /// The other members.
     pub peers: Vec<Peer>,
@@ -244,13 +256,17 @@ pub trait JoinAdmission: Send + Sync + 'static {
     /// Issues a new node ID to a member that lost its data. A retry with the same request ID gets
     /// the same node ID. The future is dropped after 10 s.
     async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError>;
+
+    /// Issues a new certificate for a node's registered key. The future is dropped after 10 s.
+    async fn renew(&self, attempt: RenewalAttempt) -> Result<JoinGrantParts, ApiError>;
 }
 
 /// The only frame that a joining client sends.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 enum JoinFrame {
     V1 { request: Bytes, proof: [u8; 32] },
     Replace(RejoinParams),
+    Renew(renewal::RenewalProof),
 }
 
 /// The response to a [`JoinFrame`].

@@ -15,24 +15,24 @@ use std::{
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
-use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, TokioRuntime};
+use quinn::{AsyncUdpSocket, Endpoint};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     ids::NodeId,
     limits::fair_share::FairShareLimiter,
     random::Random,
-    rpc::handshake::Epoch,
+    rpc::{cluster::NodeRole, handshake::Epoch},
 };
 use tokio::{
     runtime::Handle,
     time::{sleep, timeout},
 };
-use tokio_rustls::TlsAcceptor;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     allow_list::{AllowList, Membership},
     https::Https,
+    tls_state::{TlsState, build_tls_state, wait_until_distrusted},
 };
 use crate::{
     alpn::Alpn,
@@ -41,15 +41,14 @@ use crate::{
     join::{JoinAdmission, server::Acceptor},
     pki::{
         certificate::{Leaf, Subject, server_name},
-        identity::{Identity, IdentityError},
-        verify,
+        identity::Identity,
     },
     quic::{
         bind::{self, canonical},
         outbound,
         packet_runtime::{self, PacketRuntime},
         stream::Stream,
-        transport_config::{self, HANDSHAKE_TIMEOUT, RETRY_THRESHOLD},
+        transport_config::{self, HANDSHAKE_TIMEOUT, LinkClass, RETRY_THRESHOLD},
         udp_socket::QuicUdpSocket,
     },
     tls,
@@ -57,12 +56,15 @@ use crate::{
 
 pub(crate) mod allow_list;
 pub(crate) mod https;
+mod tls_state;
 
 /// The remote party that opened a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
     /// Subject of the caller's certificate, or `None` if it presented none.
     pub subject: Option<Subject>,
+    /// The role in the certificate, if the caller is a node.
+    pub role: NodeRole,
     /// Remote address. It may change during a connection and is not authenticated.
     pub address: SocketAddr,
     /// The negotiated protocol.
@@ -138,9 +140,10 @@ pub(crate) fn admit(
     if alpn != Alpn::Join && leaf.is_some_and(|leaf| leaf.not_after < wall) {
         return Err(CloseReason::Expired);
     }
+    let is_worker = leaf.is_some_and(|leaf| leaf.role == NodeRole::Worker);
     match (alpn, leaf.map(|leaf| &leaf.subject)) {
         (Alpn::Peer | Alpn::Data | Alpn::Packet | Alpn::Client, Some(Subject::Node(node)))
-            if !members.is_member(*node) =>
+            if !members.is_member(*node) || is_worker && !members.is_registered(*node) =>
         {
             Err(CloseReason::NotMember)
         }
@@ -153,31 +156,6 @@ pub(crate) fn admit(
         // The join handler checks whether the node is a former member that may rejoin.
         (Alpn::Join, Some(Subject::Node(node))) => Ok(ConnectionRole::Join(Some(*node))),
         _ => Err(CloseReason::Forbidden),
-    }
-}
-
-/// The node's TLS identity and the configurations derived from it. Replaced atomically on
-/// certificate renewal.
-pub(crate) struct TlsState {
-    pub(crate) identity: Identity,
-    /// Presents the node certificate, until there is a serving certificate.
-    pub(crate) https: TlsAcceptor,
-    peer: quinn::ClientConfig,
-    data: quinn::ClientConfig,
-    packet: quinn::ClientConfig,
-    server: quinn::ServerConfig,
-    /// Like `server`, with datagrams.
-    packet_server: Arc<quinn::ServerConfig>,
-}
-
-impl TlsState {
-    fn endpoint_on(&self, socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Endpoint> {
-        Endpoint::new_with_abstract_socket(
-            EndpointConfig::default(),
-            Some(self.server.clone()),
-            socket,
-            Arc::new(TokioRuntime),
-        )
     }
 }
 
@@ -279,14 +257,30 @@ impl QuicListener {
     pub(crate) fn replace_identity(&self, identity: Identity) -> Result<(), PortError> {
         let _one = self.replace_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let trust = Arc::new(build_tls_state(&self.config, identity, &self.clock)?);
-        self.tls_state.store(Arc::clone(&trust));
         self.endpoint.set_server_config(Some(trust.server.clone()));
+        self.tls_state.swap(trust).replaced.cancel();
         Ok(())
     }
 
+    /// Returns the identity in use.
+    pub(crate) fn identity(&self) -> Identity {
+        self.tls_state.load().identity.clone()
+    }
+
+    /// Closes a connection when its peer's CA is no longer trusted.
+    pub(crate) async fn close_on_distrust(&self, connection: &quinn::Connection) {
+        wait_until_distrusted(&self.tls_state, &tls::peer_chain(connection)).await;
+        CloseReason::Distrusted.close(connection);
+    }
+
     /// Dials a node at one address and verifies its identity. The peer's verdict on this node
-    /// arrives later, in the hello exchange.
-    pub(crate) async fn dial(&self, to: NodeId, alpn: Alpn, address: SocketAddr) -> Result<quinn::Connection, String> {
+    /// arrives later, in the hello exchange. A link class overrides that of the listener.
+    pub(crate) async fn dial(
+        &self,
+        to: NodeId,
+        alpn: (Alpn, Option<LinkClass>),
+        address: SocketAddr,
+    ) -> Result<quinn::Connection, String> {
         self.dial_from(&self.endpoint, to, alpn, address).await
     }
 
@@ -295,7 +289,7 @@ impl QuicListener {
         &self,
         endpoint: &Endpoint,
         to: NodeId,
-        alpn: Alpn,
+        (alpn, link): (Alpn, Option<LinkClass>),
         address: SocketAddr,
     ) -> Result<quinn::Connection, String> {
         let trust = self.tls_state.load_full();
@@ -306,7 +300,11 @@ impl QuicListener {
                 _ => (&trust.peer, None),
             };
             let name = server_name(trust.identity.cluster, to);
-            endpoint.connect_with(config.clone(), address, &name).map_err(|error| error.to_string())?
+            let mut config = config.clone();
+            if let Some(link) = link {
+                config.transport_config(transport_config::outbound(alpn, link, self.config.segmentation_offload));
+            }
+            endpoint.connect_with(config, address, &name).map_err(|error| error.to_string())?
         };
         let connection = match timeout(HANDSHAKE_TIMEOUT, connecting).await {
             Ok(connected) => connected.map_err(|error| crate::error::describe_close(&error))?,
@@ -399,6 +397,22 @@ impl QuicListener {
         }
     }
 
+    /// Serves a client whose connection runs inside a stream from the node at `address`.
+    pub(crate) async fn serve_tunnelled(
+        &self,
+        dispatcher: &Arc<Dispatcher>,
+        incoming: quinn::Incoming,
+        address: SocketAddr,
+    ) {
+        match self.handshake(incoming).await {
+            Some(connection) if tls::handshake_info(&connection).0 == Some(Alpn::Client) => {
+                self.serve(dispatcher, &connection, address).await;
+            }
+            Some(connection) => CloseReason::Forbidden.close(&connection),
+            None => tracing::debug!(%address, "the handshake of a tunnelled client failed"),
+        }
+    }
+
     async fn serve(&self, dispatcher: &Arc<Dispatcher>, connection: &quinn::Connection, address: SocketAddr) {
         let (alpn, leaf) = tls::handshake_info(connection);
         let (Some(alpn), Ok(leaf)) = (alpn, leaf) else {
@@ -414,7 +428,9 @@ impl QuicListener {
                 return dispatcher.reject(connection, close, leaf.as_ref(), wall);
             }
         };
-        transport_config::raise_limits(connection, alpn, self.config.link);
+        let role = leaf.as_ref().map(|leaf| leaf.role).unwrap_or_default();
+        let link = if role == NodeRole::Worker { LinkClass::OnDemand } else { self.config.link };
+        transport_config::raise_limits(connection, alpn, link);
         match admitted {
             ConnectionRole::Peer(node) => dispatcher.peers.on_accepted(connection.clone(), node, alpn).await,
             ConnectionRole::Join(node) => match &dispatcher.acceptor {
@@ -433,9 +449,10 @@ impl QuicListener {
                 let Some(_permit) = limiter.try_acquire(address.ip()) else {
                     return CloseReason::Busy.close(connection);
                 };
-                let caller = Caller { subject, address, alpn };
+                let caller = Caller { subject, role, address, alpn };
                 tokio::select! {
                     () = close_on_expiry(connection, leaf.map(|leaf| leaf.not_after), &*self.clock) => {}
+                    () = self.close_on_distrust(connection) => {}
                     () = serve_streams(connection, handler, &caller, &dispatcher.tasks, &dispatcher.shutdown) => {}
                 }
             }
@@ -470,7 +487,9 @@ impl Dispatcher {
                 clock_skew::reject(connection, wall);
             }
             (CloseReason::NotMember, leaf) => {
-                if let Some(Subject::Node(node)) = leaf.map(|leaf| &leaf.subject) {
+                if let Some(Leaf { subject: Subject::Node(node), role: NodeRole::Member | NodeRole::Witness, .. }) =
+                    leaf
+                {
                     self.members.record_rejected(*node);
                 }
                 // Recovery removes the other members, so after a recovery most non-members that
@@ -541,34 +560,6 @@ pub(crate) async fn wait_for_expiry(not_after: Timestamp, clock: &dyn Clock) {
             _ => return,
         }
     }
-}
-
-fn build_tls_state(
-    config: &ListenerConfig,
-    identity: Identity,
-    clock: &Arc<dyn Clock>,
-) -> Result<TlsState, IdentityError> {
-    let credentials = &identity.credentials;
-    let roots = verify::roots(&credentials.authorities).map_err(IdentityError::Untrusted)?;
-    let verifier = verify::client_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
-    let verifier = Arc::new(tls::VerifyAtExpiry(verifier));
-    let server = tls::server(credentials, verifier, &config.alpns, Arc::clone(clock))?;
-    let https = tls::https(credentials, Arc::clone(&roots), Arc::clone(clock))?;
-    let mut server = quinn::ServerConfig::with_crypto(Arc::new(server));
-    transport_config::limit_incoming(&mut server);
-    let mut packet_server = server.clone();
-    server.transport_config(transport_config::inbound(config.link, false, config.segmentation_offload));
-    packet_server.transport_config(transport_config::inbound(config.link, true, config.segmentation_offload));
-    let client = |alpn| {
-        let verifier = verify::server_verifier(Arc::clone(&roots)).map_err(IdentityError::Untrusted)?;
-        let client = tls::client(Some(credentials), verifier, alpn, Arc::clone(clock))?;
-        let mut client = quinn::ClientConfig::new(Arc::new(client));
-        client.transport_config(transport_config::outbound(alpn, config.link, config.segmentation_offload));
-        Ok::<_, IdentityError>(client)
-    };
-    let (peer, data, mut packet) = (client(Alpn::Peer)?, client(Alpn::Data)?, client(Alpn::Packet)?);
-    packet_runtime::mark(&mut packet, Arc::clone(&config.random));
-    Ok(TlsState { identity, https, peer, data, packet, server, packet_server: Arc::new(packet_server) })
 }
 
 #[cfg(test)]

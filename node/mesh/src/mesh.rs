@@ -1,7 +1,8 @@
 //! The peer mesh: streams to any member by node ID, over one QUIC connection per peer and ALPN.
 //!
 //! A connection is established when either side first needs it, is re-established after loss, and
-//! lasts until one side is no longer a member. Addresses are only hints, learnt from the cluster's
+//! lasts until one side is no longer a member. A worker's connections instead exist only while they
+//! are used, so that a fleet needs no full mesh. Addresses are only hints, learnt from the cluster's
 //! records, from handshakes and from the source of incoming connections.
 //!
 //! Invariant: connections are keyed by (node ID, ALPN), never by address, and are usable only after
@@ -10,7 +11,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 
@@ -22,7 +23,7 @@ use quorate_proto::{
     kv::txn::Revision,
     limits::fair_share::FairShareLimiter,
     random::Random,
-    rpc::handshake::Epoch,
+    rpc::{cluster::NodeRole, handshake::Epoch},
 };
 use tokio::{
     runtime::Handle,
@@ -58,6 +59,7 @@ mod address_book;
 mod connection;
 mod dial;
 pub(crate) mod duplicate_check;
+mod on_demand;
 mod packets;
 mod relay;
 mod tie_break;
@@ -129,11 +131,14 @@ impl WeakMesh {
 struct Inner {
     cluster: ClusterId,
     node: NodeId,
+    role: NodeRole,
     incarnation: u64,
     epoch: Epoch,
     build: String,
     port: Arc<QuicListener>,
     handlers: Handlers,
+    /// Weak, because the dispatcher owns this mesh.
+    dispatcher: OnceLock<Weak<Dispatcher>>,
     members: Arc<AllowList>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
@@ -165,6 +170,8 @@ struct Slot {
     state: watch::Sender<SlotState>,
     /// Interrupts the backoff between dial attempts.
     retry_now: Arc<Notify>,
+    /// The packets that wait for an on-demand connection.
+    queued: Vec<Vec<u8>>,
 }
 
 #[derive(Debug, Clone)]
@@ -181,7 +188,7 @@ enum SlotState {
 
 impl Default for Slot {
     fn default() -> Self {
-        Self { state: watch::Sender::new(SlotState::Idle), retry_now: Arc::default() }
+        Self { state: watch::Sender::new(SlotState::Idle), retry_now: Arc::default(), queued: Vec::new() }
     }
 }
 
@@ -220,17 +227,19 @@ impl Mesh {
             alpns,
             random: Arc::clone(&random),
         };
-        let (cluster, node) = (config.identity.cluster, config.identity.node);
+        let Identity { cluster, node, role, .. } = config.identity;
         let port = Arc::new(QuicListener::bind(port, config.identity, Arc::clone(&clock))?);
         let members = Arc::new(AllowList::new(members));
         let inner = Arc::new(Inner {
             cluster,
             node,
+            role,
             incarnation: config.incarnation,
             epoch: config.epoch,
             build: config.build,
             port: Arc::clone(&port),
             handlers: handlers.clone(),
+            dispatcher: OnceLock::new(),
             members: Arc::clone(&members),
             clock: Arc::clone(&clock),
             random,
@@ -255,6 +264,7 @@ impl Mesh {
             tasks,
             shutdown: shutdown.clone(),
         });
+        inner.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
         inner.tasks.spawn(port.accept(dispatcher, shutdown));
         Ok(Self(inner))
     }
@@ -282,6 +292,12 @@ impl Mesh {
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.0.node
+    }
+
+    /// Returns the identity in use.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        self.0.port.identity()
     }
 
     /// Returns the mesh's clock.
@@ -443,14 +459,15 @@ impl Mesh {
         Ok(())
     }
 
-    /// Uses a renewed certificate for all new connections. Existing connections would be cut when
-    /// the old certificate expires, so they are redialled now.
+    /// Uses a renewed certificate, or other CAs, for all new connections. Existing connections would
+    /// be cut when the old certificate expires, so they are redialled now.
     ///
     /// # Errors
     /// Fails and keeps the old identity if the new one is invalid.
     pub fn replace_identity(&self, identity: Identity) -> Result<(), PortError> {
+        let is_renewed = identity.credentials.leaf != self.identity().credentials.leaf;
         self.0.port.replace_identity(identity)?;
-        self.0.redial(|_| true);
+        self.0.redial(|_| is_renewed);
         Ok(())
     }
 
@@ -488,9 +505,10 @@ impl Inner {
     }
 
     /// Keeps a packet connection to a peer from now on, if this node carries packets. A node behind
-    /// NAT must dial before anyone needs it, because nobody can dial that node.
+    /// NAT must dial before anyone needs it, because nobody can dial that node. A worker instead uses
+    /// [`Mesh::stay_reachable_through`].
     fn maintain_packet_link(self: &Arc<Self>, to: NodeId) {
-        if self.handlers.packets.is_some() && self.members.is_member(to) {
+        if self.handlers.packets.is_some() && self.members.is_member(to) && !self.is_on_demand(to) {
             self.ensure_connecting(to, Alpn::Packet);
         }
     }
@@ -503,7 +521,7 @@ impl Inner {
 
     /// Records that `peer` accepted this node as a member, or rejected it at a revision.
     fn record_membership_verdict(&self, peer: NodeId, rejected_at: Option<Revision>) {
-        self.rejected_by.send_if_modified(|by| match rejected_at {
+        self.rejected_by.send_if_modified(|by| match rejected_at.filter(|_| !self.members.is_worker(peer)) {
             Some(revision) => by.insert(peer, revision) != Some(revision),
             None => by.remove(&peer).is_some(),
         });
@@ -511,7 +529,10 @@ impl Inner {
 
     /// Records a peer's report of a newer incarnation. Reports about older incarnations are
     /// ignored.
-    fn record_newer_incarnation(&self, later: NewerIncarnation) {
+    fn record_newer_incarnation(&self, peer: NodeId, later: NewerIncarnation) {
+        if self.members.is_worker(peer) {
+            return;
+        }
         self.newer_incarnation.send_if_modified(|known| {
             let is_new = later.incarnation > self.incarnation && Some(later) > *known;
             if is_new {
@@ -523,7 +544,7 @@ impl Inner {
 
     /// Records the epoch number of an authenticated node of this cluster.
     fn record_peer_epoch(&self, peer: NodeId, epoch: u64) {
-        if epoch > self.epoch.number {
+        if epoch > self.epoch.number && !self.members.is_worker(peer) {
             self.later_epochs.send_if_modified(|known| known.insert(peer, epoch) != Some(epoch));
         }
     }

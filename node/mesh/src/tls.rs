@@ -38,7 +38,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::{
     alpn::Alpn,
     pki::{
-        certificate::{self, ANY_NODE, Leaf},
+        certificate::{self, ANY_NODE, Leaf, role_name},
         identity::{Credentials, IdentityError},
         verify::{certified_key, parse_server_name, provider, roots, server_verifier, unix_time},
     },
@@ -186,9 +186,13 @@ pub(crate) fn handshake_info(connection: &quinn::Connection) -> (Option<Alpn>, R
         .handshake_data()
         .and_then(|data| data.downcast::<HandshakeData>().ok())
         .and_then(|data| data.protocol.as_deref().and_then(Alpn::from_wire));
+    (alpn, peer_chain(connection).first().map(|leaf| certificate::read_leaf(leaf)).transpose())
+}
+
+/// Returns the certificates that the peer presented, its own first.
+pub(crate) fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     let chain = connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
-    let leaf = chain.as_deref().and_then(|chain| chain.first()).map(|leaf| certificate::read_leaf(leaf)).transpose();
-    (alpn, leaf)
+    chain.map(|chain| *chain).unwrap_or_default()
 }
 
 /// Server verifier for callers that know no node ID: a client with the cluster's CAs, or a joining
@@ -204,6 +208,8 @@ pub(crate) struct AnyNodeVerifier {
 
 enum TrustAnchor {
     Authorities(Arc<WebPkiServerVerifier>),
+    /// Like `Authorities`, but also accepts nodes that are not members.
+    AnyRole(Arc<WebPkiServerVerifier>),
     Pin([u8; 32]),
 }
 
@@ -214,6 +220,11 @@ impl AnyNodeVerifier {
 
     pub(crate) fn from_authorities(authorities: &[bytes::Bytes]) -> Result<Arc<Self>, rustls::Error> {
         Ok(Self::new(TrustAnchor::Authorities(server_verifier(roots(authorities)?)?)))
+    }
+
+    /// Also accepts a worker or a witness. The caller must send such a node nothing confidential.
+    pub(crate) fn for_any_role(authorities: &[bytes::Bytes]) -> Result<Arc<Self>, rustls::Error> {
+        Ok(Self::new(TrustAnchor::AnyRole(server_verifier(roots(authorities)?)?)))
     }
 
     fn new(trust: TrustAnchor) -> Arc<Self> {
@@ -231,15 +242,20 @@ impl AnyNodeVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        let mut name = ANY_NODE;
         let verifier = match &self.trust {
             TrustAnchor::Authorities(verifier) => Arc::clone(verifier),
+            TrustAnchor::AnyRole(verifier) => {
+                name = certificate::read_leaf(leaf).map_or(ANY_NODE, |leaf| role_name(leaf.role));
+                Arc::clone(verifier)
+            }
             TrustAnchor::Pin(pin) => {
-                let pinned = chain.iter().find(|der| certificate::pin(der).is_ok_and(|found| found == *pin));
+                let pinned = chain.iter().rfind(|der| certificate::pin(der).is_ok_and(|found| found == *pin));
                 let pinned = pinned.ok_or(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
                 server_verifier(roots(&[bytes::Bytes::copy_from_slice(pinned)])?)?
             }
         };
-        verifier.verify_server_cert(leaf, chain, &parse_server_name(ANY_NODE.to_owned())?, &[], now)
+        verifier.verify_server_cert(leaf, chain, &parse_server_name(name.to_owned())?, &[], now)
     }
 }
 

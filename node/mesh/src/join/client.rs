@@ -16,6 +16,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     join_token::{Token, TokenKind},
     random::Random,
+    rpc::cluster::NodeRole,
 };
 use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -41,6 +42,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
 pub struct Joiner<'a> {
     /// The requested node name.
     pub name: &'a str,
+    /// The requested role. The cluster may admit a worker in place of a member.
+    pub role: NodeRole,
     /// The node's advertised addresses.
     pub addresses: Vec<SocketAddr>,
     /// The version of its binary.

@@ -16,6 +16,7 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     join_token::Token,
     random::Random,
+    rpc::cluster::NodeRole,
 };
 use ring::digest::{Context, SHA256};
 use zeroize::Zeroizing;
@@ -55,7 +56,7 @@ impl PendingJoin {
     /// Resumes the pending join for this token and name, or creates a new one.
     pub(super) fn load_or_create(token: &Token, joiner: Joiner<'_>, random: &dyn Random) -> Result<Self, ApiError> {
         match Self::load(joiner.data_dir) {
-            Ok(Some(pending)) if pending.is_for(token, joiner.name) => {
+            Ok(Some(pending)) if pending.is_for(token, &joiner) => {
                 tracing::info!("resuming pending join");
                 return Ok(pending);
             }
@@ -73,13 +74,18 @@ impl PendingJoin {
             addresses: joiner.addresses,
             build: joiner.build.to_owned(),
         };
-        let request = codec::encode(&JoinRequest::V1(params), cap::CONTROL).map_err(errors::local_failure)?;
+        let request = match joiner.role {
+            NodeRole::Member => JoinRequest::V1(params),
+            role => JoinRequest::V2(params, role),
+        };
+        let request = codec::encode(&request, cap::CONTROL).map_err(errors::local_failure)?;
         Ok(Self { key, request })
     }
 
-    fn is_for(&self, token: &Token, name: &str) -> bool {
-        let decoded = codec::decode::<JoinRequest>(&self.request, cap::CONTROL);
-        decoded.is_ok_and(|JoinRequest::V1(params)| params.token == token.id && params.name == name)
+    fn is_for(&self, token: &Token, joiner: &Joiner<'_>) -> bool {
+        let decoded = codec::decode::<JoinRequest>(&self.request, cap::CONTROL).map(JoinRequest::into_parts);
+        decoded
+            .is_ok_and(|(params, role)| params.token == token.id && params.name == joiner.name && role == joiner.role)
     }
 
     /// Persists the request. A member may admit this machine even if it crashes before the response

@@ -3,8 +3,7 @@
 //! The node keeps its name but gets a new ID, so that no vote or acknowledged log entry of the old
 //! ID is expected from it. The old ID stops being a member when the new one is added.
 //!
-//! Invariant: no part of the grant is used before the new certificate is verified against the old
-//! identity's CAs.
+//! Invariant: a grant is accepted only from a member that the old identity's CAs vouch for.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -20,7 +19,7 @@ use super::{JoinFrame, JoinGrant, JoinGrantParts, JoinResponse, client::exchange
 use crate::{
     alpn::Alpn,
     error::FailedAttempt,
-    pki::identity::{Identity, PrivateKey},
+    pki::identity::{Credentials, Identity, PrivateKey},
     quic::outbound::{DialError, Outbound},
     tls::AnyNodeVerifier,
 };
@@ -65,28 +64,51 @@ pub async fn replace(
     let key = PrivateKey::generate().map_err(errors::local_failure)?;
     let signing_request = key.signing_request().map_err(errors::local_failure)?;
     let params = RejoinParams { request, signing_request, addresses, build: build.to_owned() };
-    let parts = try_members(old, &params, members, &clock).await?;
-    let first = parts.authorities.first().ok_or_else(|| errors::bad_grant("it contains no CA certificate"))?;
-    if !old.credentials.authorities.contains(first) {
-        return Err(errors::bad_grant("its CA does not belong to this cluster"));
+    let frame = JoinFrame::Replace(params);
+    let parts = try_members(old, Some(&old.credentials), members, &clock, |_| Ok(frame.clone())).await?;
+    let grant = verify_grant(old, key, parts, &*clock)?;
+    if grant.identity.node == old.node {
+        return Err(errors::bad_grant("it retains the old node ID"));
     }
+    Ok(grant)
+}
+
+/// Checks the grant of a member for `key`. Its CA may be newer than those of `old`.
+pub(super) fn verify_grant(
+    old: &Identity,
+    key: PrivateKey,
+    parts: JoinGrantParts,
+    clock: &dyn Clock,
+) -> Result<JoinGrant, ApiError> {
     let cluster_key = (&parts.cluster_key).into();
     let identity = Identity::assemble(key, parts.leaf, parts.authorities, clock.wall()).map_err(errors::bad_grant)?;
-    if identity.node != parts.node || identity.node == old.node {
+    if identity.cluster != old.cluster {
+        return Err(errors::bad_grant("its CA does not belong to this cluster"));
+    }
+    if identity.node != parts.node {
         return Err(errors::bad_grant("its certificate is for another node"));
     }
     Ok(JoinGrant { identity, name: parts.name, cluster_key, peers: parts.peers, settings: parts.settings })
 }
 
-async fn try_members(
+/// Sends a request to each of `members` in turn, until one decides it. `credentials` are presented
+/// in the handshake.
+pub(super) async fn try_members(
     old: &Identity,
-    params: &RejoinParams,
+    credentials: Option<&Credentials>,
     members: &[SocketAddr],
     clock: &Arc<dyn Clock>,
+    request: impl Fn(&quinn::Connection) -> Result<JoinFrame, DialError>,
 ) -> Result<JoinGrantParts, ApiError> {
     let (mut tried, mut undecided) = (Vec::new(), None);
     for address in members {
-        let because = match request_rejoin(old, params, *address, clock).await {
+        let response = async {
+            let introducer = AnyNodeVerifier::from_authorities(&old.credentials.authorities);
+            let introducer = introducer.map_err(|error| DialError::Other(error.to_string()))?;
+            let outbound = Outbound::dial(*address, Alpn::Join, credentials, &introducer, clock).await?;
+            exchange(&request(&outbound.connection)?, outbound).await
+        };
+        let because = match Box::pin(response).await {
             Ok(JoinResponse::Granted(parts)) => return Ok(parts),
             Ok(JoinResponse::Rejected(error)) if matches!(error.reason, Reason::Unavailable | Reason::Timeout) => {
                 undecided.insert(error).because.clone()
@@ -98,16 +120,4 @@ async fn try_members(
         tried.push(FailedAttempt { address: address.to_string(), because });
     }
     Err(undecided.unwrap_or_else(|| errors::unreachable(&tried)))
-}
-
-async fn request_rejoin(
-    old: &Identity,
-    params: &RejoinParams,
-    address: SocketAddr,
-    clock: &Arc<dyn Clock>,
-) -> Result<JoinResponse, DialError> {
-    let introducer = AnyNodeVerifier::from_authorities(&old.credentials.authorities);
-    let introducer = introducer.map_err(|error| DialError::Other(error.to_string()))?;
-    let outbound = Outbound::dial(address, Alpn::Join, Some(&old.credentials), &introducer, clock).await?;
-    exchange(&JoinFrame::Replace(params.clone()), outbound).await
 }

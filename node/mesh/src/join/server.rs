@@ -72,8 +72,10 @@ impl Acceptor {
         };
         if let JoinResponse::Rejected(api_error) = &response {
             tracing::info!(%source, because = api_error.because, "rejected join request");
-            // Count only failures that the client caused, not an outage or an overload of the cluster.
-            if !matches!(api_error.reason, Reason::Unavailable | Reason::Timeout | Reason::TooManyRequests) {
+            // Count only failures that the client caused, not an outage or an overload of the cluster. A
+            // removed node guesses nothing, and must not block the others behind its NAT.
+            let exempt = [Reason::Unavailable, Reason::Timeout, Reason::TooManyRequests, Reason::NotFound];
+            if !exempt.contains(&api_error.reason) {
                 self.lock_failures().record_failure(source.ip(), self.clock.now());
             }
         }
@@ -110,18 +112,19 @@ impl Acceptor {
             return Err(errors::too_many("too many concurrent joins: the limit is 64"));
         };
         let join_frame = frame::expect(&mut stream.receive, cap::CONTROL).await.map_err(errors::malformed)?;
+        let exporter = exporter(connection).ok_or_else(|| errors::malformed("no keying material"))?;
         let (request, proof) = match (join_frame, node) {
             (JoinFrame::V1 { request, proof }, None) => (request, proof),
             (JoinFrame::Replace(params), Some(node)) => {
                 return self.admission.replace(RejoinAttempt { node, params, source }).await;
             }
+            (JoinFrame::Renew(proof), _) => return self.admission.renew(proof.verify(&exporter, source)?).await,
             _ => {
                 return Err(errors::malformed(
                     "a token join must not use a client certificate, and a rejoin requires one",
                 ));
             }
         };
-        let exporter = exporter(connection).ok_or_else(|| errors::malformed("no keying material"))?;
         let attempt = JoinAttempt { request, exporter, proof, source };
         attempt.params().map_err(errors::malformed)?;
         self.admission.admit(attempt).await

@@ -44,7 +44,7 @@ struct FakeAdmission {
 #[async_trait]
 impl JoinAdmission for FakeAdmission {
     async fn admit(&self, attempt: JoinAttempt) -> Result<JoinGrantParts, ApiError> {
-        let params = attempt.params().map_err(errors::malformed)?;
+        let (params, role) = attempt.params().map_err(errors::malformed)?;
         self.seen.lock().unwrap().push(attempt.clone());
         let mut tokens = self.tokens.lock().unwrap();
         let stored = tokens.get_mut(&params.token).filter(|stored| check_proof(&stored.verifier, &attempt));
@@ -65,7 +65,7 @@ impl JoinAdmission for FakeAdmission {
             joined.push((params.name.clone(), attempt.request));
         }
         let node = NodeId(known.unwrap_or(joined.len() - 1) as u128 + 101);
-        let leaf = self.ca.issue_node(&params.signing_request, node, wall(), &SeededRandom::new(9)).unwrap();
+        let leaf = self.ca.issue_node(&params.signing_request, (node, role), wall(), &SeededRandom::new(9)).unwrap();
         Ok(JoinGrantParts {
             node,
             name: params.name,
@@ -77,9 +77,16 @@ impl JoinAdmission for FakeAdmission {
         })
     }
 
+    async fn renew(&self, _: RenewalAttempt) -> Result<JoinGrantParts, ApiError> {
+        Err(errors::unknown_token())
+    }
+
     async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError> {
         let node = NodeId(attempt.node.0 + 100);
-        let leaf = self.ca.issue_node(&attempt.params.signing_request, node, wall(), &SeededRandom::new(9)).unwrap();
+        let leaf = self
+            .ca
+            .issue_node(&attempt.params.signing_request, (node, NodeRole::Member), wall(), &SeededRandom::new(9))
+            .unwrap();
         Ok(JoinGrantParts {
             node,
             name: format!("n{}", attempt.node.0),
@@ -123,7 +130,7 @@ async fn join_at(data_dir: &Path, token: &Token, name: &str, seed: u64) -> Resul
 }
 
 fn joiner<'a>(data_dir: &'a Path, name: &'a str) -> Joiner<'a> {
-    Joiner { name, addresses: Vec::new(), build: "test", data_dir }
+    Joiner { name, role: NodeRole::Member, addresses: Vec::new(), build: "test", data_dir }
 }
 
 #[tokio::test]
@@ -258,6 +265,10 @@ struct LostResponse(Arc<FakeAdmission>);
 impl JoinAdmission for LostResponse {
     async fn admit(&self, attempt: JoinAttempt) -> Result<JoinGrantParts, ApiError> {
         self.0.admit(attempt).await.and(Err(errors::timed_out()))
+    }
+
+    async fn renew(&self, _: RenewalAttempt) -> Result<JoinGrantParts, ApiError> {
+        Err(errors::unknown_token())
     }
 
     async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError> {
@@ -425,7 +436,11 @@ fn mutated_request_decodes_differently_or_fails() {
         for byte in 0..=u8::MAX {
             let mut changed = request.to_vec();
             changed[at] = byte;
-            assert_eq!(read(&changed).as_ref() == Some(&params), byte == request[at], "{byte} at {at}");
+            assert_eq!(
+                read(&changed) == Some((params.clone(), NodeRole::Member)),
+                byte == request[at],
+                "{byte} at {at}"
+            );
         }
     }
 }

@@ -26,6 +26,17 @@ pub trait Membership: Send + Sync + 'static {
     /// Returns whether `node` is currently a member. Called for every connection and before every
     /// dial.
     fn is_member(&self, node: NodeId) -> bool;
+
+    /// Like [`Self::is_member`], but only by the committed state.
+    fn is_registered(&self, node: NodeId) -> bool {
+        self.is_member(node)
+    }
+
+    /// Returns whether `node` is a worker. Its connections exist only while they are used, and its
+    /// claims about the cluster are ignored.
+    fn is_worker(&self, _node: NodeId) -> bool {
+        false
+    }
 }
 
 impl<F: Fn(NodeId) -> bool + Send + Sync + 'static> Membership for F {
@@ -49,6 +60,14 @@ pub(crate) struct AllowList {
 impl Membership for AllowList {
     fn is_member(&self, node: NodeId) -> bool {
         self.committed.is_member(node) || self.group.load().contains(&node) || self.guests.load().contains(&node)
+    }
+
+    fn is_registered(&self, node: NodeId) -> bool {
+        self.committed.is_member(node)
+    }
+
+    fn is_worker(&self, node: NodeId) -> bool {
+        self.committed.is_worker(node) && !self.group.load().contains(&node)
     }
 }
 

@@ -13,13 +13,18 @@ use quorate_proto::{
     clock::{Clock, Timestamp},
     ids::NodeId,
 };
+use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy, sink};
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
     alpn::Alpn,
     error::HttpsError,
-    listener::{ConnectionRole, TlsState, admit, wait_for_expiry},
+    listener::{
+        ConnectionRole, admit,
+        tls_state::{TlsState, wait_until_distrusted},
+        wait_for_expiry,
+    },
     pki::{
         certificate::{Subject, read_leaf},
         identity::{Credentials, IdentityError},
@@ -44,14 +49,18 @@ pub struct HttpsUser {
     /// The subject of the certificate, which is never a node.
     pub subject: Subject,
     not_after: Timestamp,
-    clock: Arc<dyn Clock>,
+    chain: Vec<CertificateDer<'static>>,
+    https: Https,
 }
 
 impl HttpsUser {
-    /// Waits until the user's certificate expires. The caller must then close the connection, which
-    /// would otherwise outlive it.
+    /// Waits until the user's certificate expires or its CA is replaced. The caller must then
+    /// close the connection, which would otherwise outlive it.
     pub async fn expired(&self) {
-        wait_for_expiry(self.not_after, &*self.clock).await;
+        tokio::select! {
+            () = wait_for_expiry(self.not_after, &*self.https.clock) => {}
+            () = wait_until_distrusted(&self.https.trust, &self.chain) => {}
+        }
     }
 }
 
@@ -60,13 +69,19 @@ impl Https {
         Self { trust, serving: Arc::default(), clock }
     }
 
-    /// Presents `credentials` on new connections of this acceptor and its clones.
+    /// Waits until this node stops trusting a CA. The caller must then close the connections without
+    /// a certificate, whose tokens that CA may have signed.
+    pub async fn authority_retired(&self) {
+        wait_until_distrusted(&self.trust, &[]).await;
+    }
+
+    /// Presents `credentials`, and accepts clients of their CAs, on new connections of this acceptor
+    /// and its clones.
     ///
     /// # Errors
     /// Fails if the key does not match the certificate.
     pub fn set_serving_certificate(&self, credentials: &Credentials) -> Result<(), IdentityError> {
-        let roots =
-            verify::roots(&self.trust.load().identity.credentials.authorities).map_err(IdentityError::Untrusted)?;
+        let roots = verify::roots(&credentials.authorities).map_err(IdentityError::Untrusted)?;
         self.serving.store(Some(Arc::new(tls::https(credentials, roots, Arc::clone(&self.clock))?)));
         Ok(())
     }
@@ -93,15 +108,14 @@ impl Https {
                 return Err(HttpsError::Handshake(error));
             }
         };
-        let Some(certificate) = stream.get_ref().1.peer_certificates().and_then(<[_]>::first) else {
-            return Ok((None, stream));
-        };
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let Some(certificate) = chain.first() else { return Ok((None, stream)) };
         let leaf = read_leaf(certificate).ok();
         let any_node = |_: NodeId| true;
         let admitted = admit(Alpn::Client, leaf.as_ref(), &trust.identity, &any_node, self.clock.wall());
         match (admitted.map_err(|close| HttpsError::Rejected(close.reason()))?, leaf) {
             (ConnectionRole::Serve(Some(subject @ (Subject::User(_) | Subject::Registered { .. }))), Some(leaf)) => {
-                Ok((Some(HttpsUser { subject, not_after: leaf.not_after, clock: self.clock }), stream))
+                Ok((Some(HttpsUser { subject, not_after: leaf.not_after, chain, https: self }), stream))
             }
             _ => Err(HttpsError::Rejected("node certificates are not accepted over HTTPS")),
         }

@@ -9,6 +9,7 @@ use quorate_proto::{
 use super::*;
 use crate::{
     Credentials, PrivateKey, UserIdentity,
+    pki::{identity::IdentityError, verify},
     quic::{outbound::Outbound, rate_limit::CONNECTIONS_PER_ADDRESS, transport_config::MAX_HANDSHAKES},
     testing::{TestNode, TestNodeBuilder, authority, days, echo_request, identity, wall, with_timeout},
     tls::AnyNodeVerifier,
@@ -122,7 +123,12 @@ async fn authorisation_matrix_is_enforced() {
 #[test]
 fn other_cluster_is_rejected_even_with_valid_chain() {
     let own = identity(&authority(1), 1);
-    let leaf = Leaf { cluster: ClusterId::from(2), subject: Subject::Node(NodeId(2)), not_after: days(30) };
+    let leaf = Leaf {
+        cluster: ClusterId::from(2),
+        subject: Subject::Node(NodeId(2)),
+        role: NodeRole::Member,
+        not_after: days(30),
+    };
     for alpn in Alpn::ALL {
         assert_eq!(admit(alpn, Some(&leaf), &own, &|_: NodeId| true, wall()), Err(CloseReason::Forbidden), "{alpn}");
     }

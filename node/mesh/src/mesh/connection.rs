@@ -3,7 +3,11 @@
 //! Invariant: a superseded connection opens no new local streams, and is closed only after its
 //! streams have finished.
 
-use std::{net::SocketAddr, sync::atomic::AtomicU32, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
+    time::Duration,
+};
 
 use quorate_proto::ids::NodeId;
 use tokio_util::task::TaskTracker;
@@ -29,6 +33,8 @@ pub(crate) struct Link {
     pub(crate) streams: TaskTracker,
     /// The sequence number of the next fragment of a packet.
     pub(crate) next_fragment: AtomicU32,
+    /// Whether a stream was opened since the last check for idleness.
+    pub(crate) used: AtomicBool,
 }
 
 impl Link {
@@ -57,7 +63,12 @@ impl Link {
     }
 
     pub(crate) fn stream(&self, streams: (quinn::SendStream, quinn::RecvStream)) -> Stream {
+        self.mark_used();
         Stream::new(&self.connection, self.streams.token(), streams)
+    }
+
+    pub(crate) fn mark_used(&self) {
+        self.used.store(true, Ordering::Relaxed);
     }
 
     /// Waits for the open streams to finish, then closes the connection.

@@ -16,7 +16,10 @@ use quorate_proto::{
     ids::NodeId,
     kv::txn::Revision,
     limits::backoff::Backoff,
-    rpc::handshake::{Epoch, Hello, MAX_ADDRESSES, PeerInfo},
+    rpc::{
+        cluster::NodeRole,
+        handshake::{Epoch, Hello, MAX_ADDRESSES, PeerInfo},
+    },
 };
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
@@ -28,7 +31,7 @@ use crate::{
     close_reason::{CloseReason, clock_skew, not_member, stale_epoch, superseded::NewerIncarnation},
     error::{FailedAttempt, MeshError, describe_close},
     listener::{Caller, PeerConnections, allow_list::Membership, close_on_expiry, serve_stream},
-    mesh::{address_book::AddressSource, connection::Link, packets, tie_break::Rank},
+    mesh::{address_book::AddressSource, connection::Link, on_demand, packets, tie_break::Rank},
     pki::certificate::Subject,
     quic::{
         bind::canonical,
@@ -149,7 +152,8 @@ impl Inner {
         }
     }
 
-    /// Dials until either side has established a connection or the peer is no longer a member.
+    /// Dials until either side has established a connection or the peer is no longer a member. An
+    /// on-demand connection gets one attempt and one backoff.
     async fn reconnect_loop(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
         let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
@@ -180,12 +184,17 @@ impl Inner {
                 () = hurry.notified() => {}
                 _ = states.wait_for(|state| matches!(state, SlotState::Up(_))) => return,
             }
-            let mut up = false;
+            drop(self.take_queued(to, alpn));
+            let (on_demand, mut next) = (self.is_on_demand(to), None);
             self.update_state(to, alpn, |state| {
-                up = matches!(state, SlotState::Up(_));
-                (!up).then_some(SlotState::Dialling)
+                next = match state {
+                    SlotState::Up(_) => None,
+                    SlotState::Backoff(_) if on_demand => Some(SlotState::Idle),
+                    _ => Some(SlotState::Dialling),
+                };
+                next.clone()
             });
-            if up {
+            if !matches!(next, Some(SlotState::Dialling)) {
                 return;
             }
         }
@@ -201,7 +210,7 @@ impl Inner {
 
     /// Races all known addresses, and a relay if `may_relay` is set. Then exchanges hellos on the
     /// first connection that succeeds.
-    async fn dial(&self, to: NodeId, alpn: Alpn, may_relay: bool) -> Result<Link, MeshError> {
+    async fn dial(self: &Arc<Self>, to: NodeId, alpn: Alpn, may_relay: bool) -> Result<Link, MeshError> {
         if self.is_superseded() {
             return Err(MeshError::StaleIncarnation);
         }
@@ -211,7 +220,7 @@ impl Inner {
         }
         let direct = (0_u32..).zip(candidates).map(|(position, address)| async move {
             sleep(DIAL_STAGGER * position).await;
-            (address, self.port.dial(to, alpn, address).await)
+            (address, self.port.dial(to, (alpn, self.link_class(to)), address).await)
         });
         let relayed = stream::iter(may_relay.then_some(RELAYED));
         let relayed =
@@ -257,7 +266,7 @@ impl Inner {
             _ => {}
         }
         if let Some(later) = NewerIncarnation::from_close_reason(reason) {
-            self.record_newer_incarnation(later);
+            self.record_newer_incarnation(by, later);
         }
         if let Some(there) = clock_skew::parse_peer_time(reason)
             && self.record_clock_skew(by, there)
@@ -392,6 +401,7 @@ impl Inner {
             connection: connection.clone(),
             streams: TaskTracker::new(),
             next_fragment: 0.into(),
+            used: true.into(),
         })
     }
 
@@ -441,6 +451,7 @@ impl Inner {
             self.tasks.spawn(async move { shutdown.run_until_cancelled(other.retire()).await });
         }
         self.publish_peer(link.peer, |_| {});
+        self.take_queued(link.peer, link.alpn).iter().for_each(|packet| packets::send(&link, packet));
         if link.alpn == Alpn::Peer {
             // The peer is reachable again, so its packets need not wait for the backoff.
             self.slot(link.peer, Alpn::Packet, |slot| slot.retry_now.notify_waiters());
@@ -460,7 +471,8 @@ impl Inner {
     async fn serve_link(self: &Arc<Self>, link: &Arc<Link>) {
         let handler = if link.alpn == Alpn::Data { &self.handlers.data } else { &self.handlers.peer };
         let (_, leaf) = tls::handshake_info(&link.connection);
-        let not_after = leaf.ok().flatten().map(|leaf| leaf.not_after);
+        let (not_after, role) = leaf.ok().flatten().map(|leaf| (leaf.not_after, leaf.role)).unzip();
+        let may_close = link.is_outbound() && self.is_on_demand(link.peer);
         let mut allowance = StreamLimit::new(link.alpn);
         if let Some(sink) = self.handlers.packets.clone().filter(|_| link.alpn == Alpn::Packet) {
             let (connection, peer) = (link.connection.clone(), link.peer);
@@ -473,7 +485,7 @@ impl Inner {
                     continue;
                 }
                 let (subject, address) = (Some(Subject::Node(link.peer)), link.remote());
-                let caller = Caller { subject, address, alpn: link.alpn };
+                let caller = Caller { subject, role: role.unwrap_or(NodeRole::Worker), address, alpn: link.alpn };
                 serve_stream(handler, caller, link.stream(streams), &self.tasks, &self.shutdown);
                 allowance.raise(&link.connection, link.streams.len());
             }
@@ -481,6 +493,8 @@ impl Inner {
         tokio::select! {
             () = self.shutdown.cancelled() => return CloseReason::Stopping.close(&link.connection),
             () = close_on_expiry(&link.connection, not_after, &*self.clock) => {}
+            () = self.port.close_on_distrust(&link.connection) => {}
+            () = on_demand::close_when_idle(link), if may_close => {}
             () = serving => {}
             () = self.retry_direct(link), if link.is_relayed() => {}
         }
@@ -506,7 +520,7 @@ impl Inner {
     fn on_link_closed(self: &Arc<Self>, link: &Arc<Link>) {
         let reason = link.connection.close_reason();
         if let Some(later) = reason.as_ref().and_then(NewerIncarnation::from_close_reason) {
-            self.record_newer_incarnation(later);
+            self.record_newer_incarnation(link.peer, later);
         }
         if let Some(known) = self.table().addresses.get_mut(&link.peer) {
             known.record_success(link.remote(), self.clock.now());
@@ -522,6 +536,7 @@ impl Inner {
         self.publish_peer(link.peer, |_| {});
         match reason.filter(|reason| CloseReason::NotMember.is(reason)) {
             Some(reason) => self.record_membership_verdict(link.peer, Some(not_member::parse_peer_revision(&reason))),
+            None if self.is_on_demand(link.peer) => {}
             None => self.ensure_connecting(link.peer, link.alpn),
         }
     }
@@ -544,7 +559,7 @@ impl Inner {
         }));
     }
 
-    fn slot<T>(&self, to: NodeId, alpn: Alpn, read: impl FnOnce(&Slot) -> T) -> Option<T> {
+    pub(super) fn slot<T>(&self, to: NodeId, alpn: Alpn, read: impl FnOnce(&Slot) -> T) -> Option<T> {
         self.table().slots.get(&(to, alpn)).map(read)
     }
 

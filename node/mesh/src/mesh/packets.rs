@@ -11,7 +11,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quorate_proto::ids::NodeId;
 use tokio::runtime::Handle;
 
-use super::{Mesh, Slot};
+use super::{Mesh, Slot, connection::Link};
 use crate::{alpn::Alpn, listener::PacketSink};
 
 const WHOLE: u8 = 0;
@@ -26,16 +26,14 @@ const HEADER: usize = 5;
 const MAX_PACKET: usize = 65_536 + 64;
 
 impl Mesh {
-    /// Queues a packet for a member. It is dropped while there is no connection to it, or if the
-    /// queue is full.
+    /// Queues a packet for a member. It may be dropped while there is no connection to it, or if
+    /// the queue is full.
     pub fn send_packet(&self, to: NodeId, packet: &[u8]) {
         let link = self.0.table().slots.get(&(to, Alpn::Packet)).and_then(Slot::link);
-        let Some(link) = link else { return self.0.maintain_packet_link(to) };
-        let limit = link.connection.max_datagram_size().unwrap_or_default();
-        let sent =
-            encode(packet, limit, &link.next_fragment).try_for_each(|datagram| link.connection.send_datagram(datagram));
-        if let Err(error) = sent {
-            tracing::debug!(%to, %error, "failed to send a packet");
+        match link {
+            Some(link) => send(&link, packet),
+            None if self.0.is_on_demand(to) => self.0.connect_for_packet(to, packet),
+            None => self.0.maintain_packet_link(to),
         }
     }
 
@@ -44,6 +42,15 @@ impl Mesh {
     #[must_use]
     pub fn packet_runtime(&self) -> Option<Handle> {
         self.0.port.packet_runtime().cloned()
+    }
+}
+
+/// Queues a packet on a connection.
+pub(super) fn send(link: &Link, packet: &[u8]) {
+    let limit = link.connection.max_datagram_size().unwrap_or_default();
+    let mut datagrams = encode(packet, limit, &link.next_fragment);
+    if let Err(error) = datagrams.try_for_each(|datagram| link.connection.send_datagram(datagram)) {
+        tracing::debug!(to = %link.peer, %error, "failed to send a packet");
     }
 }
 

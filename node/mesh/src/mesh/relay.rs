@@ -1,27 +1,37 @@
 //! Relayed connections, for a peer that this node cannot dial, as behind NAT.
 //!
-//! Every node keeps a `quorate-packet/1` connection to each peer that either side can reach. A
+//! Every member keeps a `quorate-packet/1` connection to each member that either side can reach, and
+//! every worker keeps one to its member. A
 //! stream on such a connection leads to the peer itself, or through it to a third node. The two ends
 //! run an ordinary QUIC connection inside the stream, with its own handshake and authorisation.
+//!
+//! A client of a worker reaches a member in the same way.
 //!
 //! Invariant: the node in the middle sees only ciphertext, and a relayed connection never carries
 //! another one.
 
-use std::{error::Error, io, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    io,
+    net::SocketAddr,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures_util::future::select_ok;
 use quinn::Endpoint;
-use quorate_proto::{codec::cap, ids::NodeId};
+use quorate_proto::{codec::cap, ids::NodeId, rpc::cluster::NodeRole};
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, copy},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy},
     time::{sleep, timeout},
 };
 
-use super::{Inner, Slot, connection::Link};
+use super::{Inner, Mesh, Slot, connection::Link};
 use crate::{
     alpn::Alpn,
     close_reason::CloseReason,
+    listener::allow_list::Membership as _,
     quic::{
         frame::{self, FrameError},
         stream::Stream,
@@ -33,6 +43,9 @@ use crate::{
 /// The head start of direct dials.
 const RELAY_DELAY: Duration = Duration::from_secs(1);
 
+/// Time that a worker gives its new connections to the members before it asks them to relay.
+const RELAY_CONNECT_DELAY: Duration = Duration::from_millis(500);
+
 /// The byte with which the target accepts a stream.
 const ACCEPTED: u8 = 0;
 
@@ -43,21 +56,53 @@ enum Request {
     Connect(NodeId),
 }
 
+impl Mesh {
+    /// Serves a client whose connection the node at `via` passes through in a stream, until it ends.
+    ///
+    /// # Errors
+    /// Fails if the stream breaks.
+    pub async fn serve_tunnelled_client(
+        &self,
+        stream: (impl AsyncWrite + Unpin, impl AsyncRead + Unpin),
+        via: SocketAddr,
+    ) -> io::Result<()> {
+        let Some(dispatcher) = self.0.dispatcher.get().and_then(Weak::upgrade) else { return Ok(()) };
+        let (socket, pump) = StreamSocket::new(stream);
+        let endpoint = self.0.port.endpoint_on(socket)?;
+        let serve = async {
+            if let Some(incoming) = timeout(HANDSHAKE_TIMEOUT, endpoint.accept()).await? {
+                self.0.port.serve_tunnelled(&dispatcher, incoming, via).await;
+            }
+            // Deliver the close reason.
+            Ok(timeout(HANDSHAKE_TIMEOUT, endpoint.wait_idle()).await?)
+        };
+        let ended = tokio::select! {
+            ended = pump => ended,
+            ended = Box::pin(serve) => ended,
+        };
+        endpoint.close(CloseReason::Done.code(), CloseReason::Done.reason().as_bytes());
+        ended
+    }
+}
+
 impl Inner {
     /// Connects to a peer through the first node that has a connection to it. Returns `None` if there
     /// is no such node. Takes no longer than a direct dial.
-    pub(super) async fn dial_relayed(&self, to: NodeId, alpn: Alpn) -> Option<quinn::Connection> {
-        if self.carriers().is_empty() {
+    pub(super) async fn dial_relayed(self: &Arc<Self>, to: NodeId, alpn: Alpn) -> Option<quinn::Connection> {
+        if self.carriers(to).is_empty() {
             return None;
         }
         let dial = async {
             sleep(RELAY_DELAY).await;
-            let carriers = self.carriers();
+            if self.role == NodeRole::Worker && self.members.is_worker(to) && self.connect_to_relays() {
+                sleep(RELAY_CONNECT_DELAY).await;
+            }
+            let carriers = self.carriers(to);
             let requests: Vec<_> = carriers.iter().map(|carrier| Box::pin(request(carrier, to))).collect();
             let (stream, _) = select_ok(Some(requests).filter(|requests| !requests.is_empty())?).await.ok()?;
             let endpoint =
                 self.nested_endpoint(stream).inspect_err(|error| tracing::debug!(%error, "failed to relay")).ok()?;
-            self.port.dial_from(&endpoint, to, alpn, RELAYED).await.ok()
+            self.port.dial_from(&endpoint, to, (alpn, self.link_class(to)), RELAYED).await.ok()
         };
         timeout(HANDSHAKE_TIMEOUT, dial).await.ok().flatten()
     }
@@ -82,7 +127,8 @@ impl Inner {
             self.accept_peer(connection, node, alpn).await;
             return Ok(());
         }
-        let carrier = self.carriers().into_iter().find(|link| link.peer == to).ok_or("no connection to the target")?;
+        let carrier =
+            self.carriers(to).into_iter().find(|link| link.peer == to).ok_or("no connection to the target")?;
         let mut onward = carrier.open().await?;
         onward.write_frame(&Request::Connect(to), cap::CONTROL).await?;
         let splice = async move {
@@ -99,21 +145,20 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns the direct packet connections.
-    fn carriers(&self) -> Vec<Arc<Link>> {
-        let table = self.table();
-        let links = table
-            .slots
-            .iter()
-            .filter(|((_, alpn), _)| *alpn == Alpn::Packet)
-            .map(|(_, slot)| slot)
-            .filter_map(Slot::link);
-        links.filter(|link| !link.is_relayed()).collect()
+    /// Returns the direct packet connections that may lead to `to`. Workers do not relay.
+    fn carriers(&self, to: NodeId) -> Vec<Arc<Link>> {
+        let mut links: Vec<_> = {
+            let table = self.table();
+            let slots = table.slots.iter().filter(|((_, alpn), _)| *alpn == Alpn::Packet);
+            slots.map(|(_, slot)| slot).filter_map(Slot::link).collect()
+        };
+        links.retain(|link| !link.is_relayed() && (link.peer == to || !self.members.is_worker(link.peer)));
+        links
     }
 
     /// Creates an endpoint on a stream. It lives until the stream or its one connection ends.
     fn nested_endpoint(&self, stream: Stream) -> io::Result<Endpoint> {
-        let (socket, pump) = StreamSocket::new(stream);
+        let (socket, pump) = StreamSocket::new(stream.into_split());
         let endpoint = self.port.endpoint_on(socket)?;
         let owned = endpoint.clone();
         self.spawn_on_packet_runtime(async move {

@@ -550,7 +550,7 @@ async fn forged_hello_closes_connection() {
     let honest = n2.mesh.0.introduction(1, n1.address());
     let (cluster, node) = (ClusterId::from(9), NodeId::from(9));
     for forged in [PeerInfo { node, ..honest.clone() }, PeerInfo { cluster, ..honest.clone() }] {
-        let connection = with_timeout(n2.mesh.0.port.dial(n1.id(), Alpn::Peer, n1.address())).await.unwrap();
+        let connection = with_timeout(n2.mesh.0.port.dial(n1.id(), (Alpn::Peer, None), n1.address())).await.unwrap();
         let streams = connection.open_bi().await.unwrap();
         let mut stream = Stream::new(&connection, TaskTracker::new().token(), streams);
         stream.write_frame(&Hello::V1(forged), cap::CONTROL).await.unwrap();

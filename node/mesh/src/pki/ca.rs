@@ -1,6 +1,6 @@
 //! The cluster's certificate authority (CA), which issues node, user and serving certificates.
 //!
-//! The CA is self-signed, uses ECDSA P-256, has path length 0 and is valid for ten years. It takes
+//! The CA is self-signed, uses ECDSA P-256 and is valid for ten years. It takes
 //! only the public key from a signing request and sets the names, usages, CA flag and lifetime
 //! itself. Its key must be sealed with [`crate::ClusterKey`] wherever it is stored.
 //!
@@ -8,10 +8,12 @@
 //! node certificate.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use quorate_proto::{
     clock::Timestamp,
     ids::{ClusterId, NodeId},
     random::Random,
+    rpc::cluster::NodeRole,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
@@ -20,13 +22,15 @@ use rcgen::{
 };
 use ring::{
     rand::SystemRandom,
-    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _},
+    signature::{
+        ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
+    },
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, DnsName, PrivatePkcs8KeyDer};
 use time::{Duration, OffsetDateTime};
 
 use crate::pki::{
-    certificate::{ANY_NODE, Subject, authority_uri, is_user_name, pin, read_authority, server_name, uri},
+    certificate::{ANY_NODE, Subject, authority_uri, is_user_name, pin, read_authority, role_name, server_name, uri},
     identity::{Credentials, IdentityError, PrivateKey},
 };
 
@@ -43,6 +47,8 @@ const USER_LIFETIME: Duration = Duration::days(365);
 /// the issuer's clock may be ahead. Rejecting a certificate for that would disconnect members
 /// without stopping any attacker.
 const NOT_BEFORE: OffsetDateTime = OffsetDateTime::UNIX_EPOCH;
+/// Maximum number of rotations across which a client with an old CA can still verify a node.
+pub const MAX_BRIDGES: u8 = 4;
 /// Maximum size of a signing request in bytes.
 const MAX_REQUEST: usize = 4096;
 
@@ -61,11 +67,26 @@ impl ClusterAuthority {
     /// # Errors
     /// Fails if `wall` is out of range for a certificate.
     pub fn generate(cluster: ClusterId, wall: Timestamp, random: &dyn Random) -> Result<Self, IdentityError> {
+        let params = authority_params(cluster, format!("quorate {cluster}"), wall, random)?;
+        Self::self_signed(cluster, &params)
+    }
+
+    /// Generates the CA that replaces this one. Also returns the bridge: the new CA's certificate as
+    /// signed by this one, with which those who trust only this CA verify the new one's certificates.
+    ///
+    /// # Errors
+    /// Fails if `wall` is out of range for a certificate.
+    pub fn successor(&self, wall: Timestamp, random: &dyn Random) -> Result<(Self, Bytes), IdentityError> {
+        let name = format!("quorate {} {:016x}", self.cluster, random.number());
+        let mut params = authority_params(self.cluster, name, wall, random)?;
+        let next = Self::self_signed(self.cluster, &params)?;
+        params.use_authority_key_identifier_extension = true;
+        let bridge = Bytes::copy_from_slice(params.signed_by(next.issuer()?.key(), &self.issuer()?)?.der());
+        Ok((next, bridge))
+    }
+
+    fn self_signed(cluster: ClusterId, params: &CertificateParams) -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let mut params = params(vec![uri_name(authority_uri(cluster))?], wall, AUTHORITY_LIFETIME, random)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.distinguished_name.push(DnType::CommonName, format!("quorate {cluster}"));
         let certificate = Bytes::copy_from_slice(params.self_signed(&key)?.der());
         Ok(Self { cluster, certificate, key: PrivateKey::new(key.serialize_der()) })
     }
@@ -118,14 +139,14 @@ impl ClusterAuthority {
     pub fn issue_node(
         &self,
         request: &[u8],
-        node: NodeId,
+        (node, role): (NodeId, NodeRole),
         wall: Timestamp,
         random: &dyn Random,
     ) -> Result<Bytes, IdentityError> {
         let names = vec![
             uri_name(uri(self.cluster, &Subject::Node(node)))?,
             dns_name(server_name(self.cluster, node))?,
-            dns_name(ANY_NODE.to_owned())?,
+            dns_name(role_name(role).to_owned())?,
         ];
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(request, names, usages, NODE_LIFETIME, wall, random)
@@ -305,6 +326,35 @@ fn requested_key(request: &[u8]) -> Result<PublicKey, IdentityError> {
         return Err(IdentityError::TooLarge { what: "signing request", length: request.len(), limit: MAX_REQUEST });
     }
     Ok(CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request))?.public_key)
+}
+
+/// Returns the fingerprint of the key in a signing request, which equals that of its certificates.
+///
+/// # Errors
+/// Fails like [`ClusterAuthority::issue_node`].
+pub fn request_fingerprint(request: &[u8]) -> Result<String, IdentityError> {
+    let key = p256_key(request)?.subject_public_key_info();
+    Ok(HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, &key).as_ref()))
+}
+
+/// Verifies a signature of [`PrivateKey::sign`] with the key in a signing request.
+pub(crate) fn verify_with_request(request: &[u8], message: &[u8], signature: &[u8]) -> Result<(), IdentityError> {
+    let key = p256_key(request)?;
+    let verified = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key.der_bytes()).verify(message, signature);
+    verified.map_err(|_| IdentityError::KeyMismatch)
+}
+
+fn authority_params(
+    cluster: ClusterId,
+    common_name: String,
+    wall: Timestamp,
+    random: &dyn Random,
+) -> Result<CertificateParams, IdentityError> {
+    let mut params = params(vec![uri_name(authority_uri(cluster))?], wall, AUTHORITY_LIFETIME, random)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(MAX_BRIDGES));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    Ok(params)
 }
 
 fn p256_key(request: &[u8]) -> Result<PublicKey, IdentityError> {

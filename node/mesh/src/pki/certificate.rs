@@ -4,22 +4,36 @@
 //! Release 0.1 gives every `user` full access and rejects any other form, so a restricted user must
 //! never have the `user` form.
 //!
+//! A DNS SAN states a node's role. Only members have [`ANY_NODE`], so that no client, of any release,
+//! mistakes another node for an API server.
+//!
 //! Invariant: a certificate has exactly one URI SAN, which is matched exactly. The common name and
 //! other names are never used for identity.
 
 use std::fmt;
 
+use data_encoding::HEXLOWER;
 use quorate_proto::{
     clock::Timestamp,
     ids::{ClusterId, NodeId},
+    rpc::cluster::NodeRole,
 };
 use ring::digest::{SHA256, digest};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::pki::identity::IdentityError;
 
-/// A DNS name in every node certificate, for joining machines and clients that know no node ID yet.
+/// A DNS name in every member certificate, for joining machines and clients that know no node ID yet.
 pub const ANY_NODE: &str = "join.quorate.internal";
+
+/// Returns the DNS name that all node certificates of a role share.
+pub(crate) const fn role_name(role: NodeRole) -> &'static str {
+    match role {
+        NodeRole::Member => ANY_NODE,
+        NodeRole::Worker => "worker.quorate.internal",
+        NodeRole::Witness => "witness.quorate.internal",
+    }
+}
 
 /// Maximum length of a user name in bytes.
 pub(crate) const MAX_USER: usize = 64;
@@ -55,6 +69,8 @@ impl fmt::Display for Subject {
 pub(crate) struct Leaf {
     pub(crate) cluster: ClusterId,
     pub(crate) subject: Subject,
+    /// The role of a node. It has no meaning for a user.
+    pub(crate) role: NodeRole,
     pub(crate) not_after: Timestamp,
 }
 
@@ -88,7 +104,9 @@ pub(crate) fn read_leaf(der: &[u8]) -> Result<Leaf, IdentityError> {
         _ => None,
     };
     match (cluster.parse(), subject) {
-        (Ok(cluster), Some(subject)) => Ok(Leaf { cluster, subject, not_after: not_after(&certificate)? }),
+        (Ok(cluster), Some(subject)) => {
+            Ok(Leaf { cluster, subject, role: role(&certificate), not_after: not_after(&certificate)? })
+        }
         _ => Err(IdentityError::Name(uri)),
     }
 }
@@ -110,6 +128,27 @@ pub(crate) fn pin(der: &[u8]) -> Result<[u8; 32], IdentityError> {
     let mut pin = [0; 32];
     pin.copy_from_slice(digest(&SHA256, certificate.tbs_certificate.subject_pki.raw).as_ref());
     Ok(pin)
+}
+
+/// Returns the fingerprint of a certificate's public key.
+///
+/// # Errors
+/// Fails if the certificate is malformed.
+pub fn fingerprint(der: &[u8]) -> Result<String, IdentityError> {
+    Ok(HEXLOWER.encode(&pin(der)?))
+}
+
+/// Returns a certificate's public key as an uncompressed point.
+///
+/// # Errors
+/// Fails if the certificate is malformed.
+pub fn public_key(der: &[u8]) -> Result<Vec<u8>, IdentityError> {
+    Ok(parse(der)?.public_key().subject_public_key.data.to_vec())
+}
+
+/// Returns whether a CA certificate is a bridge: signed by an earlier CA, and not by itself.
+pub(crate) fn is_bridge(der: &[u8]) -> bool {
+    parse(der).is_ok_and(|certificate| certificate.issuer().as_raw() != certificate.subject().as_raw())
 }
 
 /// Validates a user name. It may contain letters, digits and `-._@`, which need no URI escaping and
@@ -141,6 +180,17 @@ fn only_uri(certificate: &X509Certificate<'_>) -> Result<String, IdentityError> 
         [uri] => Ok((*uri).to_owned()),
         _ => Err(IdentityError::UriNames(uris.len())),
     }
+}
+
+fn role(certificate: &X509Certificate<'_>) -> NodeRole {
+    let names = certificate.subject_alternative_name().ok().flatten();
+    let has = |role: &NodeRole| {
+        names
+            .iter()
+            .flat_map(|names| &names.value.general_names)
+            .any(|name| *name == GeneralName::DNSName(role_name(*role)))
+    };
+    [NodeRole::Worker, NodeRole::Witness].into_iter().find(has).unwrap_or_default()
 }
 
 fn not_after(certificate: &X509Certificate<'_>) -> Result<Timestamp, IdentityError> {

@@ -16,8 +16,13 @@ use quorate_proto::{
     clock::Timestamp,
     ids::{ClusterId, NodeId},
     random::Random,
+    rpc::cluster::NodeRole,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
+use ring::{
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair},
+};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -167,6 +172,14 @@ impl PrivateKey {
         params.distinguished_name = DistinguishedName::new();
         Ok(Bytes::copy_from_slice(params.serialize_request(&key)?.der()))
     }
+
+    /// Signs a message, which must start with a label that no TLS or X.509 structure starts with.
+    pub(crate) fn sign(&self, message: &[u8]) -> Result<Bytes, IdentityError> {
+        let random = SystemRandom::new();
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, self.der(), &random);
+        let signature = key.map_err(|_| IdentityError::Algorithm)?.sign(&random, message);
+        Ok(Bytes::copy_from_slice(signature.map_err(|_| IdentityError::Signature)?.as_ref()))
+    }
 }
 
 impl fmt::Debug for PrivateKey {
@@ -182,7 +195,8 @@ pub struct Credentials {
     pub key: PrivateKey,
     /// The leaf certificate, in DER.
     pub leaf: Bytes,
-    /// The cluster's authorities, in DER; the first one signed the leaf.
+    /// The cluster's authorities, in DER; the first one signed the leaf. Bridges follow them. Those
+    /// are presented to peers, and are not trusted.
     pub authorities: Vec<Bytes>,
     /// The certificate's expiry time.
     pub not_after: Timestamp,
@@ -254,6 +268,8 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// Its id.
     pub node: NodeId,
+    /// The role that its certificate states.
+    pub role: NodeRole,
     /// The node's key and certificates.
     pub credentials: Credentials,
 }
@@ -283,7 +299,7 @@ impl Identity {
         random: &dyn Random,
     ) -> Result<Self, IdentityError> {
         let key = PrivateKey::generate()?;
-        let leaf = authority.issue_node(&key.signing_request()?, node, wall, random)?;
+        let leaf = authority.issue_node(&key.signing_request()?, (node, NodeRole::Member), wall, random)?;
         Self::assemble(key, leaf, vec![authority.certificate().clone()], wall)
     }
 
@@ -315,7 +331,7 @@ impl Identity {
 
     fn from_verified((credentials, leaf): (Credentials, Leaf)) -> Result<Self, IdentityError> {
         match leaf.subject {
-            Subject::Node(node) => Ok(Self { cluster: leaf.cluster, node, credentials }),
+            Subject::Node(node) => Ok(Self { cluster: leaf.cluster, node, role: leaf.role, credentials }),
             user @ (Subject::User(_) | Subject::Registered { .. }) => {
                 Err(IdentityError::Subject { found: user.to_string(), expected: "a node".to_owned() })
             }

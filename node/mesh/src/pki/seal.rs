@@ -1,5 +1,4 @@
-//! Encryption at rest for small secrets in the replicated store (the CA key, token verifiers),
-//! using the cluster key.
+//! Encryption at rest with a symmetric key: the cluster key, a data key or a node's local key.
 //!
 //! The sealed format is `version | salt | ciphertext | tag`. Each message has its own key, derived
 //! with HKDF-SHA256 from the cluster key and 32 random bytes. The AES-256-GCM nonce can therefore
@@ -13,6 +12,7 @@ use quorate_proto::random::Random;
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hkdf::{HKDF_SHA256, Salt},
+    hmac,
 };
 use thiserror::Error;
 use zeroize::{Zeroize, Zeroizing};
@@ -21,7 +21,7 @@ const VERSION: u8 = 1;
 const SALT_LEN: usize = 32;
 const INFO: &[u8] = b"quorate seal v1";
 /// Maximum size of a secret, in bytes.
-const MAX_SECRET: usize = 64 << 10;
+const MAX_SECRET: usize = 256 << 20;
 
 /// Failure to seal or open a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -37,7 +37,7 @@ pub enum SealError {
     Decryption,
 }
 
-/// The 256-bit key shared by all members, delivered in the join response. It is zeroised on drop
+/// A 256-bit key, such as the one that all members receive when they join. It is zeroised on drop
 /// and redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; 32]);
@@ -63,10 +63,18 @@ impl ClusterKey {
         &self.0
     }
 
+    /// Derives a key for one purpose. The result reveals nothing about this key.
+    #[must_use]
+    pub fn derive(&self, purpose: &str) -> Self {
+        let mut key = [0; 32];
+        key.copy_from_slice(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), purpose.as_bytes()).as_ref());
+        Self(key)
+    }
+
     /// Seals a secret for one context, which identifies its type and location, such as `ca-key/1`.
     ///
     /// # Errors
-    /// Fails if the secret exceeds 64 KiB.
+    /// Fails if the secret exceeds 256 MiB.
     pub fn seal(&self, context: &str, secret: &[u8], random: &dyn Random) -> Result<Vec<u8>, SealError> {
         if secret.len() > MAX_SECRET {
             return Err(SealError::TooLarge(secret.len()));
@@ -165,6 +173,6 @@ mod tests {
     fn oversized_secret_is_rejected() {
         let key = ClusterKey::generate(&SeededRandom::new(1));
         let error = key.seal("c", &vec![0; MAX_SECRET + 1], &SeededRandom::new(2)).unwrap_err();
-        assert_eq!(error.to_string(), "secret of 65537 bytes exceeds the limit of 65536");
+        assert_eq!(error.to_string(), "secret of 268435457 bytes exceeds the limit of 268435456");
     }
 }

@@ -32,10 +32,12 @@ pub(crate) fn unix_time(time: Timestamp) -> Option<UnixTime> {
     Some(UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds)))
 }
 
-/// Returns the key and the chain to present. The chain includes the issuing CA, so that a joining
+/// Returns the key and the chain to present. The chain includes the bridges and the issuing CA, so that a joining
 /// node can find the one it pinned.
 pub(crate) fn certified_key(credentials: &Credentials) -> Result<Arc<CertifiedKey>, IdentityError> {
-    let chain = std::iter::once(&credentials.leaf).chain(credentials.authorities.first()).map(der).collect();
+    let bridges = credentials.authorities.iter().filter(|authority| certificate::is_bridge(authority));
+    let chain =
+        [&credentials.leaf].into_iter().chain(bridges).chain(credentials.authorities.first()).map(der).collect();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(credentials.key.der().to_vec()));
     CertifiedKey::from_der(chain, key, &provider()).map(Arc::new).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => IdentityError::KeyMismatch,
@@ -65,7 +67,7 @@ pub(crate) fn check_leaf(credentials: &Credentials, wall: Timestamp) -> Result<(
 
 pub(crate) fn roots(authorities: &[bytes::Bytes]) -> Result<Arc<RootCertStore>, rustls::Error> {
     let mut roots = RootCertStore::empty();
-    for authority in authorities {
+    for authority in authorities.iter().filter(|authority| !certificate::is_bridge(authority)) {
         roots.add(der(authority))?;
     }
     Ok(Arc::new(roots))

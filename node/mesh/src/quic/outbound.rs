@@ -6,10 +6,11 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use quinn::{Endpoint, EndpointConfig, TokioRuntime};
-use quorate_proto::{clock::Clock, ids::NodeId};
+use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, TokioRuntime};
+use quorate_proto::{clock::Clock, ids::NodeId, rpc::cluster::NodeRole};
 use rustls::CertificateError;
 use tokio::{net::lookup_host, time::timeout};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::{
     alpn::Alpn,
@@ -21,6 +22,7 @@ use crate::{
     },
     quic::{
         bind,
+        stream_socket::{RELAYED, StreamSocket},
         transport_config::{self, HANDSHAKE_TIMEOUT, LinkClass},
         udp_socket::QuicUdpSocket,
     },
@@ -37,6 +39,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 pub(crate) struct Outbound {
     endpoint: Endpoint,
     pub(crate) connection: quinn::Connection,
+    /// The server's role.
+    pub(crate) role: NodeRole,
+    /// The connection that carries this one, and the task that moves the datagrams.
+    carrier: Option<(Box<Self>, AbortOnDropHandle<()>)>,
 }
 
 /// Failure to establish an outbound connection.
@@ -75,7 +81,7 @@ pub(crate) async fn identify(
     credentials: &Credentials,
     clock: &Arc<dyn Clock>,
 ) -> Result<NodeId, String> {
-    let introducer = AnyNodeVerifier::from_authorities(&credentials.authorities).map_err(|error| error.to_string())?;
+    let introducer = AnyNodeVerifier::for_any_role(&credentials.authorities).map_err(|error| error.to_string())?;
     let dialled = Outbound::dial(address, Alpn::Client, Some(credentials), &introducer, clock).await;
     let outbound = dialled.map_err(|failure| failure.reason().to_owned())?;
     let (_, leaf) = tls::handshake_info(&outbound.connection);
@@ -100,6 +106,44 @@ impl Outbound {
         let any: SocketAddr = if address.is_ipv4() { ([0_u8; 4], 0).into() } else { ([0_u16; 8], 0).into() };
         let socket = bind::bind(any).map_err(|error| other(&error))?;
         let socket = QuicUdpSocket::new(socket).map_err(|error| other(&error))?;
+        Self::dial_on(socket, address, alpn, credentials, introducer, clock).await
+    }
+
+    /// Opens a client connection to a member inside a stream of this one, whose server is a worker or
+    /// a witness. That node sees only ciphertext.
+    pub(crate) async fn tunnel(self, credentials: &Credentials, clock: &Arc<dyn Clock>) -> Result<Self, DialError> {
+        let streams = self.connection.open_bi().await.map_err(|error| DialError::Other(describe_close(&error)))?;
+        let (socket, pump) = StreamSocket::new(streams);
+        let members = AnyNodeVerifier::from_authorities(&credentials.authorities);
+        let members = members.map_err(|error| DialError::Other(error.to_string()))?;
+        let mut pump = Box::pin(pump);
+        let dial = Box::pin(Self::dial_on(socket, RELAYED, Alpn::Client, Some(credentials), &members, clock));
+        let inner = tokio::select! {
+            inner = dial => inner?,
+            _ = &mut pump => {
+                let unreachable = || format!("this {} cannot reach a member", self.role);
+                return Err(DialError::Other(self.connection.close_reason().as_ref().map_or_else(unreachable, describe_close)));
+            }
+        };
+        let connection = inner.connection.clone();
+        let pump = AbortOnDropHandle::new(TaskTracker::new().spawn(async move {
+            if let Err(error) = pump.await {
+                tracing::debug!(%error, "the tunnel to the member ended");
+            }
+            CloseReason::Stopping.close(&connection);
+        }));
+        Ok(Self { carrier: Some((Box::new(self), pump)), ..inner })
+    }
+
+    async fn dial_on(
+        socket: Arc<dyn AsyncUdpSocket>,
+        address: SocketAddr,
+        alpn: Alpn,
+        credentials: Option<&Credentials>,
+        introducer: &Arc<AnyNodeVerifier>,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Self, DialError> {
+        let other = |error: &dyn std::fmt::Display| DialError::Other(error.to_string());
         let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new_with_abstract_socket(EndpointConfig::default(), None, socket, runtime);
         let endpoint = endpoint.map_err(|error| other(&error))?;
@@ -115,6 +159,9 @@ impl Outbound {
                     Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                         DialError::OtherCluster("the server belongs to a different cluster".to_owned())
                     }
+                    Some(rustls::Error::InvalidCertificate(
+                        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+                    )) => DialError::Other("the server is a worker or a witness, not a member".to_owned()),
                     Some(error) => DialError::CertificateValidity(error.to_string()),
                     None => DialError::Other(describe_close(&error)),
                 });
@@ -122,7 +169,9 @@ impl Outbound {
             Err(_) => return Err(DialError::Other("no response".to_owned())),
         };
         match tls::handshake_info(&connection) {
-            (_, Ok(Some(leaf))) if matches!(leaf.subject, Subject::Node(_)) => Ok(Self { endpoint, connection }),
+            (_, Ok(Some(leaf))) if matches!(leaf.subject, Subject::Node(_)) => {
+                Ok(Self { endpoint, connection, role: leaf.role, carrier: None })
+            }
             _ => {
                 CloseReason::Forbidden.close(&connection);
                 Err(DialError::OtherCluster("the server is not a cluster node".to_owned()))
@@ -132,7 +181,9 @@ impl Outbound {
 
     /// Closes the connection and waits briefly for the peer to receive the close.
     pub(crate) async fn close(self) {
-        CloseReason::Done.close(&self.connection);
-        timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await.unwrap_or_default();
+        // The end of the tunnel also ends the connection inside it.
+        let outermost = self.carrier.as_ref().map_or(&self, |(carrier, _)| carrier);
+        CloseReason::Done.close(&outermost.connection);
+        timeout(CLOSE_TIMEOUT, outermost.endpoint.wait_idle()).await.unwrap_or_default();
     }
 }

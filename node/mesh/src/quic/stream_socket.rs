@@ -15,11 +15,9 @@ use quinn::{
     udp::{RecvMeta, Transmit},
 };
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
     sync::mpsc,
 };
-
-use crate::quic::stream::Stream;
 
 /// The address of both ends of a relayed connection: the dummy address of RFC 7600.
 pub(crate) const RELAYED: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)), 1);
@@ -35,10 +33,11 @@ pub(crate) struct StreamSocket {
 
 impl StreamSocket {
     /// Returns the socket, and the future that moves its datagrams until the stream ends.
-    pub(crate) fn new(stream: Stream) -> (Arc<Self>, impl Future<Output = io::Result<()>>) {
+    pub(crate) fn new(
+        (mut send, receive): (impl AsyncWrite + Unpin, impl AsyncRead + Unpin),
+    ) -> (Arc<Self>, impl Future<Output = io::Result<()>>) {
         let ((outgoing, mut to_send), (received, incoming)) =
             (mpsc::channel::<Vec<u8>>(QUEUE_CAPACITY), mpsc::channel(QUEUE_CAPACITY));
-        let (mut send, receive) = stream.into_split();
         let write = async move {
             let mut frames = Vec::new();
             while to_send.recv_many(&mut frames, QUEUE_CAPACITY).await > 0 {

@@ -22,6 +22,9 @@ pub enum LinkClass {
     Lan,
     /// A wide-area or unreliable network. A silent peer times out after 20 s.
     Wan,
+    /// A connection to or from a worker, which sends as little as it can. A silent peer times out
+    /// after 30 s.
+    OnDemand,
 }
 
 /// Timeout for the QUIC handshake.
@@ -57,6 +60,12 @@ const DATAGRAM_BUFFER: usize = 4 << 20;
 /// Idle timeout of the accepting side. It applies if the dialler's timeout is longer or absent.
 const ACCEPTOR_IDLE_TIMEOUT_MS: u32 = 30_000;
 
+/// The keep-alive of a worker's connections. It is longer than the interval between a worker's
+/// heartbeats, which therefore replace it.
+const WORKER_KEEP_ALIVE: Duration = Duration::from_secs(22);
+/// Maximum concurrent requests between a worker and another node.
+const WORKER_PEER_STREAMS: u32 = 256;
+
 struct Tuning {
     idle_ms: u32,
     keep_alive: Option<Duration>,
@@ -67,6 +76,11 @@ struct Tuning {
 }
 
 const fn tuning(alpn: Alpn, link: LinkClass) -> Tuning {
+    if matches!(link, LinkClass::OnDemand) {
+        let usual = tuning(alpn, LinkClass::Wan);
+        let streams = if matches!(alpn, Alpn::Peer) { WORKER_PEER_STREAMS } else { usual.streams };
+        return Tuning { idle_ms: ACCEPTOR_IDLE_TIMEOUT_MS, keep_alive: Some(WORKER_KEEP_ALIVE), streams, ..usual };
+    }
     let wan = matches!(link, LinkClass::Wan);
     match alpn {
         Alpn::Peer => Tuning {

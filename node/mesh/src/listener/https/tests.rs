@@ -88,10 +88,13 @@ async fn renewed_certificate_applies_to_new_connections() {
 
 #[tokio::test]
 async fn expired_resolves_only_at_certificate_expiry() {
+    let ca = authority(1);
+    let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
     let user = HttpsUser {
         subject: Subject::User("ada".to_owned()),
         not_after: wall(),
-        clock: Arc::new(FakeClock::default()),
+        chain: Vec::new(),
+        https: n1.mesh.https(),
     };
     with_timeout(user.expired()).await;
     let user = HttpsUser { not_after: days(1), ..user };

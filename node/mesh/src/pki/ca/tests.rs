@@ -23,7 +23,9 @@ fn overreaching_request(key: &KeyPair) -> Vec<u8> {
 fn only_public_key_is_taken_from_request() {
     let authority = authority(1);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-    let leaf = authority.issue_node(&overreaching_request(&key), NODE, wall(), &SeededRandom::new(1)).unwrap();
+    let leaf = authority
+        .issue_node(&overreaching_request(&key), (NODE, NodeRole::Member), wall(), &SeededRandom::new(1))
+        .unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     assert!(!certificate.is_ca());
     assert_eq!(certificate.tbs_certificate.subject_pki.raw, key.subject_public_key_info());
@@ -43,11 +45,14 @@ fn only_public_key_is_taken_from_request() {
 #[test]
 fn node_certificate_is_valid_from_epoch_for_30_days() {
     let key = PrivateKey::generate().unwrap();
-    let leaf = authority(1).issue_node(&key.signing_request().unwrap(), NODE, wall(), &SeededRandom::new(1)).unwrap();
+    let leaf = authority(1)
+        .issue_node(&key.signing_request().unwrap(), (NODE, NodeRole::Member), wall(), &SeededRandom::new(1))
+        .unwrap();
     let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
     assert_eq!(certificate.validity().not_before.timestamp(), 0);
     assert_eq!(certificate.validity().not_after.timestamp(), days(30).as_second());
-    let named = Leaf { cluster: ClusterId(1), subject: Subject::Node(NODE), not_after: days(30) };
+    let named =
+        Leaf { cluster: ClusterId(1), subject: Subject::Node(NODE), role: NodeRole::Member, not_after: days(30) };
     assert_eq!(read_leaf(&leaf).unwrap(), named);
 }
 
@@ -76,7 +81,7 @@ fn path_like_user_names_are_rejected() {
 #[test]
 fn wrong_algorithm_or_bad_request_is_rejected() {
     let authority = authority(1);
-    let issue = |request: &[u8]| authority.issue_node(request, NODE, wall(), &SeededRandom::new(1));
+    let issue = |request: &[u8]| authority.issue_node(request, (NODE, NodeRole::Member), wall(), &SeededRandom::new(1));
     let other = KeyPair::generate_for(&PKCS_ED25519).unwrap();
     assert!(matches!(issue(&overreaching_request(&other)), Err(IdentityError::Algorithm)));
     let mut unsigned = overreaching_request(&KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
@@ -119,4 +124,23 @@ fn token_signer_refuses_to_sign_a_certificate() {
     let signer = ca.token_signer().unwrap();
     assert_eq!(signer.sign(b"eyJhbGciOiJFUzI1NiJ9.e30").unwrap().len(), 64);
     assert!(signer.sign(ca.certificate()).is_err());
+}
+
+#[test]
+fn bridge_lets_the_old_ca_verify_the_new_one_but_not_the_reverse() {
+    use crate::pki::{identity::Identity, verify};
+    let (old, random) = (authority(1), SeededRandom::new(5));
+    let (new, bridge) = old.successor(wall(), &random).unwrap();
+    let is_trusted = |issuer: &ClusterAuthority, trusted: &[Bytes]| {
+        let mut credentials = Identity::issue(issuer, NODE, wall(), &random).unwrap().credentials;
+        credentials.authorities.push(bridge.clone());
+        let chain = verify::certified_key(&credentials).unwrap().cert.clone();
+        let verifier = verify::client_verifier(verify::roots(trusted).unwrap()).unwrap();
+        verifier.verify_client_cert(&chain[0], &chain[1..], verify::unix_time(wall()).unwrap()).is_ok()
+    };
+    assert!(is_trusted(&new, std::slice::from_ref(old.certificate())));
+    assert!(is_trusted(&new, std::slice::from_ref(new.certificate())));
+    assert!(!is_trusted(&old, &[new.certificate().clone(), bridge.clone()]));
+    let (newest, second_bridge) = new.successor(wall(), &random).unwrap();
+    assert!(!is_trusted(&new, &[newest.certificate().clone(), second_bridge, bridge.clone()]), "a bridge is no root");
 }
