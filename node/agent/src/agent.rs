@@ -102,8 +102,8 @@ pub struct AgentDependencies {
     pub network_gate: Option<Arc<dyn NetworkGate>>,
     /// Other nodes, as a source of images that no registry provides.
     pub peers: Arc<dyn ImagePeers>,
-    /// Signs the service account tokens of pods.
-    pub token_key: Arc<dyn quorate_objects::identity::token::TokenKey>,
+    /// Provides the service account tokens of pods.
+    pub tokens: Arc<dyn crate::TokenSource>,
     /// Publishes the local pods' addresses and readiness to the rest of this node.
     pub presence: watch::Sender<Vec<LocalEndpoint>>,
     /// The time source.
@@ -127,7 +127,7 @@ impl Agent {
             withdrawal,
             network_gate,
             peers,
-            token_key,
+            tokens,
             presence: local_endpoints,
             clock,
             random,
@@ -181,11 +181,6 @@ impl Agent {
         tasks.spawn(inventory.run(Arc::clone(&runtime), shutdown.clone()));
         tasks.spawn(node_pressure::run(Arc::clone(&runtime), Arc::clone(&clock), pressure, samples, shutdown.clone()));
         tasks.spawn(sync::watch_runtime_events(Arc::clone(&runtime), Arc::clone(&changed), shutdown.clone()));
-        let tokens = crate::volume::token::TokenIssuer {
-            key: token_key,
-            clock: Arc::clone(&clock),
-            random: Arc::clone(&random),
-        };
         let executor =
             ActionExecutor::new(runtime, images, tokens, withdrawal, network_gate, messages, config.parallel_starts);
         let now = clock.now();

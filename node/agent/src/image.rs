@@ -240,6 +240,9 @@ impl ImageManager {
         if let Some(pinned) = image(&self.snapshots.borrow()) {
             return pinned;
         }
+        if quorate_objects::image::is_on_worker(namespace, name, &self.snapshots.borrow()) {
+            return own;
+        }
         let update = StatusUpdate::Image {
             namespace: namespace.clone(),
             name: name.clone(),

@@ -43,3 +43,4 @@ pub use sync::endpoint_drain::EndpointDrain;
 pub use sync::network_gate::NetworkGate;
 pub use sync::node_shutdown::NodeShutdown;
 pub use sync::stop_all::stop_all_containers;
+pub use volume::token::{IssuedToken, LocalTokenSigner, TokenSource};

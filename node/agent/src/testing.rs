@@ -307,7 +307,11 @@ impl RunningAgent {
             withdrawal,
             network_gate: None,
             peers,
-            token_key: Arc::clone(&token_key) as _,
+            tokens: Arc::new(crate::LocalTokenSigner {
+                key: Arc::clone(&token_key) as _,
+                clock: Arc::new(quorate_proto::testing::FakeClock::default()),
+                random: Arc::new(quorate_proto::testing::CountingRandom::new(0)),
+            }),
             presence,
             clock,
             random,

@@ -115,9 +115,9 @@ impl AccessControl {
         claims.sign(&*self.key, self.random.uid(), self.clock.wall(), lifetime)
     }
 
-    /// Returns the public key that verifies tokens.
-    pub(crate) fn public_key(&self) -> Result<Vec<u8>, ApiError> {
-        self.key.public_key()
+    /// Returns the public keys that verify tokens.
+    pub(crate) fn public_keys(&self) -> Result<Vec<Vec<u8>>, ApiError> {
+        self.key.trusted_keys()
     }
 
     /// Checks that RBAC allows a request.

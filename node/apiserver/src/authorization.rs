@@ -11,7 +11,7 @@ pub(crate) mod rbac;
 pub(crate) mod signers;
 
 use quorate_objects::{
-    kinds::{Access, Kind, NODES, PERSISTENTVOLUMES, PODS},
+    kinds::{Access, Kind, PERSISTENTVOLUMES, PODS},
     object::Object,
     snapshot::Snapshot,
 };
@@ -61,6 +61,7 @@ pub(crate) fn authorize(
         | Request::RevokeToken { .. }
         | Request::Backup { .. }
         | Request::User(_)
+        | Request::Cluster(_)
         | Request::Certify { .. } => only_users(caller),
         Request::Store(request) => {
             only_users(caller)?;
@@ -125,8 +126,8 @@ pub(crate) fn authorize_verb(verb: Verb, kind: &Kind, subject: &ErrorSubject) ->
 pub(crate) fn caller_node<'a>(caller: &Caller, snapshot: &'a Snapshot, cluster: ClusterId) -> Option<&'a Object> {
     let Caller::Node { id, .. } = caller else { return None };
     let provider = format!("quorate://{cluster}/{id}");
-    let mut nodes = snapshot.list(&NODES).map(|stored| &stored.object);
-    nodes.find(|node| node.as_node().spec().provider_id() == Some(&provider))
+    let node = snapshot.node_by_id(*id).map(|stored| &stored.object);
+    node.filter(|node| node.as_node().spec().provider_id() == Some(&provider))
 }
 
 fn only_users(caller: &Caller) -> Result<(), ApiError> {

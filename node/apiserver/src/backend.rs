@@ -26,6 +26,7 @@ use quorate_proto::{
     },
     rpc::{
         ChangeKind, ClusterStatus, Logs, Response, TokenInfo,
+        cluster::ClusterRequest,
         image::{ImageRequest, ImageResponse},
     },
 };
@@ -254,6 +255,12 @@ pub trait ClusterBackend: Send + Sync + 'static {
     /// Fails like [`ObjectStore::propose`]. Returns `Invalid` if `lifetime` or `uses` is out of
     /// range.
     async fn create_token(&self, request: RequestId, lifetime: Duration, uses: u32) -> Result<String, ApiError>;
+
+    /// Handles a request that administers node roles or keys.
+    ///
+    /// # Errors
+    /// Returns `Conflict` if the cluster's state forbids it, or fails like [`ObjectStore::propose`].
+    async fn administer(&self, request: ClusterRequest) -> Result<Response, ApiError>;
 
     /// Lists all join tokens, without their secrets.
     ///

@@ -334,6 +334,7 @@ impl Shared {
                 Request::Certify { signing_request } => {
                     Ok(single_response(Box::pin(self.renew_certificate(&caller, &signing_request)).await?))
                 }
+                Request::Cluster(request) => Ok(single_response(self.cluster.administer(request).await?)),
                 Request::User(request) => Ok(single_response(Box::pin(self.manage_users(&caller, request)).await?)),
             }
         })

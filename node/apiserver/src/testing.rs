@@ -492,6 +492,13 @@ impl ClusterBackend for StubBackend {
         Ok("token".to_owned())
     }
 
+    async fn administer(
+        &self,
+        _: quorate_proto::rpc::cluster::ClusterRequest,
+    ) -> Result<quorate_proto::rpc::Response, ApiError> {
+        Ok(quorate_proto::rpc::Response::Done)
+    }
+
     async fn list_tokens(&self) -> Result<Vec<TokenInfo>, ApiError> {
         Ok(Vec::new())
     }

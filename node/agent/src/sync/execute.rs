@@ -40,7 +40,7 @@ use crate::{
         pod_state::MountedVolumes,
         runtime_spec::ImageSource,
     },
-    volume::token::TokenIssuer,
+    volume::token::{self, TokenSource},
 };
 
 mod image_pull;
@@ -138,7 +138,7 @@ pub(crate) struct ActionExecutor {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) messages: mpsc::Sender<SyncMessage>,
     images: ImageManager,
-    tokens: TokenIssuer,
+    tokens: Arc<dyn TokenSource>,
     withdrawal: Arc<dyn EndpointDrain>,
     network_gate: Option<Arc<dyn NetworkGate>>,
     starts: Arc<Semaphore>,
@@ -152,7 +152,7 @@ impl ActionExecutor {
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
         images: ImageManager,
-        tokens: TokenIssuer,
+        tokens: Arc<dyn TokenSource>,
         withdrawal: Arc<dyn EndpointDrain>,
         network_gate: Option<Arc<dyn NetworkGate>>,
         messages: mpsc::Sender<SyncMessage>,
@@ -215,14 +215,16 @@ impl ActionExecutor {
     async fn perform(&self, pod: &PodRef, action: Action, cancel: &CancellationToken) -> Result<Outcome, ActionError> {
         match action {
             Action::Mount { mut volumes, tokens, version, rotate_at } => {
-                let mounted = match self.tokens.add_tokens(tokens, &mut volumes) {
-                    Ok(()) => self.runtime.mount(pod, &volumes).await,
+                let mounted = match token::add_tokens(&*self.tokens, tokens, &mut volumes).await {
+                    Ok(retry_at) => {
+                        self.runtime.mount(pod, &volumes).await.map(|paths| (paths, retry_at.or(rotate_at)))
+                    }
                     Err(error) => Err(RuntimeError::Host {
                         what: "failed to issue a service account token".to_owned(),
                         because: error.because,
                     }),
                 };
-                let paths = mounted.map_err(|error| {
+                let (paths, rotate_at) = mounted.map_err(|error| {
                     let event = Event::warning("FailedMount", error.to_string());
                     ActionError::new(WaitingReason::FailedMount, error, event)
                 })?;

@@ -386,7 +386,7 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     let mut hasher = DefaultHasher::new();
     let version =
         |kind, name: &str| snapshot.find(kind, Some(&bound.reference.namespace), name).map(|stored| stored.modified);
-    token::account_uid(bound, snapshot).hash(&mut hasher);
+    token::version(bound, snapshot).hash(&mut hasher);
     let fields = (&bound.pod.metadata.labels, &bound.pod.metadata.annotations);
     for volume in bound.spec.volumes.iter().flatten() {
         if let Some(map) = &volume.config_map {

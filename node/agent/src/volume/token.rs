@@ -1,22 +1,27 @@
 //! Projected service account tokens.
 //!
-//! The node signs them itself, so a partitioned or rebooted node starts its pods without the
-//! leader. Planning decides the claims, and the mount action signs them.
+//! A member signs them itself, so a partitioned or rebooted member starts its pods without the
+//! leader. Planning decides the claims, and the mount action gets the tokens from a [`TokenSource`].
 //!
 //! Invariant: a token is replaced after at most 80% of its requested lifetime.
 
 use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use quorate_objects::{
     identity::{
-        pod_service_account,
-        token::{AUTOMOUNT_LIFETIME_SECONDS, BoundObject, Claims, DEFAULT_LIFETIME_SECONDS, TokenKey},
+        encoded_root_ca, pod_service_account,
+        token::{BoundObject, Claims, DEFAULT_LIFETIME_SECONDS, TokenKey, projected_lifetime},
     },
     k8s::api::core::v1::{ServiceAccountTokenProjection, Volume as PodVolume},
     kinds::{NODES, SERVICEACCOUNTS},
     snapshot::Snapshot,
 };
-use quorate_proto::{clock::Clock, error::ApiError, random::Random};
+use quorate_proto::{
+    clock::{Clock, Instant},
+    error::ApiError,
+    random::Random,
+};
 
 use crate::{
     pod::BoundPod,
@@ -26,10 +31,6 @@ use crate::{
 
 /// Maximum time between rotations, as in the kubelet.
 const MAX_ROTATION_PERIOD: Duration = Duration::from_secs(24 * 3600);
-
-/// The actual lifetime of an automounted token. It also outlasts a stopped daemon, whose containers
-/// keep running.
-const EXTENDED_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A token that is to be signed and written into a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,31 +42,61 @@ pub(crate) struct TokenFile {
     requested_seconds: u64,
 }
 
-/// Signs tokens.
+/// A signed token.
 #[derive(Clone)]
-pub(crate) struct TokenIssuer {
-    pub(crate) key: Arc<dyn TokenKey>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) random: Arc<dyn Random>,
+pub struct IssuedToken {
+    /// The token.
+    pub text: String,
+    /// Set if this is an earlier token, because no new one could be obtained: the time to try again.
+    pub retry_at: Option<Instant>,
 }
 
-impl TokenIssuer {
-    /// Signs `tokens` and adds each to its volume.
-    pub(crate) fn add_tokens(&self, tokens: Vec<TokenFile>, volumes: &mut [Volume]) -> Result<(), ApiError> {
-        for TokenFile { volume, path, mode, claims, requested_seconds } in tokens {
-            let lifetime = match requested_seconds {
-                AUTOMOUNT_LIFETIME_SECONDS => EXTENDED_LIFETIME,
-                seconds => Duration::from_secs(seconds),
-            };
-            let token = claims.sign(&*self.key, self.random.uid(), self.clock.wall(), lifetime)?;
-            let source = volumes.iter_mut().find(|found| found.name == volume).map(|found| &mut found.source);
-            if let Some(VolumeSource::Files { files, secret }) = source {
-                files.insert(path, File { content: token.into(), mode });
-                *secret = true;
-            }
-        }
-        Ok(())
+/// The source of the tokens of a node's pods.
+#[async_trait]
+pub trait TokenSource: Send + Sync + 'static {
+    /// Returns a token with these claims, for a projection's `expirationSeconds`.
+    ///
+    /// # Errors
+    /// Fails if no token can be obtained now.
+    async fn issue(&self, claims: Claims, requested_seconds: u64) -> Result<IssuedToken, ApiError>;
+}
+
+/// Signs tokens with a key that this node holds.
+pub struct LocalTokenSigner {
+    /// The key.
+    pub key: Arc<dyn TokenKey>,
+    /// The source of the issue time.
+    pub clock: Arc<dyn Clock>,
+    /// The source of token IDs.
+    pub random: Arc<dyn Random>,
+}
+
+#[async_trait]
+impl TokenSource for LocalTokenSigner {
+    async fn issue(&self, claims: Claims, requested_seconds: u64) -> Result<IssuedToken, ApiError> {
+        let text =
+            claims.sign(&*self.key, self.random.uid(), self.clock.wall(), projected_lifetime(requested_seconds))?;
+        Ok(IssuedToken { text, retry_at: None })
     }
+}
+
+/// Obtains `tokens` and adds each to its volume. Returns the earliest time to try again.
+pub(crate) async fn add_tokens(
+    source: &dyn TokenSource,
+    tokens: Vec<TokenFile>,
+    volumes: &mut [Volume],
+) -> Result<Option<Instant>, ApiError> {
+    let mut retry_at = None;
+    for TokenFile { volume, path, mode, claims, requested_seconds } in tokens {
+        let token = source.issue(claims, requested_seconds).await?;
+        retry_at = retry_at.or(token.retry_at);
+        let source = volumes.iter_mut().find(|found| found.name == volume).map(|found| &mut found.source);
+        if let Some(VolumeSource::Files { files, secret }) = source {
+            files.insert(path, File { content: token.text.into(), mode });
+            *secret = true;
+        }
+    }
+    Ok(retry_at)
 }
 
 /// Returns the tokens that a pod's volumes contain.
@@ -101,11 +132,12 @@ pub(crate) fn rotation_period(tokens: &[TokenFile]) -> Option<Duration> {
     Some(Duration::from_secs(shortest / 5 * 4).min(MAX_ROTATION_PERIOD))
 }
 
-/// Returns the UID of the service account in a pod's tokens. A recreated account needs new tokens.
-pub(crate) fn account_uid<'a>(bound: &BoundPod, snapshot: &'a Snapshot) -> Option<&'a str> {
+/// Returns the UID of the service account in a pod's tokens, and the CA whose key signs them. The
+/// tokens must be replaced if either changes.
+pub(crate) fn version<'a>(bound: &BoundPod, snapshot: &'a Snapshot) -> Option<(&'a str, Option<&'a str>)> {
     projections(bound).next()?;
     let name = pod_service_account(bound.spec.service_account_name.as_deref());
-    snapshot.uid(&SERVICEACCOUNTS.key(Some(&bound.reference.namespace), name).ok()?)
+    Some((snapshot.uid(&SERVICEACCOUNTS.key(Some(&bound.reference.namespace), name).ok()?)?, encoded_root_ca(snapshot)))
 }
 
 fn projections(bound: &BoundPod) -> impl Iterator<Item = (&PodVolume, &ServiceAccountTokenProjection)> {

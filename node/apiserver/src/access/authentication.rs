@@ -38,20 +38,22 @@ const MAX_CACHED_TOKENS: usize = 1024;
 /// Seconds after its grace period for which an object that finalizers retain keeps its tokens valid.
 const DELETION_LEEWAY_SECONDS: i64 = 60;
 
-/// The claims of recently verified tokens, by SHA-256. It saves an ECDSA verification per request.
+/// The claims of recently verified tokens, by the SHA-256 of the token and the trusted keys. It saves
+/// an ECDSA verification per request.
 #[derive(Default)]
 pub(super) struct TokenCache(Mutex<BTreeMap<Vec<u8>, Arc<Claims>>>);
 
 impl TokenCache {
     /// Returns the claims of a token that `key` has signed.
     pub(super) fn verify(&self, token: &str, key: &dyn TokenKey) -> Result<Arc<Claims>, ApiError> {
-        let hash = digest(&SHA256, token.as_bytes());
+        let keys = key.trusted_keys()?;
+        let hash = digest(&SHA256, &[token.as_bytes(), b" ", &keys.concat()].concat());
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(claims) = lock().get(hash.as_ref()) {
             return Ok(Arc::clone(claims));
         }
-        let public_key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key.public_key()?);
-        let claims = Claims::verify(token, |message, signature| public_key.verify(message, signature).is_ok());
+        let mut keys = keys.iter().map(|key| UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key));
+        let claims = Claims::verify(token, |message, signature| keys.any(|key| key.verify(message, signature).is_ok()));
         let claims = Arc::new(claims.ok_or_else(|| unauthorized("the bearer token was not issued by this cluster"))?);
         let mut cache = lock();
         if cache.len() >= MAX_CACHED_TOKENS {

@@ -14,6 +14,7 @@ use quorate_proto::{
     kv::txn::{Command, Document},
     rpc::{
         Logs, Reference, Request, Selection,
+        cluster::ClusterRequest,
         image::ImageRequest,
         kv::KvRequest,
         streaming::{Connect, StreamKind},
@@ -101,6 +102,14 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
         Request::Usage { .. } => Attributes::new("list", "metrics.k8s.io", "pods"),
         Request::Overview { .. } => own("get", "clusters/status"),
         Request::CreateToken { .. } => own("create", "jointokens"),
+        Request::Cluster(request) => match request {
+            ClusterRequest::CreateWorkerToken { .. } => own("create", "jointokens"),
+            // Not a verb on Nodes, which many charts may update.
+            ClusterRequest::Promote(node) | ClusterRequest::Demote(node) => own("update", "noderoles").on("", node),
+            ClusterRequest::RotateAuthority { .. } | ClusterRequest::RotateDataKey | ClusterRequest::Unlock(_) => {
+                own("update", "clusterkeys")
+            }
+        },
         Request::ListTokens => own("list", "jointokens"),
         Request::RevokeToken { id, .. } => own("delete", "jointokens").on("", id),
         // Not `get`, so that a role that may read everything cannot copy the store.

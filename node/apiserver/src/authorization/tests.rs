@@ -57,6 +57,7 @@ pub(crate) fn requests() -> Vec<Request> {
         | Request::Reasons { .. }
         | Request::Image(_)
         | Request::User(_)
+        | Request::Cluster(_)
         | Request::Certify { .. } => (),
     };
     let request = RequestId(1);
@@ -118,6 +119,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Request::Certify { signing_request: Bytes::new() },
         Request::Write(WriteRequest::new(request, WriteOperation::Leave("n1".into()), false)),
         Request::User(UserRequest::List),
+        Request::Cluster(quorate_proto::rpc::cluster::ClusterRequest::RotateDataKey),
     ];
     all.iter().for_each(named);
     all

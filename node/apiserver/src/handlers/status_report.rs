@@ -15,6 +15,7 @@ use bytes::Bytes;
 use quorate_objects::{
     image::template_owner,
     kinds::{EVENTS, Kind, NAMESPACES, NODES, PERSISTENTVOLUMES, PODS},
+    node_role::{self, NodeRole},
     object::{MAX_OBJECT_WITH_STATUS, Object},
     persistent_volume,
     snapshot::{Snapshot, Stored},
@@ -198,6 +199,11 @@ fn apply_update(
                 return Err(bad_report("an image name, ID or source must be 1 to 512 bytes without whitespace"));
             }
             let Some((_, pod)) = find(&PODS, Some(namespace), name, uid) else { return Ok(None) };
+            // A pin would let a worker choose the code that other nodes run.
+            let own = authorization::caller_node(context.caller, snapshot, context.cluster);
+            if own.is_some_and(|node| node_role::role(node) != NodeRole::Member) {
+                return Ok(None);
+            }
             let Some((key, mut owner)) =
                 template_owner(&pod, snapshot).and_then(|owner| Some((owner.key.clone(), present(&owner.key)?)))
             else {

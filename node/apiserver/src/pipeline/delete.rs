@@ -47,7 +47,12 @@ pub(crate) fn plan(
 ) -> Result<WritePlan, ApiError> {
     let (kind, subject, stored) = pipeline::existing(Verb::Delete, reference, snapshot, context.registry)?;
     pipeline::check_preconditions(&subject, stored, &options.preconditions)?;
-    check_deletable(kind, &subject, &stored.object)?;
+    // A stolen node may stay Ready and ignore the request to leave, so its deletion can be forced.
+    let has_other_member =
+        || snapshot.members().any(|member| member.key != stored.key && member.object.as_node().is_ready());
+    if !(kind == &NODES && options.grace_seconds == Some(0) && has_other_member()) {
+        check_deletable(kind, &subject, &stored.object)?;
+    }
     let (object, grace_seconds) = (&stored.object, options.grace_seconds);
     if kind == &PODS
         && let Some(node) = bound_node(object, snapshot)

@@ -50,9 +50,10 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
     if is_leaving(&stored.object) {
         return Ok(WritePlan::unchanged(stored, ChangeKind::Configured, Vec::new()));
     }
-    let others = || snapshot.list(&NODES).map(|other| &other.object).filter(|other| other.name() != node);
+    let others = || snapshot.members().map(|other| &other.object).filter(|other| other.name() != node);
     if others().next().is_none() {
-        let because = "it is the only node in the cluster";
+        let is_alone = snapshot.list(&NODES).nth(1).is_none();
+        let because = if is_alone { "it is the only node in the cluster" } else { "it is the cluster's only member" };
         return Err(subject
             .error(Reason::Conflict, because)
             .hint("add another node first, or stop its daemon instead"));

@@ -130,7 +130,9 @@ pub(crate) fn node_status(node: &Object) -> String {
 
 pub(crate) fn node_roles(node: &Object) -> String {
     let roles = node.labels().into_keys().filter_map(|label| label.strip_prefix("node-role.kubernetes.io/"));
-    or_none(roles.collect::<Vec<_>>().join(","))
+    let roles =
+        roles.chain(node.label(quorate_objects::node_role::ROLE_LABEL)).collect::<std::collections::BTreeSet<_>>();
+    or_none(roles.into_iter().collect::<Vec<_>>().join(","))
 }
 
 pub(crate) fn node_internal_ip(node: &Object) -> String {

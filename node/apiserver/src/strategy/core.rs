@@ -50,6 +50,13 @@ pub(super) struct NodeStrategy;
 impl Strategy for NodeStrategy {
     fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
         restrict_spec_update(stored, next, &["unschedulable", "taints"]);
+        for (field, key) in quorate_objects::node_role::PROTECTED {
+            let path = ["metadata", field, key];
+            match stored.at(&path) {
+                Some(value) => next.set(&path, value.clone()),
+                None => next.unset(&path),
+            }
+        }
     }
 
     /// Records the extended resources that a user has added to a node's capacity, and makes them allocatable.

@@ -10,7 +10,7 @@ use quorate_objects::{
         self, API_SERVICE, DEFAULT_SERVICE_ACCOUNT, FRONT_PROXY_NAME, ROOT_CA_CONFIG_MAP,
         default_policy::{self, AUTO_UPDATE},
     },
-    kinds::{CONFIGMAPS, ENDPOINTS, Kind, NAMESPACES, NODES, SERVICEACCOUNTS, SERVICES},
+    kinds::{CONFIGMAPS, ENDPOINTS, Kind, NAMESPACES, SERVICEACCOUNTS, SERVICES},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -106,7 +106,7 @@ pub(crate) fn reconcile_api_service(state: &ClusterState<'_>, context: &Reconcil
     };
     let address = identity::api_service_address(network);
     let mut nodes_by_port = BTreeMap::<_, Vec<_>>::new();
-    for status in objects.list(&NODES).map(|node| node.object.as_node().status()) {
+    for status in objects.members().map(|node| node.object.as_node().status()) {
         if let Some((port, ip)) = status.kubelet_port().zip(status.internal_ips().next()) {
             nodes_by_port.entry(port).or_default().push(json!({"ip": ip}));
         }
@@ -174,7 +174,7 @@ pub(super) fn ensure(
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::{CLUSTERROLEBINDINGS, CLUSTERROLES};
+    use quorate_objects::kinds::{CLUSTERROLEBINDINGS, CLUSTERROLES, NODES};
 
     use super::*;
     use crate::testing::Cluster;

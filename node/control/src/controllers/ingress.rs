@@ -9,6 +9,7 @@ use quorate_objects::{
     identity, ingress,
     kinds::INGRESSCLASSES,
     network_settings::NetworkSettings,
+    node_role,
     object::Object,
     snapshot::Stored,
 };
@@ -57,7 +58,7 @@ pub(crate) fn reconcile(
     }
     let addresses = match settings.cluster_address {
         Some(address) => vec![json!({"ip": address})],
-        None => load_balancer::node_addresses(objects, &[Family::Ipv4], |_| true),
+        None => load_balancer::node_addresses(objects, &[Family::Ipv4], node_role::serves_ingress),
     };
     load_balancer::publish(stored, addresses, decision);
 }

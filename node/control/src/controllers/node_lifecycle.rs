@@ -55,7 +55,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
             }
             decision.explain(&stored.key, message);
         } else {
-            decision.wake_at(context.now + unknown_after.saturating_sub(outage.since_heartbeat(name)));
+            decision.wake_at(context.now + outage.times_out_in(name));
             if let Some(left) = outage.healthy_in(name) {
                 decision.wake_at(context.now + left);
             }

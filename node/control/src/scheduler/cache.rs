@@ -19,6 +19,7 @@ use quorate_objects::{
         DEPLOYMENTS, IMAGES, Kind, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES,
         REPLICASETS, SERVICES, STORAGECLASSES,
     },
+    node_role,
     pod::resources::is_best_effort,
     snapshot::{Difference, Snapshot, Stored},
 };
@@ -81,7 +82,7 @@ impl SchedulerCache {
             if is(&PODS) {
                 self.update_pod(key, after);
             } else if is(&NODES) {
-                self.update_node(key.name(), after);
+                self.update_node(key.name(), after.filter(|node| !node_role::is_witness(&node.object)));
             } else if is(&IMAGES) {
                 self.images.update_imported(before.map(|image| &image.object), after.map(|image| &image.object));
             } else if is(&NAMESPACES) {

@@ -95,7 +95,7 @@ impl RestHandler {
                 });
                 (response::JSON, Ok(configuration))
             }
-            "/openid/v1/jwks" => ("application/jwk-set+json", access.public_key().map(|key| token::key_set(&key))),
+            "/openid/v1/jwks" => ("application/jwk-set+json", access.public_keys().map(|keys| token::key_set(&keys))),
             _ => return None,
         };
         Some(

@@ -13,6 +13,8 @@
 //! - 5 nodes with 3 voters: the pods of two lost nodes are replaced. Losing three at once suspends
 //!   eviction. Nodes that were lost earlier are not counted.
 //!
+//! A worker has a longer timeout than a member, because it sends heartbeats less often.
+//!
 //! Heartbeats are spread over a second, so a node counts as failing after half the timeout.
 //! Otherwise nodes that fail together would be evaluated one at a time. Likewise, a node counts as
 //! healthy only after it has been back for a full timeout. Otherwise the first to return would
@@ -29,7 +31,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_objects::{kinds::NODES, node_role, object::Object};
 use quorate_proto::clock::Instant;
 
 use crate::{
@@ -41,7 +43,8 @@ use crate::{
 /// The heartbeat state of all nodes at one instant.
 #[derive(Debug)]
 pub(crate) struct NodeLiveness<'a> {
-    heartbeat_age: BTreeMap<&'a str, Duration>,
+    /// The time since each node's last heartbeat, and the node's timeout.
+    heartbeat_age: BTreeMap<&'a str, (Duration, Duration)>,
     /// Nodes that have recently reconnected, with the time until they count as healthy.
     returning: BTreeMap<&'a str, Duration>,
     unknown_after: Duration,
@@ -58,17 +61,21 @@ impl<'a> NodeLiveness<'a> {
         let (mut failing, mut healthy) = (0_usize, 0_usize);
         for stored in state.objects.list(&NODES) {
             let node = &stored.object;
-            liveness.heartbeat_age.insert(node.name(), time_since_heartbeat(state, context, node));
+            let (age, timeout) = (
+                time_since_heartbeat(state, context, node),
+                node_role::worker_lost_after(node).unwrap_or(unknown_after),
+            );
+            liveness.heartbeat_age.insert(node.name(), (age, timeout));
             // A heartbeat soon after the election is not a reconnect: the node was reporting to the
             // previous leader.
-            let was_missed = |at: &&Instant| at.since(state.leading_since) * 2 >= unknown_after;
+            let was_missed = |at: &&Instant| at.since(state.leading_since) * 2 >= timeout;
             let returned = state.reconnected_at.get(node.name()).filter(was_missed);
             let returned = returned.map(|at| unknown_after.saturating_sub(context.now.since(*at)));
             if let Some(left) = returned.filter(|left| !left.is_zero()) {
                 liveness.returning.insert(node.name(), left);
             }
             let Some(ready) = node.as_node().ready_status() else { continue };
-            let silent = liveness.since_heartbeat(node.name()) * 2 >= unknown_after;
+            let silent = age * 2 >= timeout;
             let fails = silent || liveness.healthy_in(node.name()).is_some() || ready == "False";
             match (fails, taint::has_failure_eviction_taint(node)) {
                 (true, true) => {} // Lost earlier and already tainted.
@@ -86,9 +93,14 @@ impl<'a> NodeLiveness<'a> {
         liveness
     }
 
-    /// Returns the time since a node's last heartbeat.
-    pub(crate) fn since_heartbeat(&self, node: &str) -> Duration {
-        self.heartbeat_age.get(node).copied().unwrap_or_default()
+    fn age_and_timeout(&self, node: &str) -> (Duration, Duration) {
+        self.heartbeat_age.get(node).copied().unwrap_or((Duration::ZERO, self.unknown_after))
+    }
+
+    /// Returns the time until a node times out unless it sends a heartbeat.
+    pub(crate) fn times_out_in(&self, node: &str) -> Duration {
+        let (age, timeout) = self.age_and_timeout(node);
+        timeout.saturating_sub(age)
     }
 
     /// Returns the time until a reconnected node counts as healthy, or `None` if it is not
@@ -99,13 +111,13 @@ impl<'a> NodeLiveness<'a> {
 
     /// Returns whether a node's heartbeat has timed out.
     pub(crate) fn has_timed_out(&self, node: &str) -> bool {
-        self.since_heartbeat(node) >= self.unknown_after
+        self.times_out_in(node).is_zero()
     }
 
     /// Returns the message for a node that has timed out. It is stored, so it does not change as
     /// time passes.
     pub(crate) fn timeout_message(&self, node: &str) -> String {
-        format!("no heartbeat from {node} for {}s", self.unknown_after.as_secs())
+        format!("no heartbeat from {node} for {}s", self.age_and_timeout(node).1.as_secs())
     }
 }
 
