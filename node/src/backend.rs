@@ -1,7 +1,8 @@
 //! Implementations of the API server's backend traits on the Raft store and the cluster's peers.
 
+mod administration;
 pub(crate) mod cluster;
-mod cluster_status;
+pub(crate) mod cluster_status;
 mod egress;
 pub(crate) mod images;
 pub(crate) mod kv;

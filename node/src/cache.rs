@@ -10,8 +10,9 @@
 //! increase.
 
 pub(crate) mod agent_view;
+mod decryption;
 pub(crate) mod local_overlay;
-mod sweeper;
+pub(crate) mod sweeper;
 pub(crate) mod watch_router;
 
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::{sweeper::Sweeper, watch_router::WatchRouter};
+use self::{decryption::Decryptor, sweeper::Sweeper, watch_router::WatchRouter};
+use crate::keys::sealer::SecretSealer;
 
 /// Largest batch that is parsed on the runtime's worker, which takes about 2 ms.
 const MAX_INLINE_CHANGES: usize = 64;
@@ -46,7 +48,7 @@ pub enum CacheError {
     Object(#[from] SnapshotError),
 }
 
-/// Loads a snapshot of the store's current objects.
+/// Loads a snapshot of the store's current objects. Secrets stay encrypted.
 ///
 /// # Errors
 /// Fails if the store cannot be read or contains an invalid object.
@@ -55,6 +57,12 @@ pub(crate) fn load(store: &Store) -> Result<Snapshot, CacheError> {
         let (revision, rows) = store.rows_outside(PREFIX).map_err(CacheError::Read)?;
         Ok(Snapshot::load(revision, rows)?)
     })
+}
+
+/// The object cache of a running node.
+pub(crate) struct ObjectCache {
+    store: Store,
+    decryptor: Decryptor,
 }
 
 /// The channels on which snapshots are published.
@@ -77,15 +85,30 @@ impl SnapshotPublisher {
     }
 }
 
+impl ObjectCache {
+    pub(crate) const fn new(store: Store, sealer: SecretSealer) -> Self {
+        Self { store, decryptor: Decryptor::new(sealer) }
+    }
+
+    /// Like [`load`], but decrypts Secrets.
+    pub(crate) fn load(&mut self) -> Result<Snapshot, CacheError> {
+        offload(|| {
+            let (revision, rows) = self.store.rows_outside(PREFIX).map_err(CacheError::Read)?;
+            Ok(Snapshot::load(revision, self.decryptor.rows(rows))?)
+        })
+    }
+}
+
 /// Applies store changes and publishes each new snapshot until the node stops.
 ///
 /// # Errors
 /// Fails if the store can no longer be read, which is fatal for the node.
 pub(crate) async fn run(
-    store: Store,
+    mut cache: ObjectCache,
     publisher: SnapshotPublisher,
     shutdown: CancellationToken,
 ) -> Result<(), CacheError> {
+    let store = cache.store.clone();
     let mut snapshot = Snapshot::clone(&publisher.snapshots.borrow());
     let mut sweeper = Sweeper::default();
     sweeper.schedule();
@@ -93,7 +116,7 @@ pub(crate) async fn run(
         let mut changes = match store.watch(snapshot.revision()) {
             Ok(changes) => changes,
             Err(WatchError::Compacted { .. }) => {
-                snapshot = match load(&store) {
+                snapshot = match cache.load() {
                     Err(_) if is_fenced(&store) => continue,
                     loaded => loaded?,
                 };
@@ -133,11 +156,16 @@ pub(crate) async fn run(
             announcer.announce(&batch);
             let mut changes = batch.revisions.iter().flat_map(|revision| revision.iter());
             let is_long = changes.clone().nth(MAX_INLINE_CHANGES).is_some();
-            offload_if(is_long, || changes.try_for_each(|change| snapshot.apply(change)))?;
+            offload_if(is_long, || changes.try_for_each(|change| snapshot.apply(&cache.decryptor.change(change))))?;
             snapshot.advance(batch.upto);
             publisher.publish(&snapshot, !batch.revisions.is_empty());
             if !batch.revisions.is_empty() {
                 sweeper.schedule();
+            }
+            if cache.decryptor.needs_reload && !is_fenced(&store) {
+                snapshot = cache.load()?;
+                publisher.publish(&snapshot, true);
+                break;
             }
         }
     }

@@ -55,8 +55,9 @@ use crate::{
 pub use quorate_network::Mode as PodNetworkMode;
 
 pub mod autolock;
-mod cert_renewal;
+mod credentials;
 mod degraded;
+mod erasure;
 mod initial_state;
 mod join;
 pub mod maintenance;
@@ -65,6 +66,7 @@ mod node_shutdown;
 mod oom_score;
 pub mod rlimit;
 mod run;
+mod sealed_files;
 mod serving_certificate;
 pub mod setup;
 mod shutdown;

@@ -11,6 +11,7 @@ mod autoscaler_metrics;
 mod certificate_signer;
 pub(crate) mod heartbeats;
 mod ingress_certificates;
+mod keys;
 pub(crate) mod pending_reasons;
 mod pod_admission;
 mod rebalance;
@@ -29,7 +30,7 @@ use quorate_objects::{kinds::Kind, snapshot::Snapshot};
 use quorate_offload::offload_if;
 use quorate_proto::{
     clock::{Clock, Instant},
-    error::{ApiError, chain},
+    error::ApiError,
     ids::NodeId,
     kv::{
         query::ReadConsistency,
@@ -50,6 +51,7 @@ use self::{
 };
 use crate::{
     cache::Snapshots,
+    keys::sealer::SecretSealer,
     membership::registration,
     metrics::{self, MetricsReader},
     reconcile_loop::{self, Trigger},
@@ -89,6 +91,10 @@ pub(crate) struct LeaderTasks {
     pub reasons: Arc<PendingReasons>,
     /// Signs the tokens in Secrets.
     pub token_key: Arc<dyn quorate_objects::identity::token::TokenKey>,
+    /// The cluster's keys.
+    pub sealer: SecretSealer,
+    /// Whether this node is a witness, which only hands leadership on.
+    pub is_witness: bool,
     /// Plans the voter set.
     pub planner: VoterPlanner,
     /// Whether to check every incremental pass against a full one.
@@ -122,16 +128,9 @@ impl LeaderTasks {
             }
             let end = shutdown.child_token();
             let tasks = TaskTracker::new();
-            let (recommendations_tx, recommended) = watch::channel(Arc::default());
-            task::spawn(&tasks, "autoscaler_metrics", self.metrics_task(recommendations_tx).run(end.clone()));
-            let admission = PodAdmission::new(tasks.clone(), end.clone());
-            task::spawn(&tasks, "controllers", self.clone().run_controllers(recommended, admission, end.clone()));
-            task::spawn(&tasks, "api_services", api_services::run(self.clone(), end.clone()));
-            task::spawn(&tasks, "certificate_signer", certificate_signer::run(self.clone(), end.clone()));
-            task::spawn(&tasks, "scheduler", self.clone().run_scheduler(end.clone()));
-            task::spawn(&tasks, "rebalance", rebalance::run(self.clone(), end.clone()));
-            task::spawn(&tasks, "ingress_certificates", ingress_certificates::run(self.clone(), end.clone()));
-            task::spawn(&tasks, "token_secrets", token_secrets::run(self.clone(), end.clone()));
+            if !self.is_witness {
+                self.spawn_controllers(&tasks, &end);
+            }
             task::spawn(&tasks, "voters", self.planner.clone().run(end.clone()));
             tasks.close();
             let lost = wait_for_role(&mut status, false, &shutdown).await;
@@ -144,6 +143,20 @@ impl LeaderTasks {
             }
             tracing::info!("lost leadership");
         }
+    }
+
+    fn spawn_controllers(&self, tasks: &TaskTracker, end: &CancellationToken) {
+        let (recommendations_tx, recommended) = watch::channel(Arc::default());
+        task::spawn(tasks, "autoscaler_metrics", self.metrics_task(recommendations_tx).run(end.clone()));
+        let admission = PodAdmission::new(tasks.clone(), end.clone());
+        task::spawn(tasks, "controllers", self.clone().run_controllers(recommended, admission, end.clone()));
+        task::spawn(tasks, "api_services", api_services::run(self.clone(), end.clone()));
+        task::spawn(tasks, "certificate_signer", certificate_signer::run(self.clone(), end.clone()));
+        task::spawn(tasks, "scheduler", self.clone().run_scheduler(end.clone()));
+        task::spawn(tasks, "rebalance", rebalance::run(self.clone(), end.clone()));
+        task::spawn(tasks, "ingress_certificates", ingress_certificates::run(self.clone(), end.clone()));
+        task::spawn(tasks, "token_secrets", token_secrets::run(self.clone(), end.clone()));
+        task::spawn(tasks, "keys", keys::run(self.clone(), end.clone()));
     }
 
     fn metrics_task(&self, recommended: watch::Sender<Arc<Recommendations>>) -> AutoscalerMetrics {
@@ -320,14 +333,14 @@ impl LeaderTasks {
     /// Proposes one transaction. Returns the revision that it wrote, or zero if it was stale. That is
     /// not a failure, because the conflicting change wakes the loop again.
     async fn propose(&self, txn: Txn) -> Option<Revision> {
-        match self.store.propose(self.random.request_id(), txn).await {
+        match self.objects.propose(self.random.request_id(), txn).await {
             Ok(Outcome::Applied(revision)) => Some(revision),
             Ok(Outcome::Stale(key)) => {
                 tracing::debug!(%key, "decision was stale");
                 Some(Revision(0))
             }
             Err(error) => {
-                tracing::debug!(error = %chain(&error), "failed to propose decision");
+                tracing::debug!(because = error.because, "failed to propose decision");
                 None
             }
         }

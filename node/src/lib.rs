@@ -12,6 +12,7 @@ pub mod clock;
 pub mod cluster_config;
 pub mod daemon;
 mod data_dir;
+pub mod keys;
 pub mod leader;
 pub mod local;
 pub mod membership;
@@ -25,6 +26,8 @@ mod task;
 #[cfg(test)]
 mod testing;
 mod version;
+pub mod worker;
+mod worker_sync;
 
 pub use self::version::version;
 pub use quorate_apiserver::offline as check;

@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use quorate_agent::Agent;
-use quorate_objects::kinds::NODES;
+use quorate_objects::{kinds::NODES, node_role};
 use quorate_proto::{
     codec::cap,
     error::chain,
@@ -66,7 +66,7 @@ impl MetricsReader {
     /// Reads the usage counters of all nodes, ordered by node name.
     pub(crate) async fn read_all(&self) -> Vec<MetricsSample> {
         let snapshot = Arc::clone(&self.snapshots.borrow());
-        let reads = snapshot.list(&NODES).map(async |stored| {
+        let reads = snapshot.list(&NODES).filter(|node| !node_role::is_witness(&node.object)).map(async |stored| {
             let node = stored.object.name().to_owned();
             let read = match registration::node_id(&stored.object) {
                 Some(id) if id == self.local.node => return self.read_local().await,

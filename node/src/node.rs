@@ -1,65 +1,68 @@
 //! Node assembly: builds the subsystems and wires them together. The daemon supplies real
 //! dependencies, and the simulator supplies simulated ones.
-//!
-//! Invariant: the agent does not start until the local snapshot contains this node's Node object
-//! with its current ID. An empty store, or one that is still catching up and shows old state, is
-//! therefore never read as an instruction to stop all pods.
 
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr},
-    sync::Arc,
-};
+pub(crate) mod pod_host;
 
-use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, Reporter, Runtime};
+use std::{io, sync::Arc};
+
+use quorate_agent::{Agent, LocalTokenSigner, Reporter, Runtime};
 use quorate_apiserver::{Api, ApiSettings, Caller};
 use quorate_dns::{Responder, Settings as DnsSettings};
-use quorate_objects::snapshot::Snapshot;
-use quorate_proto::{
-    clock::Clock, error::chain, ids::NodeId, kv::txn::Revision, random::Random, rpc::cluster_status::MemberState,
-};
+use quorate_proto::{clock::Clock, error::chain, ids::NodeId, random::Random, rpc::cluster_status::MemberState};
 use quorate_raft::Store;
 use thiserror::Error;
 use tokio::sync::{OnceCell, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::pod_host::PodHost;
 use crate::{
     backend::{
         cluster::NodeClusterBackend,
-        images::{self, ImageService},
         kv::{KvBackend, frame_cache::FrameCache},
         objects::RaftObjectStore,
     },
-    cache::{self, SnapshotPublisher, Snapshots, agent_view, local_overlay::LocalOverlay},
+    cache::{self, ObjectCache, SnapshotPublisher, Snapshots, local_overlay::LocalOverlay},
     cluster_config::ClusterSettings,
+    keys::{sealer::SecretSealer, token_key::ClusterTokenKey},
     leader::{LeaderTasks, heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
     local::{
-        LocalNode,
-        endpoint_drain::{DrainCoordinator, RouteProgress},
-        heartbeat,
-        network::{NetworkSetup, NetworkStatus, PolicyGate, first_of_each_family},
+        LocalNode, heartbeat,
+        network::NetworkSetup,
         revocation,
-        service_sync::ServiceSync,
         status_reporter::{self, ApiReporter},
     },
-    membership::{cluster_secrets::SecretSealer, member_state, registration, token_key::ClusterTokenKey},
-    metrics::{MetricsReader, reports::NodeReports},
-    peer::{PeerTransport, proxy_tunnel::LinkTunnel},
+    membership::member_state,
+    metrics::reports::NodeReports,
+    peer::{PeerTransport, Upstream},
     reconcile_loop::Trigger,
-    server::{Services, memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter},
+    server::{
+        Services,
+        memory_limit::RequestReceiver,
+        pod_streams::PodStreams,
+        watch_limit::{MAX_WATCHES, WatchLimiter},
+    },
     task::{self, OnChange},
+    worker_sync::hub::WorkerHub,
 };
 
-/// Dependencies of a [`Node`].
+/// The dependencies that only members and witnesses have.
+pub struct Replica {
+    /// The Raft store.
+    pub store: Store,
+    /// Seals and opens secrets. A witness's key opens none.
+    pub sealer: SecretSealer,
+    /// Whether the node is a witness.
+    pub is_witness: bool,
+    /// The directory of scheduled backups, if this node writes them.
+    pub backups: Option<std::path::PathBuf>,
+}
+
+/// The dependencies of every node.
 pub struct NodeDeps {
     /// The local node's identity.
     pub local: LocalNode,
     /// Cluster-wide settings.
     pub settings: ClusterSettings,
-    /// Seals and opens secrets.
-    pub sealer: SecretSealer,
-    /// The Raft store.
-    pub store: Store,
     /// Transport to other nodes.
     pub links: Arc<dyn PeerTransport>,
     /// The container runtime.
@@ -92,7 +95,7 @@ pub enum StartError {
     Proxy(#[source] io::Error),
 }
 
-/// A running node. Cheap to clone.
+/// A running member or witness. Cheap to clone.
 #[derive(Clone)]
 pub struct Node {
     /// Serves incoming streams.
@@ -103,6 +106,8 @@ pub struct Node {
     pub overlay: LocalOverlay,
     /// The object store, used to admit joining nodes.
     pub objects: RaftObjectStore,
+    /// The leader.
+    pub upstream: Upstream,
     /// This node's membership state.
     pub member_state: watch::Receiver<MemberState>,
     /// Set to `true` when all reachable peers reject this node as a non-member.
@@ -117,60 +122,31 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the store's contents cannot be loaded, or the proxy cannot listen.
-    pub fn start(deps: NodeDeps, tasks: &TaskTracker, shutdown: &CancellationToken) -> Result<Self, StartError> {
-        let NodeDeps { local, settings, sealer, store, links, runtime, .. } = &deps;
-        let first = cache::load(store)?;
-        let (revision_tx, reached) = watch::channel(first.revision());
-        let (sender, snapshots) = watch::channel(Arc::new(first));
-        let watches = cache::watch_router::WatchRouter::default();
-        let publisher = SnapshotPublisher { snapshots: sender, revision: revision_tx, watches: watches.clone() };
-        let (cache_store, cache_shutdown) = (store.clone(), shutdown.clone());
-        task::spawn(tasks, "object_cache", async move {
-            if let Err(error) = cache::run(cache_store, publisher, cache_shutdown.clone()).await {
-                // The downstream watches close, which stops everything that acts on the snapshots.
-                tracing::error!(error = %chain(&error), "object cache failed; shutting down");
-                cache_shutdown.cancel();
-            }
-        });
-
-        let (sender, member_state) = watch::channel(MemberState::Member);
-        let (rejected, rejections) = watch::channel(false);
-        task::spawn(
-            tasks,
-            "member_state",
-            member_state::run(local.node, snapshots.clone(), rejections, sender, shutdown.clone()),
+    pub fn start(
+        deps: NodeDeps,
+        replica: Replica,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) -> Result<Self, StartError> {
+        let Replica { store, sealer, is_witness, backups } = replica;
+        let (snapshots, objects) = start_cache(&store, &sealer, tasks, shutdown)?;
+        let upstream = watch_leader(&store, tasks, shutdown);
+        let NodeDeps { local, settings, links, clock, random, .. } = &deps;
+        let (member_state, rejected) = member_state::spawn(local.node, snapshots.clone(), tasks, shutdown);
+        let planner = VoterPlanner::new(
+            store.clone(),
+            snapshots.clone(),
+            Arc::clone(links),
+            Arc::clone(clock),
+            Arc::clone(random),
         );
-        let (clock, random) = (Arc::clone(&deps.clock), Arc::clone(&deps.random));
-        let planner = VoterPlanner::new(store.clone(), snapshots.clone(), Arc::clone(links), clock, random);
-
-        let trigger = Trigger::new();
-        let timing_source = store.clone();
+        let (trigger, timing_source) = (Trigger::new(), store.clone());
         let heartbeats =
             Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), trigger.clone()));
-        let objects = RaftObjectStore::new(store.clone(), snapshots.clone(), reached, watches);
-        let agent = Arc::new(OnceCell::new());
-        let metrics = MetricsReader {
-            local: local.clone(),
-            agent: Arc::clone(&agent),
-            snapshots: snapshots.clone(),
-            links: Arc::clone(links),
-        };
-        let reports = NodeReports::new(metrics.clone(), store.clone(), Arc::clone(&deps.clock));
+        let host = PodHost::new(&deps, snapshots.clone(), Arc::new(objects.clone()), tasks, shutdown);
+        let (agent, images) = (Arc::clone(&host.agent), host.images.clone());
+        let reports = NodeReports::new(host.metrics.clone(), Some(store.clone()), Arc::clone(clock));
         let reasons = Arc::new(PendingReasons::default());
-        let images = ImageService::new(
-            images::ImageServiceDeps {
-                local_id: local.node,
-                name: local.name.clone(),
-                objects: objects.clone(),
-                snapshots: snapshots.clone(),
-                links: Arc::clone(links),
-                agent: Arc::clone(&agent),
-                clock: Arc::clone(&deps.clock),
-                random: Arc::clone(&deps.random),
-            },
-            tasks,
-            shutdown,
-        );
         let cluster_backend = NodeClusterBackend {
             cluster: settings.cluster_id,
             own: local.node,
@@ -183,22 +159,23 @@ impl Node {
             heartbeats: Arc::clone(&heartbeats),
             links: Arc::clone(links),
             sealer: sealer.clone(),
+            backups,
             planner: planner.clone(),
             member_state: member_state.clone(),
             agent: Arc::clone(&agent),
-            metrics: metrics.clone(),
+            metrics: host.metrics.clone(),
             reports: reports.clone(),
             reasons: Arc::clone(&reasons),
             images: images.clone(),
-            clock: Arc::clone(&deps.clock),
-            random: Arc::clone(&deps.random),
+            clock: Arc::clone(clock),
+            random: Arc::clone(random),
         };
         let api = Api::new(
             Arc::new(objects.clone()),
             Arc::new(cluster_backend),
             Arc::new(KvBackend::new(store.clone())),
-            Arc::clone(&deps.clock),
-            Arc::clone(&deps.random),
+            Arc::clone(clock),
+            Arc::clone(random),
             ApiSettings {
                 build_id: crate::version::version().split_once('+').map_or("", |(_, build_id)| build_id),
                 cluster: settings.cluster_id,
@@ -210,9 +187,15 @@ impl Node {
         let reporter: Arc<dyn Reporter> = Arc::new(ApiReporter::new(
             api.clone(),
             Caller::Node { id: local.node, name: Some(local.name.clone()) },
-            Arc::clone(&deps.random),
+            Arc::clone(random),
         ));
 
+        let token_key = Arc::new(ClusterTokenKey::new(sealer.clone(), snapshots.clone()));
+        let tokens = Arc::new(LocalTokenSigner {
+            key: Arc::clone(&token_key) as _,
+            clock: Arc::clone(clock),
+            random: Arc::clone(random),
+        });
         let (leader_contact, previous_leader) = watch::channel(None);
         let leader_tasks = LeaderTasks {
             api: api.clone(),
@@ -222,59 +205,23 @@ impl Node {
             heartbeats: Arc::clone(&heartbeats),
             previous_leader,
             trigger,
-            metrics,
+            metrics: host.metrics.clone(),
             reasons,
-            token_key: Arc::new(ClusterTokenKey::new(sealer.clone(), snapshots.clone())),
+            token_key,
+            sealer,
+            is_witness,
             planner,
             verify_incremental: deps.verify_incremental,
-            clock: Arc::clone(&deps.clock),
-            random: Arc::clone(&deps.random),
+            clock: Arc::clone(clock),
+            random: Arc::clone(random),
         };
         task::spawn(tasks, "leader", leader_tasks.run(shutdown.clone()));
 
-        let (data_plane, proxy, network) = match &deps.pod_network {
-            Some(setup) => {
-                let streams = LinkTunnel::new(Arc::clone(links), snapshots.clone());
-                let started = setup.start(local, streams, Arc::clone(&deps.random), tasks, shutdown);
-                let (data_plane, proxy, status) = started.map_err(StartError::Proxy)?;
-                (Some(data_plane), Some(proxy), Some(status))
-            }
-            None => (None, None, None),
-        };
-        let (enforced, enforced_rx) = watch::channel(Default::default());
-        let gate = |status| Arc::new(PolicyGate { snapshots: snapshots.clone(), enforced: enforced_rx, status }) as _;
-        let network_gate = network.clone().map(gate);
-        let (route, revision) = watch::channel(Revision(0));
-        let routed = RouteProgress { revision, proxy: proxy.clone() };
-        let pods = PodStreams {
-            api: api.clone(),
-            name: local.name.clone(),
-            agent: Arc::clone(&agent),
-            links: Arc::clone(links),
-            snapshots: snapshots.clone(),
-        };
-        let services = Services {
-            api,
-            links: Arc::clone(links),
-            pods,
-            store: store.clone(),
-            proxy,
-            snapshots: snapshots.clone(),
-            route_progress: routed.clone(),
-            images: images.clone(),
-            reports,
-            heartbeats: Arc::clone(&heartbeats),
-            clock: Arc::clone(&deps.clock),
-            receiver: RequestReceiver::default(),
-            watch_limiter: WatchLimiter::new(crate::server::watch_limit::MAX_WATCHES),
-            frames: FrameCache::default(),
-        };
-
-        let (clock, name) = (Arc::clone(&deps.clock), local.name.clone());
-        let record_heartbeat = move || heartbeats.record_heartbeat(&name, clock.now());
-        let clock = Arc::clone(&deps.clock);
+        let (beats, time, name) = (Arc::clone(&heartbeats), Arc::clone(clock), local.name.clone());
+        let record_heartbeat = move || beats.record_heartbeat(&name, time.now());
+        let time = Arc::clone(clock);
         let on_leader_response = move |leader| {
-            leader_contact.send_replace(Some((leader, clock.now())));
+            leader_contact.send_replace(Some((leader, time.now())));
         };
         let heartbeat_task = heartbeat::run(
             store.clone(),
@@ -287,152 +234,86 @@ impl Node {
         );
         task::spawn(tasks, "heartbeat", heartbeat_task);
 
-        let (presence, local_endpoints) = watch::channel(Vec::new());
-        let overlay = LocalOverlay::new(snapshots.clone(), local_endpoints);
-        match deps.dns.clone() {
-            Some((responder, settings)) => {
-                let (node, clock) = (local.name.clone(), Arc::clone(&deps.clock));
-                let dns_address = deps.settings.dns_address();
-                let service_sync =
-                    ServiceSync { node, responder, settings, dns_address, data_plane, routed: route, enforced, clock };
-                let registered = wait_until_registered(local.node, snapshots.clone());
-                task::spawn(tasks, "service_sync", service_sync.run(overlay.clone(), registered, shutdown.clone()));
-            }
-            // Without DNS and routes, the routed revision is simply the snapshot's revision.
-            None => task::spawn(tasks, "route_progress", publish_revisions(snapshots.clone(), route, shutdown.clone())),
-        }
-        let (drain_coordinator, drain_handle) =
-            DrainCoordinator::new(local.node, routed, Arc::clone(links), snapshots.clone());
-        task::spawn(tasks, "endpoint_drain", drain_coordinator.run(shutdown.clone()));
-
-        let (sender, agent_snapshots) = watch::channel(Arc::clone(&snapshots.borrow()));
-        task::spawn(
-            tasks,
-            "agent_view",
-            agent_view::run(local.name.clone(), snapshots.clone(), member_state.clone(), sender, shutdown.clone()),
-        );
-        let (runtime, withdrawal, peers) = (Arc::clone(runtime), Arc::new(drain_handle), Arc::new(images));
-        let agent_task = AgentTask {
-            runtime,
-            reporter,
-            withdrawal,
-            peers,
+        let pods = PodStreams {
+            api: api.clone(),
+            name: local.name.clone(),
             agent: Arc::clone(&agent),
-            agent_snapshots,
-            presence,
-            network,
-            network_gate,
-            tasks: tasks.clone(),
+            links: Arc::clone(links),
+            snapshots: snapshots.clone(),
         };
-        task::spawn(tasks, "node_status", agent_task.run(deps, snapshots.clone(), shutdown.clone()));
-        Ok(Self { services, snapshots, overlay, objects, member_state, rejected, agent })
+        let (own, links, clock, workers) = (local.node, Arc::clone(links), Arc::clone(clock), WorkerHub::default());
+        let (overlay, route_progress) = if is_witness {
+            let status = status_reporter::sync_witness_status(
+                deps.local,
+                snapshots.clone(),
+                reporter,
+                Arc::clone(&clock),
+                shutdown.clone(),
+            );
+            task::spawn(tasks, "node_status", status);
+            host.start_without_pods()
+        } else {
+            host.start(deps, member_state.clone(), (reporter, Arc::clone(&tokens) as _), Some(workers.clone()))?
+        };
+        let services = Services {
+            api,
+            links,
+            pods,
+            store,
+            proxy: route_progress.proxy.clone(),
+            snapshots: snapshots.clone(),
+            objects: objects.clone(),
+            route_progress,
+            images,
+            reports,
+            heartbeats,
+            workers,
+            tokens,
+            tunnels: Arc::default(),
+            clock,
+            receiver: RequestReceiver::default(),
+            watch_limiter: WatchLimiter::new(MAX_WATCHES),
+            frames: FrameCache::default(),
+        };
+        task::spawn(tasks, "workers", services.clone().run_worker_hub(own, upstream.clone(), shutdown.clone()));
+        Ok(Self { services, snapshots, overlay, objects, upstream, member_state, rejected, agent })
     }
 }
 
-impl NodeDeps {
-    fn agent_config(&self) -> quorate_agent::Config {
-        let dual_stack = self.pod_network.as_ref().map(|setup| setup.network.dual_stack).unwrap_or_default();
-        let (host_address, host) = match first_of_each_family(&self.local.addresses)[..] {
-            [IpAddr::V4(ipv4), IpAddr::V6(ipv6)] if dual_stack.is_enabled() => (ipv4, Some(ipv6)),
-            [IpAddr::V4(ipv4), ..] => (ipv4, None),
-            [IpAddr::V6(ipv6), ..] => (Ipv4Addr::LOCALHOST, Some(ipv6)),
-            [] => (Ipv4Addr::LOCALHOST, None),
-        };
-        quorate_agent::Config {
-            cluster: self.settings.cluster_id,
-            node: self.local.name.clone(),
-            host_address,
-            ipv6: quorate_agent::Ipv6Config { host, dual_stack },
-            dns: self.settings.dns_address(),
-            zone: self.settings.zone.clone(),
-            drain: quorate_agent::Config::DRAIN_TIMEOUT,
-            parallel_starts: self.parallel_starts,
+/// Loads the store's objects, and keeps them current.
+fn start_cache(
+    store: &Store,
+    sealer: &SecretSealer,
+    tasks: &TaskTracker,
+    shutdown: &CancellationToken,
+) -> Result<(Snapshots, RaftObjectStore), StartError> {
+    let mut cache = ObjectCache::new(store.clone(), sealer.clone());
+    let first = cache.load()?;
+    let (revision, reached) = watch::channel(first.revision());
+    let (sender, snapshots) = watch::channel(Arc::new(first));
+    let watches = cache::watch_router::WatchRouter::default();
+    let (publisher, shutdown) =
+        (SnapshotPublisher { snapshots: sender, revision, watches: watches.clone() }, shutdown.clone());
+    task::spawn(tasks, "object_cache", async move {
+        if let Err(error) = cache::run(cache, publisher, shutdown.clone()).await {
+            // The downstream watches close, which stops everything that acts on the snapshots.
+            tracing::error!(error = %chain(&error), "object cache failed; shutting down");
+            shutdown.cancel();
         }
-    }
+    });
+    Ok((snapshots.clone(), RaftObjectStore::new(store.clone(), snapshots, reached, watches, sealer.clone())))
 }
 
-/// Dependencies of the agent task.
-struct AgentTask {
-    runtime: Arc<dyn Runtime>,
-    reporter: Arc<dyn Reporter>,
-    withdrawal: Arc<dyn EndpointDrain>,
-    peers: Arc<dyn ImagePeers>,
-    agent: Arc<OnceCell<Agent>>,
-    /// The agent's view of the cluster state.
-    agent_snapshots: Snapshots,
-    /// Channel on which the agent publishes the state of its pods.
-    presence: watch::Sender<Vec<LocalEndpoint>>,
-    network: Option<NetworkStatus>,
-    network_gate: Option<Arc<dyn NetworkGate>>,
-    tasks: TaskTracker,
-}
-
-impl AgentTask {
-    /// Waits until this node is registered, then runs the agent and reports the node's status.
-    async fn run(self, deps: NodeDeps, snapshots: Snapshots, shutdown: CancellationToken) {
-        let registered = wait_until_registered(deps.local.node, self.agent_snapshots.clone());
-        if shutdown.run_until_cancelled(registered).await != Some(true) {
-            return;
+/// Returns a channel that changes only when the leader does.
+fn watch_leader(store: &Store, tasks: &TaskTracker, shutdown: &CancellationToken) -> Upstream {
+    let (mut status, shutdown) = (store.status(), shutdown.clone());
+    let (sender, leader) = watch::channel::<Option<NodeId>>(None);
+    task::spawn(tasks, "leader_watch", async move {
+        let mut passes = OnChange::new(&shutdown);
+        while passes.next_pass(status.changed()).await {
+            let leader = status.borrow_and_update().leader;
+            sender.send_if_modified(|known| std::mem::replace(known, leader) != leader);
         }
-        let for_agent = quorate_agent::AgentDependencies {
-            config: deps.agent_config(),
-            runtime: self.runtime,
-            snapshots: self.agent_snapshots,
-            reporter: Arc::clone(&self.reporter),
-            withdrawal: self.withdrawal,
-            network_gate: self.network_gate,
-            peers: self.peers,
-            token_key: Arc::new(ClusterTokenKey::new(deps.sealer.clone(), snapshots.clone())),
-            presence: self.presence,
-            verify_incremental: deps.verify_incremental,
-            clock: Arc::clone(&deps.clock),
-            random: Arc::clone(&deps.random),
-        };
-        let agent = Agent::start(for_agent, &self.tasks, &shutdown);
-        let agent = self.agent.get_or_init(async || agent).await;
-        let (own, reporter, clock) = (&deps.local, &*self.reporter, &*deps.clock);
-        status_reporter::sync_node_status(own, snapshots, agent, self.network, reporter, clock, &shutdown).await;
-    }
-}
-
-/// Publishes the revision of each new snapshot.
-async fn publish_revisions(mut snapshots: Snapshots, revision: watch::Sender<Revision>, shutdown: CancellationToken) {
-    let mut passes = OnChange::new(&shutdown);
-    while passes.next_pass(snapshots.changed()).await {
-        revision.send_replace(snapshots.borrow_and_update().revision());
-    }
-}
-
-/// Waits until a snapshot contains this node's Node object. Returns `false` if the channel closes
-/// first. Matches by ID, because the name may still belong to this node's identity from before a
-/// data loss, or to another machine.
-async fn wait_until_registered(own: NodeId, mut snapshots: Snapshots) -> bool {
-    let has_own = |snapshot: &Arc<Snapshot>| registration::name_of(snapshot, own).is_some();
-    snapshots.wait_for(has_own).await.is_ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt as _;
-    use quorate_objects::{kinds::NODES, object::Object};
-    use quorate_proto::{ids::ClusterId, kv::txn::Txn};
-    use serde_json::json;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn registration_is_matched_by_id_not_by_name() {
-        let shown = |id| {
-            let spec = json!({"providerID": registration::provider_id(ClusterId(7), NodeId(id))});
-            let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "spec": spec});
-            let document = Object::from_value(node).unwrap().to_document();
-            let mut snapshot = Snapshot::default();
-            snapshot.commit(&Txn::new().create(NODES.key(None, "n2").unwrap(), document)).unwrap();
-            Arc::new(snapshot)
-        };
-        let (sender, snapshots) = watch::channel(shown(2));
-        assert_eq!(wait_until_registered(NodeId(9), snapshots.clone()).now_or_never(), None);
-        sender.send_replace(shown(9));
-        assert!(wait_until_registered(NodeId(9), snapshots).await);
-    }
+    });
+    leader
 }

@@ -74,7 +74,22 @@ pub enum StreamHeader {
     AddressLookup,
     /// Requests the accepting node's metrics or usage history. Release 0.1 cannot decode it.
     Report,
+    /// A worker's subscription to its view of the cluster. This and all later variants are used only
+    /// in clusters without release 0.1.
+    WorkerSync,
+    /// The workers from which a member has had heartbeats, for the leader.
+    WorkerHeartbeats,
+    /// A worker's request for the service account token of one of its pods.
+    PodToken,
+    /// A client's QUIC connection, which a worker or witness passes through.
+    QuicClient,
+    /// A client's TLS connection over TCP, which a worker or witness passes through.
+    HttpsClient,
 }
+
+/// The node that this one follows: the leader for a replica, and its member for a worker. `None`
+/// while this node is cut off.
+pub type Upstream = tokio::sync::watch::Receiver<Option<NodeId>>;
 
 /// Nodes and their addresses, most recently working address first.
 pub type PeerAddresses = Vec<(NodeId, Vec<SocketAddr>)>;
@@ -98,6 +113,9 @@ pub trait PeerTransport: Send + Sync + 'static {
     fn peer_addresses(&self, _sought: &[NodeId]) -> PeerAddresses {
         Vec::new()
     }
+
+    /// Keeps this worker reachable through `member` for nodes that cannot dial it.
+    fn stay_reachable_through(&self, _member: NodeId) {}
 
     /// Returns the members whose clock skew is so large that one side rejects the other. Each
     /// offset is in seconds, and is negative if the member is behind. A transport with a single

@@ -8,16 +8,22 @@
 
 pub(crate) mod api_service;
 pub(crate) mod audit_log;
+pub(crate) mod gateway;
 pub(crate) mod https;
+pub(crate) mod limited_api;
 pub(crate) mod memory_limit;
+mod peer_access;
 pub(crate) mod pod_streams;
 pub(crate) mod quic;
 pub(crate) mod unix_socket;
 pub(crate) mod watch_limit;
+mod worker_requests;
+pub mod worker_services;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
+use quorate_agent::TokenSource;
 use quorate_apiserver::{Api, Caller, Credential};
 use quorate_mesh::Subject;
 use quorate_network::proxy::Proxy;
@@ -26,20 +32,24 @@ use quorate_proto::{
     codec::cap,
     error::{ApiError, chain},
     ids::NodeId,
-    rpc::{Request, Response},
+    rpc::{Request, Response, cluster::NodeRole},
 };
 use quorate_raft::Store;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    sync::SetOnce,
+};
 
-use self::{memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter};
+use self::{gateway::TunnelServer, memory_limit::RequestReceiver, pod_streams::PodStreams, watch_limit::WatchLimiter};
 use crate::{
-    backend::{images::ImageService, kv::frame_cache::FrameCache},
+    backend::{images::ImageService, kv::frame_cache::FrameCache, objects::RaftObjectStore},
     cache::Snapshots,
     leader::heartbeats::NodeHeartbeats,
     local::endpoint_drain::{self, RouteProgress},
     membership::registration,
     metrics::reports::NodeReports,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer, raft_transport},
+    worker_sync::hub::WorkerHub,
 };
 
 /// Limits on reading the request of a client whose credential is refused.
@@ -69,6 +79,14 @@ pub struct Services {
     pub(crate) reports: NodeReports,
     /// Node heartbeats.
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
+    /// The store's objects.
+    pub(crate) objects: RaftObjectStore,
+    /// The workers that are subscribed to this node.
+    pub(crate) workers: WorkerHub,
+    /// Signs the tokens of workers' pods.
+    pub(crate) tokens: Arc<dyn TokenSource>,
+    /// Serves the clients that other nodes pass through, once the daemon has set it.
+    pub(crate) tunnels: Arc<SetOnce<TunnelServer>>,
     /// Time source for heartbeats.
     pub(crate) clock: Arc<dyn Clock>,
     /// Enforces the memory limit for large requests.
@@ -84,28 +102,31 @@ impl Services {
         registration::name_of(&self.snapshots.borrow(), node)
     }
 
-    /// Serves a stream opened by another node. `cancelled` completes when that node no longer wants
-    /// a response, even if it still has data to send.
+    /// Serves a stream opened by another node, whose certificate states the role `certified`.
+    /// `cancelled` completes when that node no longer wants a response, even if it still has data to
+    /// send.
     ///
     /// # Errors
     /// Fails if the stream breaks or its header is invalid.
     pub async fn serve_peer(
         &self,
-        from: NodeId,
+        (from, certified): (NodeId, NodeRole),
         class: ConnectionClass,
         mut writer: Writer,
         mut reader: Reader,
         cancelled: impl Future<Output = ()> + Send,
     ) -> Result<(), LinkError> {
         let header = peer::receive::<StreamHeader>(&mut reader, cap::CONTROL).await?;
+        let role = self.role_of(from, certified);
+        if !peer_access::may_open(role, header) {
+            tracing::debug!(%from, %role, ?header, "rejected a stream that the node's role does not allow");
+            return Ok(());
+        }
         // Any peer stream counts as a heartbeat. Record it first, so that a following Ready report
         // is not rejected for a missing heartbeat. Address lookups do not count: their sender has
         // no leader and does not act on committed state, so its pods should be rescheduled soon.
-        if class == ConnectionClass::Peer
-            && header != StreamHeader::AddressLookup
-            && let Some(name) = self.name_of(from)
-        {
-            self.heartbeats.record_heartbeat(&name, self.clock.now());
+        if class == ConnectionClass::Peer && header != StreamHeader::AddressLookup {
+            self.heartbeats.record_by_id(&self.snapshots.borrow(), from, self.clock.now());
         }
         match (class, header) {
             (ConnectionClass::Peer, StreamHeader::RaftCall) => {
@@ -119,9 +140,24 @@ impl Services {
                 Ok(())
             }
             (_, StreamHeader::ApiRequest) => {
-                let name = self.name_of(from);
-                until_cancelled(self.serve_request(Caller::Node { id: from, name }, None, writer, reader), cancelled)
-                    .await
+                until_cancelled(self.serve_node_request((from, certified), writer, reader), cancelled).await
+            }
+            (ConnectionClass::Peer, StreamHeader::WorkerSync) => {
+                Box::pin(self.serve_subscription(from, writer, reader)).await
+            }
+            (ConnectionClass::Peer, StreamHeader::PodToken) => {
+                Box::pin(self.serve_pod_token(from, writer, reader)).await
+            }
+            (ConnectionClass::Peer, StreamHeader::WorkerHeartbeats) => {
+                self.record_worker_heartbeats(&peer::receive::<Vec<NodeId>>(&mut reader, cap::API).await?);
+                respond(writer, &()).await
+            }
+            (ConnectionClass::Data, StreamHeader::QuicClient | StreamHeader::HttpsClient) => {
+                let via = self.snapshots.borrow().node_by_id(from).map(|node| registration::addresses(&node.object));
+                if let Some((tunnels, via)) = self.tunnels.get().zip(via.and_then(|via| via.first().copied())) {
+                    Box::pin(tunnels.serve(header, via, writer, reader)).await;
+                }
+                Ok(())
             }
             (ConnectionClass::Peer, StreamHeader::Withdrawal) => {
                 endpoint_drain::serve(&self.route_progress, &mut writer, &mut reader).await?;
@@ -150,6 +186,36 @@ impl Services {
         }
     }
 
+    /// Returns the role by which a node is authorized: the lesser of those in its certificate and in
+    /// its Node. A demoted node stays a member for as long as it is in the Raft group.
+    fn role_of(&self, node: NodeId, certified: NodeRole) -> NodeRole {
+        let recorded =
+            self.snapshots.borrow().node_by_id(node).map(|node| quorate_objects::node_role::role(&node.object));
+        let in_group = || self.store.status().borrow().members.iter().any(|member| member.id == node);
+        match (certified, recorded) {
+            (NodeRole::Member, Some(NodeRole::Worker)) if in_group() => NodeRole::Member,
+            (NodeRole::Member, Some(recorded)) => recorded,
+            (certified, _) => certified,
+        }
+    }
+
+    /// Serves a stream that carries one request of another node.
+    pub(crate) async fn serve_node_request(
+        &self,
+        (id, certified): (NodeId, NodeRole),
+        writer: Writer,
+        reader: Reader,
+    ) -> Result<(), LinkError> {
+        self.serve_as(
+            Caller::Node { id, name: self.name_of(id) },
+            Some(self.role_of(id, certified)),
+            None,
+            writer,
+            reader,
+        )
+        .await
+    }
+
     /// Serves a stream that carries one request, plus the frames that follow a pod `Connect`
     /// request. `connection` is the client's remote address.
     ///
@@ -159,6 +225,17 @@ impl Services {
         &self,
         caller: Caller,
         connection: Option<SocketAddr>,
+        writer: Writer,
+        reader: Reader,
+    ) -> Result<(), LinkError> {
+        self.serve_as(caller, None, connection, writer, reader).await
+    }
+
+    async fn serve_as(
+        &self,
+        caller: Caller,
+        role: Option<NodeRole>,
+        connection: Option<SocketAddr>,
         mut writer: Writer,
         mut reader: Reader,
     ) -> Result<(), LinkError> {
@@ -166,6 +243,9 @@ impl Services {
             Ok(received) => received,
             Err(error) => return send_error(writer, error).await,
         };
+        if let Some(Err(error)) = role.map(|role| peer_access::check_request(role, &request)) {
+            return send_error(writer, error).await;
+        }
         if let Request::Connect(connect) = request {
             drop(permit);
             // Box this future so that it does not enlarge the future of every other request.
@@ -220,8 +300,13 @@ async fn reject(writer: Writer, reader: Reader, error: ApiError) -> Result<(), L
 }
 
 /// Sends an error response and finishes the stream.
-async fn send_error(mut writer: Writer, error: ApiError) -> Result<(), LinkError> {
-    peer::send(&mut writer, &Response::Error(error), cap::API).await?;
+async fn send_error(writer: Writer, error: ApiError) -> Result<(), LinkError> {
+    respond(writer, &Response::Error(error)).await
+}
+
+/// Sends the only response and finishes the stream.
+async fn respond<T: serde::Serialize + Sync>(mut writer: Writer, response: &T) -> Result<(), LinkError> {
+    peer::send(&mut writer, response, cap::API).await?;
     writer.shutdown().await.map_err(LinkError::Broken)
 }
 

@@ -19,6 +19,17 @@ pub(crate) fn spawn(tasks: &TaskTracker, name: &'static str, task: impl Future<O
     tasks.spawn(task.instrument(tracing::info_span!(parent: None, "task", %name)));
 }
 
+/// Like [`spawn`], for a task that may be dropped at any point once `shutdown` is cancelled.
+pub(crate) fn spawn_until(
+    tasks: &TaskTracker,
+    name: &'static str,
+    shutdown: &CancellationToken,
+    task: impl Future<Output = ()> + Send + 'static,
+) {
+    let shutdown = shutdown.clone();
+    spawn(tasks, name, async move { shutdown.run_until_cancelled(task).await.unwrap_or_default() });
+}
+
 /// A level-triggered loop: one pass immediately, and another after each change of its inputs.
 pub(crate) struct OnChange<'a> {
     shutdown: &'a CancellationToken,

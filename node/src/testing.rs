@@ -21,9 +21,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     clock::{SystemClock, SystemRandom},
     cluster_config::{ClusterSettings, MAX_VOTERS},
+    keys::sealer::SecretSealer,
     local::LocalNode,
-    membership::cluster_secrets::SecretSealer,
-    node::{Node, NodeDeps},
+    node::{Node, NodeDeps, Replica},
     peer::{ConnectionClass, LinkError, PeerTransport, Reader, StreamPriority, Writer, raft_transport::RaftNetwork},
     server::quic::StreamAcceptor,
 };
@@ -70,6 +70,8 @@ impl SingleNode {
         store.initialize().await.unwrap();
         let pod_range = "10.214.1.0/24".parse().unwrap();
         let runtime = RuntimeConfig { node: "n1".to_owned(), pod_range, cpus: 1, memory: 1 << 30 };
+        let sealer = SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::clone(&random));
+        let replica = Replica { store, sealer, is_witness: false, backups: None };
         let parts = NodeDeps {
             local: LocalNode {
                 node: id,
@@ -86,8 +88,6 @@ impl SingleNode {
                 zone: "cluster.local".to_owned(),
                 max_voters: MAX_VOTERS,
             },
-            sealer: SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::clone(&random)),
-            store,
             links,
             runtime: Arc::new(Arc::new(Simulated::new(runtime, Arc::clone(&clock)))),
             simulated: true,
@@ -98,7 +98,7 @@ impl SingleNode {
             clock,
             random,
         };
-        Self { node: Node::start(parts, &tasks, &shutdown).unwrap(), shutdown }
+        Self { node: Node::start(parts, replica, &tasks, &shutdown).unwrap(), shutdown }
     }
 
     /// Writes an object directly to the store and waits until it appears in the snapshot.

@@ -13,11 +13,7 @@ use futures_util::{
 };
 use quorate_agent::Agent;
 use quorate_apiserver::{ClusterBackend, Connection, Destination, NodeReport, ObjectStore as _};
-use quorate_objects::{
-    identity::token::TokenKey,
-    kinds::{JOINTOKENS, NODES},
-    snapshot::Snapshot,
-};
+use quorate_objects::{identity::token::TokenKey, snapshot::Snapshot};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     codec::cap,
@@ -31,6 +27,7 @@ use quorate_proto::{
     random::Random,
     rpc::{
         ClusterStatus, Logs, MAX_ENDPOINTS, Request, Response, TokenInfo,
+        cluster::{ClusterRequest, NodeRole},
         cluster_status::MemberState,
         image::{ImageRequest, ImageResponse},
     },
@@ -41,10 +38,12 @@ use tokio::sync::{OnceCell, watch};
 use crate::{
     backend::{cluster_status, images::ImageService, objects::RaftObjectStore},
     cache::Snapshots,
+    keys::{rotation, sealer::SecretSealer, token_key::ClusterTokenKey},
     leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
-    membership::{cluster_secrets::SecretSealer, join_tokens, registration, token_key::ClusterTokenKey},
+    membership::{join_tokens, registration},
     metrics::{MetricsReader, reports::NodeReports},
     peer::{self, ConnectionClass, PeerTransport, StreamHeader},
+    recovery::{backup_stream, scheduled_backup},
 };
 
 /// Time that the pod's node or the leader has to start its response.
@@ -74,6 +73,8 @@ pub(crate) struct NodeClusterBackend {
     pub links: Arc<dyn PeerTransport>,
     /// Seals and unseals secrets.
     pub sealer: SecretSealer,
+    /// The directory of scheduled backups, if this node writes them.
+    pub backups: Option<std::path::PathBuf>,
     /// The membership planner.
     pub planner: VoterPlanner,
     /// This node's membership state.
@@ -151,7 +152,7 @@ impl ClusterBackend for NodeClusterBackend {
 
     fn endpoints(&self) -> Vec<String> {
         let snapshot = self.snapshots.borrow();
-        let nodes: Vec<_> = snapshot.list(&NODES).map(|stored| registration::addresses(&stored.object)).collect();
+        let nodes: Vec<_> = snapshot.members().map(|stored| registration::addresses(&stored.object)).collect();
         let nodes = &nodes[..nodes.len().min(MAX_ENDPOINTS)];
         // List one address per node first, so that a client that tries them in order soon reaches
         // another node.
@@ -166,6 +167,9 @@ impl ClusterBackend for NodeClusterBackend {
         let status = self.local_status(&raft, &snapshot);
         let mut overview = cluster_status::from_local_state(&status, &raft, &snapshot, *self.member_state.borrow());
         overview.elections = Some(cluster_status::elections(self.store.timing()));
+        let backup_alarm = |directory| scheduled_backup::alarm(&self.name, &snapshot, directory, self.clock.wall());
+        overview.alarms.extend(self.backups.as_deref().and_then(backup_alarm));
+        overview.keys = rotation::status(&snapshot, self.clock.wall()).ok();
         overview.alarms.extend(cluster_status::clock_skew_alarms(&self.name, &self.links.clock_skews(), &snapshot));
         if let Some((view, plan)) = self.planner.current_plan() {
             cluster_status::add_plan(&mut overview, &view, &plan, &snapshot);
@@ -252,18 +256,7 @@ impl ClusterBackend for NodeClusterBackend {
     }
 
     async fn backup(&self, read: ReadConsistency) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
-        const WHAT: &str = "failed to take a backup";
-        let chunks = self.store.backup(read, self.clock.wall()).await.map_err(|error| {
-            ApiError::new(Reason::Unavailable, WHAT, chain(&error)).hint(
-                "without a quorum, use --stale to back up the contacted node's local state; `quorate status` shows \
-                 which nodes are reachable",
-            )
-        })?;
-        let broken = |error: std::io::Error| {
-            ApiError::new(Reason::Internal, WHAT, format!("failed to read the state: {error}"))
-                .hint("try another node with --endpoint")
-        };
-        Ok(chunks.map_err(broken).boxed())
+        backup_stream::stream(&self.store, &self.sealer, read, self.clock.wall()).await
     }
 
     async fn image(
@@ -283,45 +276,16 @@ impl ClusterBackend for NodeClusterBackend {
         if !self.store.status().borrow().leading {
             return Err(reject("this node is not the leader"));
         }
-        let name =
-            registration::name_of(&self.snapshots.borrow(), node).ok_or_else(|| reject("the node is not a member"))?;
-        self.heartbeats.record_heartbeat(&name, self.clock.now());
-        Ok(())
+        let is_known = self.heartbeats.record_by_id(&self.snapshots.borrow(), node, self.clock.now());
+        if is_known { Ok(()) } else { Err(reject("the node is not a member")) }
     }
 
     async fn create_token(&self, request: RequestId, lifetime: Duration, uses: u32) -> Result<String, ApiError> {
-        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-        let internal = |error: &dyn std::error::Error| {
-            ApiError::new(Reason::Internal, "failed to create a join token", chain(error))
-        };
-        let pin = self.sealer.authority(&snapshot)?.pin().map_err(|error| internal(&error))?;
-        let nodes = snapshot.list(&NODES).flat_map(|stored| registration::addresses(&stored.object));
-        let own = self.addresses.iter().copied();
-        let others = nodes.filter(|address| !self.addresses.contains(address));
-        let addresses = own
-            .chain(others)
-            .map(|address| address.to_string())
-            .take(quorate_proto::join_token::MAX_ADDRESSES)
-            .collect();
-        let (random, wall) = (&*self.random, self.clock.wall());
-        let new = join_tokens::create(pin, addresses, lifetime, uses, &self.sealer, random, wall)?;
-        match self.objects.propose(request, new.txn).await? {
-            Outcome::Applied(revision) => {
-                let snapshot = self.objects.snapshot(ReadConsistency::AtLeast(revision)).await?;
-                // A retry of an applied request gets the first attempt's outcome, but that attempt
-                // generated a different secret.
-                if snapshot.find(&JOINTOKENS, None, &new.token.id.to_string()).is_some() {
-                    return Ok(new.token.reveal());
-                }
-                let because = "an earlier attempt of this request created a token, but its response was lost";
-                Err(ApiError::new(Reason::Conflict, "failed to create a join token", because)
-                    .hint("create another token; the lost one expires automatically (see `quorate token list`)"))
-            }
-            Outcome::Stale(_) => {
-                Err(ApiError::new(Reason::Conflict, "failed to create a join token", "its ID is already in use")
-                    .hint("try again"))
-            }
-        }
+        self.create_join_token(request, lifetime, (uses, NodeRole::Member)).await
+    }
+
+    async fn administer(&self, request: ClusterRequest) -> Result<Response, ApiError> {
+        self.handle_cluster_request(request).await
     }
 
     async fn list_tokens(&self) -> Result<Vec<TokenInfo>, ApiError> {
@@ -347,7 +311,7 @@ impl ClusterBackend for NodeClusterBackend {
         signing_request: &[u8],
         lifetime: Option<Duration>,
     ) -> Result<(Bytes, Bytes), ApiError> {
-        // The local state is enough, even without a quorum, because the CA never changes.
+        // The local state is enough, even without a quorum.
         let authority = self.sealer.authority(&self.snapshots.borrow())?;
         let (wall, random) = (self.clock.wall(), &*self.random);
         let leaf = match credential_id {
@@ -368,7 +332,7 @@ impl ClusterBackend for NodeClusterBackend {
 mod tests {
     use quorate_apiserver::Caller;
     use quorate_mesh::{ClusterAuthority, ClusterKey, PrivateKey, UserIdentity};
-    use quorate_objects::kinds::CLUSTERS;
+    use quorate_objects::kinds::{CLUSTERS, JOINTOKENS};
     use serde_json::json;
 
     use super::*;
@@ -386,7 +350,7 @@ mod tests {
         let sealer = SecretSealer::new(ClusterKey::from_bytes([7; 32]), random);
         let cluster = json!({
             "apiVersion": CLUSTERS.api_version(), "kind": CLUSTERS.kind, "metadata": {"name": cluster_config::CLUSTER},
-            "spec": sealer.seal_authority(&authority).unwrap(),
+            "spec": sealer.initial_state(&authority).unwrap(),
         });
         alone.put(cluster).await;
 

@@ -6,7 +6,12 @@
 use std::time::Duration;
 
 use quorate_apiserver::pipeline::node_leave;
-use quorate_objects::{kinds::NODES, snapshot::Snapshot, workload::disruption_budget};
+use quorate_objects::{
+    kinds::NODES,
+    node_role::{self, NodeRole},
+    snapshot::{Flag, Snapshot},
+    workload::disruption_budget,
+};
 use quorate_proto::{
     codec::cap,
     error::chain,
@@ -14,7 +19,7 @@ use quorate_proto::{
     kv::txn::Txn,
     rpc::{
         ClusterStatus, Member, Request, Response,
-        cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState, Role},
+        cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState, Role, WorkerCounts},
     },
 };
 use quorate_raft::{
@@ -84,7 +89,25 @@ pub(crate) fn from_local_state(
         alarms: disk_alarm(name, raft.disk_space).into_iter().collect(),
         elections: None,
         problem: None,
+        workers: count_workers(snapshot),
+        keys: None,
+        advice: witness_advice(snapshot).into_iter().collect(),
     }
+}
+
+fn count_workers(snapshot: &Snapshot) -> Option<WorkerCounts> {
+    let workers = || snapshot.list(&NODES).filter(|node| node_role::role(&node.object) == NodeRole::Worker);
+    let ready = workers().filter(|node| node.object.as_node().is_ready()).count();
+    Some(WorkerCounts { total: workers().count(), ready }).filter(|counts| counts.total > 0)
+}
+
+/// Recommends a witness to a cluster of two members, which has a single voter.
+fn witness_advice(snapshot: &Snapshot) -> Option<String> {
+    (snapshot.members().count() == 2 && snapshot.flagged(Flag::Replica).count() == 2).then(|| {
+        "to survive the loss of either node, run `quorate join --witness TOKEN` on a third machine, which needs no \
+         Docker Engine"
+            .to_owned()
+    })
 }
 
 /// Returns an alarm if a node is low on disk space.
@@ -236,8 +259,7 @@ fn leader_health(view: &MembershipView) -> Health {
 }
 
 fn describe_member(member: &Member, leader: Option<NodeId>, snapshot: &Snapshot) -> MemberHealth {
-    let stored = snapshot.list(&NODES).find(|stored| registration::node_id(&stored.object) == Some(member.id));
-    let node = stored.map(|stored| &stored.object);
+    let node = snapshot.node_by_id(member.id).map(|stored| &stored.object);
 
     MemberHealth {
         name: node.map_or_else(|| member.id.to_string(), |node| node.name().to_owned()),
@@ -249,6 +271,7 @@ fn describe_member(member: &Member, leader: Option<NodeId>, snapshot: &Snapshot)
         },
         ready: node.and_then(|node| node.as_node().ready_status()).map(str::to_owned),
         leaving: node.is_some_and(node_leave::is_leaving),
+        witness: node.is_some_and(node_role::is_witness),
         lag: None,
         heard_millis: None,
         disk_millis: None,

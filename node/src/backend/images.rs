@@ -23,7 +23,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_agent::{Agent, ImagePeers, RuntimeError, runtime::Archive};
-use quorate_apiserver::ObjectStore as _;
+use quorate_apiserver::ObjectStore;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     clock::Clock,
@@ -48,9 +48,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    backend::objects::RaftObjectStore,
     cache::Snapshots,
-    local::endpoint_drain,
     membership::registration,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, Writer},
 };
@@ -79,7 +77,7 @@ pub(crate) struct ImageService(Arc<Shared>);
 pub(crate) struct ImageServiceDeps {
     pub(crate) local_id: NodeId,
     pub(crate) name: String,
-    pub(crate) objects: RaftObjectStore,
+    pub(crate) objects: Arc<dyn ObjectStore>,
     pub(crate) snapshots: Snapshots,
     pub(crate) links: Arc<dyn PeerTransport>,
     /// The local agent, set once it has started.
@@ -192,7 +190,7 @@ impl ImagePeers for ImageService {
     async fn is_held_by_preceding_node(&self, id: &str) -> bool {
         let own = self.0.deps.local_id;
         let snapshot = Arc::clone(&self.0.deps.snapshots.borrow());
-        let before = endpoint_drain::live_peers(&snapshot, own).into_iter().filter(|node| *node < own);
+        let before = registration::live_members(&snapshot, own).into_iter().filter(|node| *node < own);
         let held = join_all(before.map(|node| self.0.list_on_peer(node))).await;
         held.iter().flatten().any(|image| image.id == id && !image.nodes.is_empty())
     }
@@ -272,7 +270,7 @@ impl Shared {
         let snapshot = self.deps.objects.snapshot(ReadConsistency::Stale).await?;
         let mut images = catalog::list(&snapshot);
         self.mark_local(&mut images).await?;
-        let others = endpoint_drain::live_peers(&snapshot, self.deps.local_id);
+        let others = registration::live_hosts(&snapshot, self.deps.local_id);
         let held = join_all(others.into_iter().map(|node| self.list_on_peer(node))).await;
         for image in held.into_iter().flatten() {
             if let Some(known) = images.iter_mut().find(|known| known.name == image.name && known.id == image.id) {

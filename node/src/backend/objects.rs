@@ -1,5 +1,7 @@
 //! The API server's object store, backed by Raft and this node's latest snapshot.
 //!
+//! It encrypts the Secrets that it writes, and decrypts those that it reads.
+//!
 //! Invariant: a snapshot is never older than the read's consistency level allows, and every store
 //! error maps to an API error that states whether the write may have been applied.
 
@@ -8,14 +10,14 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream};
 use quorate_apiserver::{ChangeStream, ObjectStore};
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::{NodeId, RequestId},
     kv::{
         key::Key,
         query::{Page, Query, ReadConsistency},
-        txn::{Outcome, Revision, Txn, Versioned},
+        txn::{Change, Outcome, Revision, Txn, Versioned},
     },
 };
 use quorate_raft::{ProposeError, RESERVE, ReadError, Store, WatchError};
@@ -23,6 +25,10 @@ use tokio::sync::watch;
 
 use crate::{
     cache::{Snapshots, watch_router::WatchRouter},
+    keys::{
+        envelope,
+        sealer::{SecretError, SecretSealer},
+    },
     membership::registration,
 };
 
@@ -39,6 +45,7 @@ pub struct RaftObjectStore {
     snapshots: Snapshots,
     reached: watch::Receiver<Revision>,
     watches: WatchRouter,
+    sealer: SecretSealer,
 }
 
 impl RaftObjectStore {
@@ -49,8 +56,18 @@ impl RaftObjectStore {
         snapshots: Snapshots,
         reached: watch::Receiver<Revision>,
         watches: WatchRouter,
+        sealer: SecretSealer,
     ) -> Self {
-        Self { store, snapshots, reached, watches }
+        Self { store, snapshots, reached, watches, sealer }
+    }
+
+    /// Decrypts the Secrets in the changes of one revision.
+    async fn open_changes(&self, changes: Arc<[Change]>) -> Result<Arc<[Change]>, ApiError> {
+        let Some(secret) = changes.iter().find(|change| SECRETS.matches_key(&change.key)) else { return Ok(changes) };
+        // The object cache learns the data keys, and a watch may be ahead of it.
+        self.snapshot(ReadConsistency::AtLeast(secret.revision)).await?;
+        let opened = changes.iter().map(|change| Ok(envelope::open_change(change, &self.sealer)?.into_owned()));
+        opened.collect::<Result<_, SecretError>>().map_err(|error| expired_error(&error))
     }
 }
 
@@ -74,6 +91,7 @@ impl ObjectStore for RaftObjectStore {
     }
 
     async fn propose(&self, request: RequestId, txn: Txn) -> Result<Outcome, ApiError> {
+        let txn = envelope::seal_writes(txn, &self.latest(), &self.sealer)?;
         let proposed = self.store.propose(request, txn).await;
         proposed.map_err(|error| {
             propose_error_with_names(&error, |node| registration::name_of(&self.snapshots.borrow(), node))
@@ -85,10 +103,18 @@ impl ObjectStore for RaftObjectStore {
             Ok(watch) => watch,
             Err(error) => return stream::iter([Err(watch_error(&error))]).boxed(),
         };
-        let changes = stream::unfold(Some(self.watches.route(watch, prefix)), async |state| {
-            let mut watch = state?;
+        let decrypting = prefix.starts_with(&SECRETS.prefix(None)).then(|| Box::new(self.clone()));
+        let changes = stream::unfold(Some((self.watches.route(watch, prefix), decrypting)), async |state| {
+            let (mut watch, decrypting) = state?;
             match watch.next().await {
-                Ok(changes) => Some((Ok(changes), Some(watch))),
+                Ok(changes) => {
+                    let changes = match &decrypting {
+                        Some(objects) => Box::pin(objects.open_changes(changes)).await,
+                        None => Ok(changes),
+                    };
+                    let next = changes.is_ok().then_some((watch, decrypting));
+                    Some((changes, next))
+                }
                 Err(WatchError::Stopped) => None,
                 Err(error) => Some((Err(watch_error(&error)), None)),
             }
@@ -100,11 +126,19 @@ impl ObjectStore for RaftObjectStore {
     }
 
     async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
-        self.store.get_at(key, revision).map_err(|error| history_error(&error))
+        let mut row = self.store.get_at(key, revision).map_err(|error| history_error(&error))?;
+        if let Some(row) = &mut row {
+            envelope::open(key, &mut row.document, &self.sealer).map_err(|error| expired_error(&error))?;
+        }
+        Ok(row)
     }
 
     async fn query(&self, query: &Query) -> Result<Page, ApiError> {
-        self.store.query(ReadConsistency::Stale, query).await.map_err(|error| history_error(&error))
+        let mut page = self.store.query(ReadConsistency::Stale, query).await.map_err(|error| history_error(&error))?;
+        for (key, document) in page.rows.iter_mut().filter_map(|row| Some((&row.key, row.document.as_mut()?))) {
+            envelope::open(key, document, &self.sealer).map_err(|error| expired_error(&error))?;
+        }
+        Ok(page)
     }
 }
 

@@ -20,7 +20,7 @@ const STEP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The schedule and progress of sweeps.
 #[derive(Debug, Default)]
-pub(super) struct Sweeper {
+pub(crate) struct Sweeper {
     next_step: Option<Instant>,
     /// The last key that the running sweep has released.
     cursor: Option<Key>,
@@ -30,13 +30,13 @@ pub(super) struct Sweeper {
 
 impl Sweeper {
     /// Ensures that a whole sweep follows.
-    pub(super) fn schedule(&mut self) {
+    pub(crate) fn schedule(&mut self) {
         self.is_repeat_needed = self.cursor.is_some();
         self.next_step.get_or_insert_with(|| Instant::now() + INTERVAL);
     }
 
     /// Completes when [`Self::step`] is due.
-    pub(super) async fn due(&self) {
+    pub(crate) async fn due(&self) {
         match self.next_step {
             Some(deadline) => tokio::time::sleep_until(deadline).await,
             None => std::future::pending().await,
@@ -44,7 +44,7 @@ impl Sweeper {
     }
 
     /// Releases the next objects. Returns whether there were any.
-    pub(super) fn step(&mut self, snapshot: &mut Snapshot) -> bool {
+    pub(crate) fn step(&mut self, snapshot: &mut Snapshot) -> bool {
         self.cursor = snapshot.release_parsed(self.cursor.as_ref(), STEP_SIZE);
         self.next_step = self.cursor.is_some().then(|| Instant::now() + STEP_INTERVAL);
         if self.cursor.is_none() && self.is_repeat_needed {

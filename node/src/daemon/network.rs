@@ -139,6 +139,11 @@ pub(super) async fn release(
     }
 }
 
+/// Returns the packet sink of a node without pods.
+pub(super) fn relay_only_sink() -> Arc<dyn PacketSink> {
+    Arc::new(TunnelSink(None))
+}
+
 /// Sends the tunnel's packets over the mesh. The reference is weak because the mesh owns the tunnel.
 struct MeshPackets(Arc<SetOnce<WeakMesh>>);
 

@@ -11,15 +11,20 @@
 //! Invariant: a node restarts only after its tasks have exited, its store is closed and its port is
 //! free.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
-use quorate_mesh::{Identity, NewerIncarnation, join};
+use futures_util::future::OptionFuture;
+use quorate_mesh::{
+    Identity, NewerIncarnation,
+    join::{self, JoinGrant},
+};
+use quorate_objects::node_role::{NodeRole, PROMOTION, PROMOTION_REQUESTED};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason, chain},
     rpc::cluster_status::MemberState,
 };
-use quorate_raft::{FLOOR, Fault, check_free_space};
+use quorate_raft::{FLOOR, Fault, Store, check_free_space};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -39,10 +44,12 @@ use super::{
     startup_error,
 };
 use crate::{
-    data_dir::{FenceRecord, NodeRecord},
-    membership::{cluster_secrets::SecretSealer, join_approval},
-    peer::local_addresses,
+    cache::Snapshots,
+    data_dir::{DataDirError, FenceRecord, NodeRecord},
+    membership::join_approval::{self, JoinSettings},
+    peer::{Upstream, local_addresses},
     server::unix_socket,
+    task::either_changed,
 };
 
 /// Time for which a node that has left still serves local requests.
@@ -58,6 +65,8 @@ enum ExitReason {
     Superseded(NewerIncarnation),
     /// The machine's addresses differ from the advertised ones.
     AddressChanged(Vec<SocketAddr>),
+    /// A member has granted another role, epoch or cluster key.
+    Regranted(Box<JoinGrant>),
 }
 
 /// Runs the node until `shutdown` is cancelled, the machine shuts down or a fatal error occurs.
@@ -106,6 +115,9 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
         // runs.
         join::clear_pending(daemon.data_dir.path()).map_err(|error| startup_error(&error))?;
     }
+    if !daemon.unlock(record, shutdown).await? {
+        return Ok(());
+    }
     loop {
         if let Some(fenced) = daemon.load_fence_record()? {
             if fenced.left_behind.is_some() {
@@ -147,6 +159,10 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
                 return Ok(());
             }
             ExitReason::Fenced => {}
+            ExitReason::Regranted(grant) => {
+                tracing::info!(role = %grant.identity.role, "received new credentials; restarting the node");
+                adopt(daemon, record, &grant)?;
+            }
             ExitReason::AddressChanged(addresses) => {
                 tracing::warn!(?addresses, "this machine's address changed; restarting the node");
                 daemon.addresses = addresses;
@@ -166,6 +182,25 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
             }
         }
     }
+}
+
+/// Stores a grant. The identity is written last, because it determines the role.
+fn adopt(daemon: &Daemon, record: &mut NodeRecord, grant: &JoinGrant) -> Result<(), ApiError> {
+    let failed = |error: DataDirError| error.to_api_error(NOT_STARTED);
+    let mut keys = vec![grant.cluster_key.clone()];
+    if grant.identity.role == NodeRole::Member {
+        // The store needs the key that it is sealed with until it has caught up.
+        keys.extend(
+            daemon.data_dir.cluster_keys().map_err(failed)?.into_iter().filter(|key| *key != grant.cluster_key).take(2),
+        );
+    } else {
+        record.epoch =
+            serde_json::from_slice::<JoinSettings>(&grant.settings).map_err(|error| startup_error(&error))?.epoch;
+    }
+    record.peers.clone_from(&grant.peers);
+    daemon.data_dir.save_record(record).map_err(failed)?;
+    daemon.data_dir.save_cluster_keys(&keys).map_err(failed)?;
+    grant.identity.store(daemon.data_dir.path()).map_err(|error| startup_error(&error))
 }
 
 /// Waits until there is enough disk space to open the store.
@@ -191,16 +226,13 @@ async fn run_once(
     shutdown: &CancellationToken,
 ) -> Result<ExitReason, ApiError> {
     let identity = Identity::load(daemon.data_dir.path()).map_err(|error| startup_error(&error))?;
-    if let Some(lost) = corrupt_store::missing_store(daemon, record) {
+    if let Some(lost) = corrupt_store::missing_store(daemon, record).filter(|_| identity.role != NodeRole::Worker) {
         return daemon.fence(&identity, &lost).map(|_| ExitReason::Fenced);
     }
     record.incarnation = next_incarnation(record.incarnation, daemon.clock.wall());
     daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
-    let key = daemon.data_dir.cluster_key().map_err(|error| error.to_api_error(NOT_STARTED))?;
-    let sealer = SecretSealer::new(key, Arc::clone(&daemon.random));
-
     let handles = ShutdownHandles::default();
-    let started = start(daemon, record, identity.clone(), sealer, &handles, shutdown).await;
+    let started = start(daemon, record, identity.clone(), &handles, shutdown).await;
     if started.is_err()
         && let Some(store) = handles.store.get()
     {
@@ -209,10 +241,9 @@ async fn run_once(
     let result = match started {
         Ok(started) => {
             tracing::info!(node = record.name, cluster = %record.cluster.cluster_id, "the node is up");
-            let store = started.store.clone();
-            let ended = wait_for_exit(daemon, record, &identity, started, &handles.stop, shutdown).await;
+            let ended = Box::pin(wait_for_exit(daemon, record, &identity, started, &handles.stop, shutdown)).await;
             tracing::info!("stopping the node; running containers are left untouched");
-            store.shutdown().await;
+            OptionFuture::from(handles.store.get().map(Store::shutdown)).await;
             ended
         }
         Err(LaunchError::Corrupt(because)) => daemon.fence(&identity, &because).map(|_| ExitReason::Fenced),
@@ -243,14 +274,20 @@ async fn wait_for_exit(
     stop: &CancellationToken,
     shutdown: &CancellationToken,
 ) -> Result<ExitReason, ApiError> {
-    let StartedNode { store, mut snapshots, mut member_state, mut later_start, epoch_monitor } = started;
-    let mut status = store.status();
+    let StartedNode { replica, mut snapshots, mut member_state, mut later_start, mut upstream, mut credentials } =
+        started;
+    let (store, epoch_monitor) = replica.unzip();
     let Settings { listen, advertise, .. } = &daemon.settings;
     let moved = local_addresses::wait_for_address_change(&daemon.addresses, || {
         local_addresses::to_advertise(*listen, advertise)
     });
-    let superseded_epoch = epoch_monitor.wait_until_superseded();
-    tokio::pin!(moved, superseded_epoch);
+    let superseded_epoch = OptionFuture::from(epoch_monitor.map(stale_epoch::EpochMonitor::wait_until_superseded));
+    let (mut status, mut promotions) = (store.as_ref().map(Store::status), snapshots.clone());
+    let failed = OptionFuture::from(status.as_mut().map(async |status| {
+        status.wait_for(|status| status.fault.is_some()).await.ok().and_then(|status| status.fault.clone())
+    }));
+    let promoted = wait_for_promotion(identity, &mut promotions, &mut upstream);
+    tokio::pin!(moved, superseded_epoch, failed, promoted);
     snapshots.mark_changed();
     let fault = loop {
         tokio::select! {
@@ -263,16 +300,21 @@ async fn wait_for_exit(
                 shutdown.run_until_cancelled(tokio::time::sleep(LEAVE_GRACE_PERIOD)).await;
                 return Ok(ExitReason::Stopped);
             }
-            epoch = &mut superseded_epoch => {
-                stale_epoch::fence(daemon, identity, &store, epoch).await?;
+            Some((epoch, store)) = async { (&mut superseded_epoch).await.zip(store.as_ref()) }, if store.is_some() => {
+                stale_epoch::fence(daemon, identity, store, epoch).await?;
                 return Ok(ExitReason::Fenced);
             }
             () = shutdown.cancelled() => return Ok(ExitReason::Stopped),
             addresses = &mut moved => return Ok(ExitReason::AddressChanged(addresses)),
             later_start = wait_for_later_start(&mut later_start) => return Ok(ExitReason::Superseded(later_start)),
             () = stop.cancelled() => return Err(fatal_error("a component of the node failed; see the daemon log")),
-            failed = status.wait_for(|status| status.fault.is_some()) => {
-                break failed.ok().and_then(|status| status.fault.clone());
+            Some(fault) = &mut failed, if store.is_some() => break fault,
+            grant = &mut credentials => return Ok(ExitReason::Regranted(Box::new(grant))),
+            () = &mut promoted, if identity.role == NodeRole::Worker => {
+                // The fence makes the change of ID survive a crash.
+                let fenced = FenceRecord { promotion: true, ..daemon.new_fence_record(identity, "it is being promoted to a member") };
+                daemon.data_dir.fence(&fenced).map_err(|error| error.to_api_error("failed to record the promotion"))?;
+                return Ok(ExitReason::Fenced);
             }
             Ok(()) = snapshots.changed() => {
                 let peers = join_approval::peers(&snapshots.borrow_and_update());
@@ -303,6 +345,21 @@ async fn wait_for_exit(
         fault => Err(fatal_error(
             &fault.map_or_else(|| "the store stopped unexpectedly".to_owned(), |fault| fault.to_string()),
         )),
+    }
+}
+
+/// Waits until this worker is to become a member, and can reach one.
+async fn wait_for_promotion(identity: &Identity, snapshots: &mut Snapshots, upstream: &mut Upstream) {
+    loop {
+        let own = snapshots.borrow_and_update().node_by_id(identity.node).cloned();
+        let is_requested = own.is_some_and(|own| own.object.annotation(PROMOTION) == Some(PROMOTION_REQUESTED));
+        if upstream.borrow_and_update().is_some() && is_requested {
+            return;
+        }
+        if either_changed(snapshots, upstream).await.is_err() {
+            // The senders have stopped with the rest of the node.
+            std::future::pending::<()>().await;
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! The HTTPS serving certificate, which names this node's addresses and the `kubernetes` Service.
 //!
 //! The node issues it from the CA in its own snapshot and keeps it only in memory. It is issued
-//! again when the machine's addresses change, and well before it expires.
+//! again when the machine's addresses or the CAs change, and well before it expires.
 
 use std::{error::Error, sync::Arc, time::Duration};
 
@@ -9,18 +9,24 @@ use quorate_mesh::Https;
 use quorate_objects::{
     identity::{self, API_SERVICE},
     network_settings::NetworkSettings,
+    snapshot::Snapshot,
 };
 use quorate_proto::{
     clock::{Clock, Timestamp},
     error::chain,
     random::Random,
 };
-use tokio_util::sync::CancellationToken;
+use tokio::time::timeout;
 
-use super::{Daemon, cert_renewal::is_due};
+use super::{Daemon, credentials::is_due};
 use crate::{
-    cache::Snapshots, data_dir::NodeRecord, membership::cluster_secrets::SecretSealer, peer::local_addresses,
-    task::Periodic,
+    cache::Snapshots,
+    data_dir::NodeRecord,
+    keys::{
+        sealer::SecretSealer,
+        state::{self, KeyState},
+    },
+    peer::local_addresses,
 };
 
 /// Interval between checks of the addresses and the expiry.
@@ -59,40 +65,57 @@ impl ServingCertificate {
         Self { names, https, sealer, snapshots, clock: Arc::clone(&daemon.clock), random: Arc::clone(&daemon.random) }
     }
 
-    /// Keeps the certificate current until `shutdown` is cancelled.
-    pub(super) async fn run(mut self, shutdown: CancellationToken) {
-        // A node that has just joined receives the CA with the cluster's state.
-        let has_ca = async { self.snapshots.wait_for(|snapshot| identity::root_ca(snapshot).is_some()).await.is_ok() };
-        if shutdown.run_until_cancelled(has_ca).await != Some(true) {
-            return;
-        }
+    /// Keeps the certificate current for as long as the snapshots continue.
+    pub(super) async fn run(mut self) {
+        let revision = |snapshot: &Snapshot| state::cluster(snapshot).map(|cluster| cluster.modified);
         let (mut current, mut was_failing) = (None, false);
-        let mut passes = Periodic::immediate(POLL_INTERVAL, &shutdown);
-        while passes.next_pass().await {
-            let mut names = self.names.clone();
-            names.extend(local_addresses::local().iter().map(ToString::to_string));
-            names.extend(
-                NetworkSettings::read(&self.snapshots.borrow()).cluster_address.map(|address| address.to_string()),
-            );
-            names.sort();
-            names.dedup();
-            let wall = self.clock.wall();
-            if current.as_ref().is_some_and(|(named, not_after)| *named == names && !is_due(*not_after, wall)) {
-                continue;
-            }
-            match self.issue(&names, wall) {
-                Ok(not_after) => (current, was_failing) = (Some((names, not_after)), false),
-                Err(error) if !std::mem::replace(&mut was_failing, true) => {
-                    tracing::warn!(error = %chain(&*error), "failed to issue the serving certificate; will retry");
+        loop {
+            let snapshot = Arc::clone(&self.snapshots.borrow());
+            // A node that has just joined, or has missed a rotation, gets the CA with the cluster's state.
+            if let Some(state) = KeyState::read(&snapshot).ok().filter(|state| self.sealer.is_current(state)) {
+                let (inputs, wall) = ((self.current_names(&snapshot), revision(&snapshot)), self.clock.wall());
+                if current
+                    .as_ref()
+                    .is_none_or(|(issued_for, not_after)| *issued_for != inputs || is_due(*not_after, wall))
+                {
+                    match self.issue(&snapshot, &state, &inputs.0, wall) {
+                        Ok(not_after) => (current, was_failing) = (Some((inputs, not_after)), false),
+                        Err(error) if !std::mem::replace(&mut was_failing, true) => {
+                            tracing::warn!(error = %chain(&*error), "failed to issue the serving certificate; will retry");
+                        }
+                        Err(_) => {}
+                    }
                 }
-                Err(_) => {}
+            }
+            let seen = revision(&snapshot);
+            drop(snapshot);
+            if let Ok(Err(_)) =
+                timeout(POLL_INTERVAL, self.snapshots.wait_for(|snapshot| revision(snapshot) != seen)).await
+            {
+                return;
             }
         }
     }
 
+    fn current_names(&self, snapshot: &Snapshot) -> Vec<String> {
+        let mut names = self.names.clone();
+        names.extend(local_addresses::local().iter().map(ToString::to_string));
+        names.extend(NetworkSettings::read(snapshot).cluster_address.map(|address| address.to_string()));
+        names.sort();
+        names.dedup();
+        names
+    }
+
     /// Issues and installs a certificate. Returns its expiry.
-    fn issue(&self, names: &[String], wall: Timestamp) -> Result<Timestamp, Box<dyn Error + Send + Sync>> {
-        let credentials = self.sealer.authority(&self.snapshots.borrow())?.issue_serving(names, wall, &*self.random)?;
+    fn issue(
+        &self,
+        snapshot: &Snapshot,
+        state: &KeyState,
+        names: &[String],
+        wall: Timestamp,
+    ) -> Result<Timestamp, Box<dyn Error + Send + Sync>> {
+        let mut credentials = self.sealer.authority(snapshot)?.issue_serving(names, wall, &*self.random)?;
+        credentials.authorities = state.authorities()?;
         self.https.set_serving_certificate(&credentials)?;
         Ok(credentials.not_after)
     }

@@ -11,7 +11,8 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::clock::Instant;
+use quorate_objects::{node_role, snapshot::Snapshot};
+use quorate_proto::{clock::Instant, ids::NodeId};
 
 use crate::reconcile_loop::Trigger;
 
@@ -43,11 +44,23 @@ impl NodeHeartbeats {
         (self.unknown_after)()
     }
 
-    /// Records a heartbeat.
+    /// Records a member's heartbeat.
     pub(crate) fn record_heartbeat(&self, node: &str, now: Instant) {
+        self.record(node, self.unknown_after(), now);
+    }
+
+    /// Records the heartbeat of a node of any role. Returns whether the node is registered.
+    pub(crate) fn record_by_id(&self, snapshot: &Snapshot, id: NodeId, now: Instant) -> bool {
+        let Some(node) = snapshot.node_by_id(id) else { return false };
+        let timeout = node_role::worker_lost_after(&node.object).unwrap_or_else(|| self.unknown_after());
+        self.record(node.key.name(), timeout, now);
+        true
+    }
+
+    fn record(&self, node: &str, timeout: Duration, now: Instant) {
         let mut nodes = self.nodes();
         let before = nodes.get(node).copied();
-        let silent = before.is_some_and(|before| now.since(before.last) >= self.unknown_after() / 2);
+        let silent = before.is_some_and(|before| now.since(before.last) >= timeout / 2);
         let returned = if silent { Some(now) } else { before.and_then(|before| before.returned) };
         nodes.insert(node.to_owned(), HeartbeatTimes { last: now, returned });
         if silent || before.is_none() {

@@ -12,7 +12,7 @@ use quorate_objects::{
         self,
         token::{Claims, MAX_LIFETIME_SECONDS},
     },
-    kinds::{NODES, SECRETS, SERVICEACCOUNTS},
+    kinds::{CLUSTERS, NODES, SECRETS, SERVICEACCOUNTS},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -35,7 +35,7 @@ pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
         loop {
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
             // An upgraded node may enable tokens.
-            let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES];
+            let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES, &CLUSTERS];
             let pending = if_changed(&reconciled, &snapshot, &inputs, || secrets_without_token(&snapshot));
             let mut has_failed = false;
             for (secret, account) in pending {
@@ -57,13 +57,17 @@ pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
     end.run_until_cancelled(passes).await;
 }
 
-/// Returns the Secrets that have no token or one of a deleted account, each with its account.
+/// Returns the Secrets that have no token, or one of a deleted account or a replaced CA, each with
+/// its account.
 fn secrets_without_token(snapshot: &Snapshot) -> Vec<(&Stored, &Object)> {
     let is_token = |stored: &&Arc<Stored>| stored.object.text(&["type"]) == Some("kubernetes.io/service-account-token");
+    let roots = identity::root_ca(snapshot).map(|roots| BASE64.encode(roots.as_bytes()));
     let pending = snapshot.list(&SECRETS).filter(is_token).filter_map(|stored| {
         let secret = &stored.object;
         let account = &snapshot.find(&SERVICEACCOUNTS, secret.namespace(), secret.annotation(ACCOUNT_NAME)?)?.object;
-        let is_outdated = secret.annotation(ACCOUNT_UID).is_some_and(|uid| uid != account.uid());
+        let is_outdated = secret
+            .annotation(ACCOUNT_UID)
+            .is_some_and(|uid| uid != account.uid() || secret.text(&["data", "ca.crt"]) != roots.as_deref());
         (is_outdated || secret.text(&["data", "token"]).is_none_or(str::is_empty)).then_some((&**stored, account))
     });
     pending.filter(|_| identity::is_supported(snapshot)).collect()

@@ -16,8 +16,9 @@ use std::{
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
     kinds::NODES,
+    node_role,
     object::Object,
-    snapshot::{Snapshot, Stored},
+    snapshot::{Flag, Snapshot, Stored},
 };
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
@@ -41,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     cache::Snapshots,
     cluster_config::{ClusterSettings, MAX_VOTERS},
-    membership::registration,
+    membership::{registration, roles::may_vote},
     peer::{self, PeerTransport, StreamHeader},
     task::Periodic,
 };
@@ -59,8 +60,6 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after its join during which a node without heartbeats may still be starting.
 const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 
-/// Label and value that exclude a node from voting.
-const NO_VOTE_LABEL: (&str, &str) = ("quorate.dev/voter", "never");
 /// The standard Kubernetes zone label.
 pub(crate) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
@@ -184,25 +183,20 @@ pub fn expected_voters(nodes: &[Object]) -> usize {
     Policy::default().voters(nodes.iter().filter(|node| may_vote(node)).count())
 }
 
-fn may_vote(node: &Object) -> bool {
-    let (label, never) = NO_VOTE_LABEL;
-    node.label(label) != Some(never) && !node_leave::is_leaving(node)
-}
-
 /// Returns the cluster's voter policy for the leader's election timing.
 fn policy(snapshot: &Snapshot, elections: Timing) -> Policy {
     let max_voters = ClusterSettings::read(snapshot).map_or(MAX_VOTERS, |settings| settings.max_voters);
     Policy { max_voters, ..Policy::for_timing(elections) }
 }
 
-/// Returns the registered nodes in the form that the planner takes.
+/// Returns the nodes that replicate the store, in the form that the planner takes.
 fn registered(snapshot: &Snapshot) -> BTreeMap<NodeId, RegisteredNode> {
     let entry = |node: &Object| {
-        let registered =
-            RegisteredNode { may_vote: may_vote(node), zone: node.label(ZONE_LABEL).unwrap_or_default().to_owned() };
+        let zone = node.label(ZONE_LABEL).unwrap_or_default().to_owned();
+        let registered = RegisteredNode { may_vote: may_vote(node), may_lead: !node_role::is_witness(node), zone };
         Some((registration::node_id(node)?, registered))
     };
-    snapshot.list(&NODES).filter_map(|stored| entry(&stored.object)).collect()
+    snapshot.flagged(Flag::Replica).filter_map(|stored| entry(&stored.object)).collect()
 }
 
 /// Returns whether a node's heartbeats have stopped, and it is too old to be still starting.
@@ -250,7 +244,7 @@ mod tests {
     #[test]
     fn expected_voter_count_is_odd_and_capped() {
         let node = |label: Option<&str>| {
-            let labels = label.map(|label| json!({ NO_VOTE_LABEL.0: label })).unwrap_or_default();
+            let labels = label.map(|label| json!({"quorate.dev/voter": label})).unwrap_or_default();
             Object::from_value(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n", "labels": labels}}))
                 .unwrap()
         };

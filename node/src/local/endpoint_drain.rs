@@ -1,7 +1,7 @@
 //! Endpoint draining: waits until no node sends new connections to a pod before the pod is stopped.
 //!
-//! The pod's node queries every other node. Each responds once its DNS records and routes have
-//! reached the revision that removed the endpoint, and its earlier dials have completed. Only then
+//! The pod's node queries every member. Each responds once its DNS records and routes, and those of
+//! the workers that it serves, have reached the revision that removed the endpoint, and its earlier dials have completed. Only then
 //! is the pod stopped, so a rolling update drops no requests. Requests that queue up together are
 //! batched into one round.
 //!
@@ -14,7 +14,6 @@ use async_trait::async_trait;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use quorate_agent::EndpointDrain;
 use quorate_network::proxy::Proxy;
-use quorate_objects::{kinds::NODES, snapshot::Snapshot};
 use quorate_proto::{codec::cap, ids::NodeId, kv::txn::Revision};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -26,6 +25,7 @@ use crate::{
     cache::Snapshots,
     membership::registration,
     peer::{self, LinkError, PeerTransport, StreamHeader},
+    worker_sync::hub::WorkerHub,
 };
 
 /// Maximum time to wait for a node.
@@ -41,6 +41,8 @@ pub(crate) struct RouteProgress {
     pub(crate) revision: watch::Receiver<Revision>,
     /// The proxy. `None` on a simulated node.
     pub(crate) proxy: Option<Proxy>,
+    /// The workers that get their routes from this node. `None` unless it is a member.
+    pub(crate) workers: Option<WorkerHub>,
 }
 
 impl RouteProgress {
@@ -52,6 +54,9 @@ impl RouteProgress {
             let reached = routed.wait_for(|routed| *routed >= revision).await.is_ok();
             if let Some(traffic) = &self.proxy {
                 traffic.wait_for_stale_dials().await;
+            }
+            if let Some(workers) = &self.workers {
+                workers.wait_until_routed(revision).await;
             }
             reached
         };
@@ -118,7 +123,7 @@ impl DrainCoordinator {
     /// Queries every node once for a batch of requests.
     fn round(&self, requests: Vec<DrainRequest>) -> impl Future<Output = ()> + use<> {
         let revision = requests.iter().map(|(revision, _)| *revision).max().unwrap_or_default();
-        let others = live_peers(&self.snapshots.borrow(), self.local_id);
+        let others = registration::live_members(&self.snapshots.borrow(), self.local_id);
         let (links, routed) = (Arc::clone(&self.links), self.routed.clone());
         async move {
             let queries = others.into_iter().map(|node| query_peer(&*links, node, revision));
@@ -129,13 +134,6 @@ impl DrainCoordinator {
             }
         }
     }
-}
-
-/// Returns the other nodes whose heartbeats reach the leader. They proxy connections and can be
-/// queried.
-pub(crate) fn live_peers(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
-    let nodes = snapshot.list(&NODES).filter(|node| node.object.as_node().ready_status() != Some("Unknown"));
-    nodes.filter_map(|node| registration::node_id(&node.object)).filter(|node| *node != own).collect()
 }
 
 async fn query_peer(links: &dyn PeerTransport, node: NodeId, revision: Revision) {
@@ -167,7 +165,7 @@ pub(crate) async fn serve(
 mod tests {
     use std::{collections::BTreeMap, sync::Mutex};
 
-    use quorate_objects::object::Object;
+    use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
     use quorate_proto::{ids::ClusterId, kv::txn::Txn};
     use serde_json::json;
     use tokio::io::AsyncWriteExt as _;
@@ -204,7 +202,7 @@ mod tests {
             let Some(routed) = self.routed.get(&to) else {
                 return Err(LinkError::Unreachable { to, because: "it is dead".to_owned() });
             };
-            let routed = RouteProgress { revision: routed.subscribe(), proxy: None };
+            let routed = RouteProgress { revision: routed.subscribe(), proxy: None, workers: None };
             let (near, far) = tokio::io::duplex(4096);
             self.tasks.spawn(async move {
                 let (reader, writer) = tokio::io::split(far);
@@ -235,7 +233,7 @@ mod tests {
         let others = Arc::new(FakePeers { routed: routed.collect(), ..FakePeers::default() });
         let own = watch::Sender::new(Revision(1));
         let (snapshots, seen) = watch::channel(snapshot(nodes));
-        let routed = RouteProgress { revision: own.subscribe(), proxy: None };
+        let routed = RouteProgress { revision: own.subscribe(), proxy: None, workers: None };
         let (asking, withdrawals) = DrainCoordinator::new(NodeId(1), routed, Arc::clone(&others) as _, seen);
         let stop = CancellationToken::new();
         others.tasks.spawn(asking.run(stop.clone()));

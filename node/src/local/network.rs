@@ -23,6 +23,7 @@ use quorate_objects::{
     identity::api_service_address,
     kinds::{NETWORKPOLICIES, PODS},
     network_policy::selecting_policies,
+    node_role,
     object::Object,
 };
 use quorate_proto::{kv::txn::Revision, random::Random};
@@ -133,7 +134,7 @@ pub(crate) fn node_info(node: &Object) -> Option<NodeInfo> {
         _ => Mode::Relay,
     };
     Some(NodeInfo {
-        id: registration::node_id(node)?,
+        id: registration::node_id(node).filter(|_| !node_role::is_witness(node))?,
         name: node.name().to_owned(),
         pod_range: registration::pod_range(node)?,
         addresses: first_of_each_family(&registration::addresses(node)),

@@ -94,24 +94,42 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
         resources["memory"] = format!("{}Ki", memory / 1024).into();
         resources["ephemeral-storage"] = format!("{}Ki", storage / 1024).into();
         desired["allocatable"] = resources;
-        // The empty fields are unknown. Clients that validate types reject a Node without them.
-        desired["nodeInfo"] = json!({
-            "architecture": info.architecture,
-            "bootID": "",
-            "containerRuntimeVersion": info.version,
-            "kernelVersion": info.kernel,
-            "kubeProxyVersion": "",
-            "kubeletVersion": format!("v{}", own.version),
-            "machineID": "",
-            "operatingSystem": "linux",
-            "osImage": info.os_image,
-            "systemUUID": "",
-        });
+        desired["nodeInfo"] = node_info(own.version, Some(info));
     }
     if let Some(images) = own.images {
         let reported = |image: &StoredImage| json!({"names": image.names, "sizeBytes": image.size});
         desired["images"] = images.iter().take(MAX_IMAGES).map(reported).collect();
     }
+    unless_current(node, desired)
+}
+
+/// Like [`patch`] for a witness, which has no capacity.
+pub(crate) fn witness_patch(node: &Object, own: &super::LocalNode, wall: Timestamp) -> Option<Value> {
+    let ready = condition(node, ["Ready", "True", "WitnessReady", "node votes, and runs no pods"], wall);
+    let mut desired = json!({"conditions": [ready], "nodeInfo": node_info(own.version, None)});
+    registration::set_addresses(&mut desired, &own.addresses);
+    unless_current(node, desired)
+}
+
+/// Returns `status.nodeInfo`. The empty fields are unknown. Clients that validate types reject a Node
+/// without them.
+fn node_info(version: &str, info: Option<&RuntimeInfo>) -> Value {
+    let field = |read: fn(&RuntimeInfo) -> &str| info.map_or("", read);
+    json!({
+        "architecture": field(|info| &info.architecture),
+        "bootID": "",
+        "containerRuntimeVersion": field(|info| &info.version),
+        "kernelVersion": field(|info| &info.kernel),
+        "kubeProxyVersion": "",
+        "kubeletVersion": format!("v{version}"),
+        "machineID": "",
+        "operatingSystem": "linux",
+        "osImage": field(|info| &info.os_image),
+        "systemUUID": "",
+    })
+}
+
+fn unless_current(node: &Object, desired: Value) -> Option<Value> {
     let mut changed = node.clone();
     changed.merge(&json!({ "status": desired }));
     (changed != *node).then_some(desired)

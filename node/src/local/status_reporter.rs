@@ -28,6 +28,7 @@ use crate::{
         network::NetworkStatus,
         node_status::{self, LocalStatus},
     },
+    task::OnChange,
 };
 
 /// Delay before retrying a failed node status report.
@@ -134,6 +135,29 @@ pub(crate) async fn sync_node_status(
                 }
             }
         };
+    }
+}
+
+/// Like [`sync_node_status`] for a witness, which has only addresses and a version to report.
+pub(crate) async fn sync_witness_status(
+    own: LocalNode,
+    mut snapshots: Snapshots,
+    reporter: Arc<dyn Reporter>,
+    clock: Arc<dyn Clock>,
+    shutdown: CancellationToken,
+) {
+    let mut passes = OnChange::new(&shutdown);
+    while passes.next_pass(snapshots.changed()).await {
+        let node = snapshots.borrow_and_update().node_by_id(own.node).cloned();
+        let Some(status) = node.and_then(|node| node_status::witness_patch(&node.object, &own, clock.wall())) else {
+            continue;
+        };
+        let update = StatusUpdate::Node { status: Document(Bytes::from(status.to_string())) };
+        if let Err(error) = reporter.report(vec![update]).await {
+            tracing::debug!(error = %chain(&error), "failed to report node status");
+            shutdown.run_until_cancelled(tokio::time::sleep(RETRY_DELAY)).await;
+            snapshots.mark_changed();
+        }
     }
 }
 

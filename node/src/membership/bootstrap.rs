@@ -18,7 +18,7 @@ use thiserror::Error;
 use crate::{
     cluster_config::{ClusterSettings, SettingsError},
     data_dir::NodeRecord,
-    membership::cluster_secrets::{SecretError, SecretSealer},
+    keys::sealer::{SecretError, SecretSealer},
 };
 
 /// The name of the first user.
@@ -75,7 +75,7 @@ pub(crate) fn generate(
     settings.check()?;
     let authority = ClusterAuthority::generate(settings.cluster_id, wall, &**random)?;
     let key = ClusterKey::generate(&**random);
-    let secrets = SecretSealer::new(key.clone(), Arc::clone(random)).seal_authority(&authority)?;
+    let secrets = SecretSealer::new(key.clone(), Arc::clone(random)).initial_state(&authority)?;
     let identity = Identity::issue(&authority, NodeId(random.id()), wall, &**random)?;
     let administrator = UserIdentity::issue(&authority, ADMINISTRATOR, wall, &**random)?;
     // The first part of the pod range, which `registration::bootstrap` also assigns.

@@ -1,7 +1,8 @@
 //! Node ID replacement for a node that has lost its data (pure).
 //!
 //! The Node object keeps its name, pod range, labels and bound pods, and gets a new ID. The old ID
-//! stops being a member and leaves the Raft group like that of a deleted node.
+//! stops being a member and leaves the Raft group like that of a deleted node. A worker's promotion
+//! also takes this path, because Raft must never see an ID return with an empty log.
 //!
 //! Invariant: one compare-and-swap transaction retires the old ID and assigns the new one. Retrying
 //! a successful request changes nothing.
@@ -10,6 +11,7 @@ use std::net::SocketAddr;
 
 use quorate_objects::{
     kinds::NODES,
+    node_role::{self, NodeRole, PROMOTION, PROMOTION_REQUESTED},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -72,14 +74,16 @@ pub(crate) fn replace(
         )
         .hint("the node was deleted: run `quorate token create`, then `quorate join TOKEN --fresh` on its machine")
     };
-    let mut nodes = snapshot.list(&NODES);
-    let node =
-        nodes.find(|stored| registration::node_id(&stored.object) == Some(replacement.old)).ok_or_else(unknown)?;
+    let node = snapshot.node_by_id(replacement.old).ok_or_else(unknown)?;
     let mut object: Object = node.object.clone();
     object.merge(&json!({
         "metadata": {"annotations": {REPLACED: replacement.annotation()}},
         "spec": {"providerID": registration::provider_id(cluster, replacement.new)},
     }));
+    if object.annotation(PROMOTION) == Some(PROMOTION_REQUESTED) {
+        node_role::set_role(&mut object, NodeRole::Member);
+        object.unset(&["metadata", "annotations", PROMOTION]);
+    }
     if !replacement.addresses.is_empty() {
         let mut status = Value::Object(serde_json::Map::new());
         registration::set_addresses(&mut status, replacement.addresses);

@@ -1,21 +1,25 @@
 //! Join approval: verifies a joining machine's proof and token, registers it, and signs its
 //! certificate.
 //!
-//! Any node can approve a join. The CA and the token verifiers are in the store, sealed with a key
-//! that every node has.
+//! Any member can approve a join or a renewal. The CA and the token verifiers are in the store, sealed
+//! with a key that every member has.
 //!
 //! Invariant: no input from a joining machine is trusted before its proof is verified, and its
 //! token is consumed before anything is signed.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use data_encoding::HEXLOWER;
 use quorate_apiserver::ObjectStore;
-use quorate_mesh::join::{self, JoinAdmission, JoinAttempt, JoinGrantParts, Peer, RejoinAttempt, errors};
+use quorate_mesh::{
+    join::{self, JoinAdmission, JoinAttempt, JoinGrantParts, Peer, RejoinAttempt, RenewalAttempt, errors},
+    request_fingerprint,
+};
 use quorate_objects::{
-    kinds::{JOINTOKENS, NODES},
-    snapshot::Snapshot,
+    kinds::JOINTOKENS,
+    node_role::{self, NodeRole},
+    snapshot::{Flag, Snapshot, Stored},
 };
 use quorate_proto::{
     clock::Clock,
@@ -25,22 +29,30 @@ use quorate_proto::{
     random::Random,
     rpc::handshake::Epoch,
 };
+use quorate_raft::Status;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use tokio::sync::SetOnce;
+use tokio::{
+    sync::{SetOnce, watch},
+    time::timeout,
+};
 
 use crate::{
     cluster_config::ClusterSettings,
+    keys::{rotation, sealer::SecretSealer, state::KeyState},
     membership::{
-        cluster_secrets::SecretSealer,
         id_replacement::{self, IdReplacement, REPLACEMENT_FAILED},
         registration::{self, CreationContext, JOIN_FAILED, JoinCandidate, Registration},
+        renewal, roles,
     },
 };
 
 /// Maximum registration attempts when concurrent joins conflict. They compete for the same token
 /// and pod range, so only one of them succeeds in each round.
 const MAX_ATTEMPTS: usize = 64;
+
+/// Time that a renewal waits for the leader before it is decided on the local state.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings that a joining node receives with its identity. They are sent as JSON, so fields
 /// may be added.
@@ -59,6 +71,7 @@ pub(crate) struct JoinSettings {
 /// Approves join and replacement requests.
 pub(crate) struct JoinApprover {
     objects: Arc<dyn ObjectStore>,
+    raft: watch::Receiver<Status>,
     sealer: SecretSealer,
     epoch: Epoch,
     clock: Arc<dyn Clock>,
@@ -70,12 +83,13 @@ impl JoinApprover {
     #[must_use]
     pub(crate) const fn new(
         objects: Arc<dyn ObjectStore>,
+        raft: watch::Receiver<Status>,
         sealer: SecretSealer,
         epoch: Epoch,
         clock: Arc<dyn Clock>,
         random: Arc<dyn Random>,
     ) -> Self {
-        Self { objects, sealer, epoch, clock, random }
+        Self { objects, raft, sealer, epoch, clock, random }
     }
 
     fn verify_proof(&self, snapshot: &Snapshot, token: &str, attempt: &JoinAttempt) -> Result<(), ApiError> {
@@ -85,39 +99,97 @@ impl JoinApprover {
         if join::check_proof(&verifier, attempt) { Ok(()) } else { Err(errors::unknown_token()) }
     }
 
+    /// Registers a machine, or finds its earlier registration.
     async fn register(
         &self,
-        settings: &ClusterSettings,
-        candidate: &JoinCandidate<'_>,
-    ) -> Result<(Registration, Arc<Snapshot>), ApiError> {
+        mut candidate: JoinCandidate<'_>,
+        (requested, build): (NodeRole, &str),
+        key: &str,
+    ) -> Result<(NodeId, Arc<Snapshot>), ApiError> {
         for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-            if let Some(registration) = registration::find_existing(&snapshot, candidate) {
-                return Ok((registration, snapshot));
+            if let Some(registration) = registration::find_existing(&snapshot, &candidate) {
+                return Ok((registration.node, snapshot));
             }
             let moment = CreationContext { wall: self.clock.wall(), random: &*self.random };
-            let registration = registration::register(&snapshot, settings, candidate, &moment)?;
-            match self.objects.propose(self.random.request_id(), registration.txn.clone()).await? {
-                Outcome::Applied(_) => return Ok((registration, snapshot)),
+            let token = registration::usable_token(&snapshot, candidate.token, moment.wall)?;
+            candidate.privileges = roles::admit(&snapshot, &token.object, requested, build)?;
+            let is_old = candidate.privileges.old_version.is_some();
+            if !is_old {
+                candidate.privileges.certificate = Some((key.to_owned(), KeyState::read(&snapshot)?.fingerprint()?));
+            }
+            let Registration { mut txn, name, .. } =
+                registration::register(&snapshot, &settings(&snapshot)?, &candidate, &moment)?;
+            if is_old {
+                let pause = rotation::pause(&snapshot)?;
+                txn.compares.extend(pause.compares);
+                txn.writes.extend(pause.writes);
+            }
+            match self.objects.propose(self.random.request_id(), txn).await? {
+                Outcome::Applied(revision) => {
+                    tracing::info!(node = name, id = %candidate.node, role = %candidate.privileges.role, "node joined");
+                    return Ok((candidate.node, self.objects.snapshot(ReadConsistency::AtLeast(revision)).await?));
+                }
                 Outcome::Stale(key) => tracing::debug!(%key, "join conflicted with a concurrent join; retrying"),
             }
         }
         let because = format!("registration conflicted with concurrent joins {MAX_ATTEMPTS} times in a row");
         Err(ApiError::new(Reason::Unavailable, JOIN_FAILED, because).hint("try again"))
     }
+
+    /// Records a node's key and the issuing CA. Returns whether the record is current.
+    async fn record_certificate(&self, snapshot: &Snapshot, node: &Stored, key: &str) -> Result<bool, ApiError> {
+        let Some(txn) = roles::record_certificate(node, key, &KeyState::read(snapshot)?.fingerprint()?) else {
+            return Ok(true);
+        };
+        Ok(matches!(self.objects.propose(self.random.request_id(), txn).await?, Outcome::Applied(_)))
+    }
+
+    /// Signs the certificate of a registered node, and adds everything else that its role needs.
+    fn grant(&self, snapshot: &Snapshot, id: NodeId, signing_request: &[u8]) -> Result<JoinGrantParts, ApiError> {
+        let internal = |error: &dyn std::error::Error| ApiError::new(Reason::Internal, JOIN_FAILED, chain(error));
+        let node = snapshot.node_by_id(id).map(|node| &node.object);
+        let (node, pod_range) = node
+            .and_then(|node| Some((node, registration::pod_range(node)?)))
+            .ok_or_else(|| ApiError::new(Reason::NotFound, JOIN_FAILED, "the node has been deleted"))?;
+        let (role, state) = (node_role::role(node), KeyState::read(snapshot)?);
+        if !self.sealer.is_current(&state) {
+            return Err(ApiError::new(Reason::Unavailable, JOIN_FAILED, "this member is catching up").hint("try again"));
+        }
+        let leaf =
+            self.sealer.authority(snapshot)?.issue_node(signing_request, (id, role), self.clock.wall(), &*self.random);
+        let key = match role {
+            NodeRole::Member => self.sealer.key(),
+            // It is derived, so that any member can hand it to a locked node again.
+            NodeRole::Worker | NodeRole::Witness => self.sealer.key().derive(&format!("node-key/{id}")),
+        };
+        let join_settings = JoinSettings { cluster: settings(snapshot)?, pod_range, epoch: self.epoch };
+        Ok(JoinGrantParts {
+            node: id,
+            name: node.name().to_owned(),
+            leaf: leaf.map_err(|error| internal(&error))?,
+            // Release 0.1 would trust the bridges.
+            authorities: if node_role::is_release_0_1(node) { state.roots()? } else { state.authorities()? },
+            cluster_key: (&key).into(),
+            peers: peers(snapshot),
+            settings: serde_json::to_vec(&join_settings).map_err(|error| internal(&error))?.into(),
+        })
+    }
+}
+
+fn settings(snapshot: &Snapshot) -> Result<ClusterSettings, ApiError> {
+    ClusterSettings::read(snapshot).ok_or_else(|| {
+        ApiError::new(Reason::Unavailable, JOIN_FAILED, "the cluster has not been bootstrapped yet").hint("try again")
+    })
 }
 
 #[async_trait]
 impl JoinAdmission for JoinApprover {
     async fn admit(&self, attempt: JoinAttempt) -> Result<JoinGrantParts, ApiError> {
-        let join_request = attempt.params().map_err(|error| errors::malformed(chain(&error)))?;
+        let (join_request, role) = attempt.params().map_err(|error| errors::malformed(chain(&error)))?;
         let token = join_request.token.to_string();
-        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-        self.verify_proof(&snapshot, &token, &attempt)?;
-        let settings = ClusterSettings::read(&snapshot).ok_or_else(|| {
-            ApiError::new(Reason::Unavailable, JOIN_FAILED, "the cluster has not been bootstrapped yet")
-                .hint("try again")
-        })?;
+        self.verify_proof(&*self.objects.snapshot(ReadConsistency::Linearizable).await?, &token, &attempt)?;
+        let key = request_fingerprint(&join_request.signing_request).map_err(errors::malformed)?;
         let request = HEXLOWER.encode(digest(&SHA256, &attempt.request).as_ref());
         let candidate = JoinCandidate {
             node: NodeId(self.random.id()),
@@ -125,67 +197,57 @@ impl JoinAdmission for JoinApprover {
             token: &token,
             request: &request,
             addresses: &join_request.addresses,
+            privileges: roles::Privileges::default(),
         };
-        let (registration, snapshot) = self.register(&settings, &candidate).await?;
-        tracing::info!(node = registration.name, id = %registration.node, from = %attempt.source, "node joined");
-        self.grant(registration, &snapshot, settings, &join_request.signing_request)
+        let (node, snapshot) = self.register(candidate, (role, &join_request.build), &key).await?;
+        self.grant(&snapshot, node, &join_request.signing_request)
     }
 
     async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError> {
-        let new = NodeId(self.random.id());
-        let join_request = &attempt.params;
-        let loser =
-            IdReplacement { old: attempt.node, new, request: join_request.request, addresses: &join_request.addresses };
+        let (new, params) = (NodeId(self.random.id()), &attempt.params);
+        let key = request_fingerprint(&params.signing_request).map_err(errors::malformed)?;
+        let replacement =
+            IdReplacement { old: attempt.node, new, request: params.request, addresses: &params.addresses };
         for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-            let settings = ClusterSettings::read(&snapshot).ok_or_else(|| {
-                ApiError::new(Reason::Unavailable, REPLACEMENT_FAILED, "the cluster has not been bootstrapped yet")
-                    .hint("try again")
-            })?;
-            if let Some(registration) = id_replacement::find_existing(&snapshot, &loser) {
-                return self.grant(registration, &snapshot, settings, &join_request.signing_request);
-            }
-            let registration = id_replacement::replace(&snapshot, settings.cluster_id, &loser)?;
-            match self.objects.propose(self.random.request_id(), registration.txn.clone()).await? {
-                Outcome::Applied(_) => {
-                    tracing::warn!(
-                        node = registration.name, old = %attempt.node, new = %registration.node, from = %attempt.source,
-                        "node lost its data and rejoined with a new ID"
-                    );
-                    return self.grant(registration, &snapshot, settings, &join_request.signing_request);
+            let replaced = id_replacement::find_existing(&snapshot, &replacement);
+            if let Some((id, node)) =
+                replaced.and_then(|replaced| Some((replaced.node, snapshot.node_by_id(replaced.node)?)))
+            {
+                if node_role::is_release_0_1(&node.object) || self.record_certificate(&snapshot, node, &key).await? {
+                    return self.grant(&snapshot, id, &params.signing_request);
                 }
-                Outcome::Stale(key) => tracing::debug!(%key, "node object was modified concurrently; retrying"),
+                continue;
+            }
+            let Registration { txn, name, .. } =
+                id_replacement::replace(&snapshot, settings(&snapshot)?.cluster_id, &replacement)?;
+            if let Outcome::Applied(_) = self.objects.propose(self.random.request_id(), txn).await? {
+                tracing::warn!(node = name, old = %attempt.node, %new, from = %attempt.source, "node rejoined with a new ID");
             }
         }
         let because = format!("its node object was modified concurrently {MAX_ATTEMPTS} times in a row");
         Err(ApiError::new(Reason::Unavailable, REPLACEMENT_FAILED, because).hint("try again"))
     }
-}
 
-impl JoinApprover {
-    /// Signs the certificate for a registration and adds everything else that a member needs.
-    fn grant(
-        &self,
-        registration: Registration,
-        snapshot: &Snapshot,
-        settings: ClusterSettings,
-        signing_request: &[u8],
-    ) -> Result<JoinGrantParts, ApiError> {
-        let internal = |error: &dyn std::error::Error| ApiError::new(Reason::Internal, JOIN_FAILED, chain(error));
-        let authority = self.sealer.authority(snapshot)?;
-        let leaf = authority
-            .issue_node(signing_request, registration.node, self.clock.wall(), &*self.random)
-            .map_err(|error| internal(&error))?;
-        let join_settings = JoinSettings { cluster: settings, pod_range: registration.pod_range, epoch: self.epoch };
-        Ok(JoinGrantParts {
-            node: registration.node,
-            name: registration.name,
-            leaf,
-            authorities: vec![authority.certificate().clone()],
-            cluster_key: self.sealer.key().into(),
-            peers: peers(snapshot),
-            settings: serde_json::to_vec(&join_settings).map_err(|error| internal(&error))?.into(),
-        })
+    async fn renew(&self, attempt: RenewalAttempt) -> Result<JoinGrantParts, ApiError> {
+        // The quorum may need the renewing node, so its absence must not block the renewal.
+        let confirmed = timeout(QUORUM_TIMEOUT, self.objects.snapshot(ReadConsistency::Linearizable)).await;
+        let confirmed = confirmed.ok().and_then(Result::ok);
+        let (has_quorum, snapshot) = (confirmed.is_some(), confirmed.unwrap_or_else(|| self.objects.latest()));
+        let in_group = self.raft.borrow().members.iter().any(|member| member.id == attempt.node);
+        let node = renewal::approve(&snapshot, &attempt, in_group).map_err(|error| match has_quorum {
+            true => error,
+            // Another member may know better.
+            false => ApiError { reason: Reason::Unavailable, ..error },
+        })?;
+        // A member records its certificate itself, once it has stored the cluster key.
+        if has_quorum
+            && node_role::role(&node.object) != NodeRole::Member
+            && !self.record_certificate(&snapshot, node, &attempt.fingerprint).await?
+        {
+            return Err(ApiError::new(Reason::Unavailable, JOIN_FAILED, "the node was modified concurrently"));
+        }
+        self.grant(&snapshot, attempt.node, &attempt.signing_request)
     }
 }
 
@@ -201,14 +263,18 @@ impl JoinAdmission for DeferredJoinApprover {
     async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError> {
         self.0.wait().await.replace(attempt).await
     }
+
+    async fn renew(&self, attempt: RenewalAttempt) -> Result<JoinGrantParts, ApiError> {
+        self.0.wait().await.renew(attempt).await
+    }
 }
 
-/// Returns the members' addresses from their Node objects.
+/// Returns the addresses of the members and witnesses from their Node objects.
 #[must_use]
 pub(crate) fn peers(snapshot: &Snapshot) -> Vec<Peer> {
     let peer = |object| {
         let node = registration::node_id(object)?;
         Some(Peer { node, addresses: registration::addresses(object) })
     };
-    snapshot.list(&NODES).filter_map(|stored| peer(&stored.object)).collect()
+    snapshot.flagged(Flag::Replica).filter_map(|stored| peer(&stored.object)).collect()
 }

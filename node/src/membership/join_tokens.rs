@@ -14,11 +14,11 @@ use quorate_proto::{
     join_token::{Secret, Token, TokenId, TokenKind},
     kv::txn::Txn,
     random::Random,
-    rpc::TokenInfo,
+    rpc::{TokenInfo, cluster::NodeRole},
 };
 use serde_json::{Value, json};
 
-use crate::membership::cluster_secrets::SecretSealer;
+use crate::keys::sealer::SecretSealer;
 
 /// Maximum lifetime of a token.
 const MAX_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -34,7 +34,7 @@ pub(crate) struct NewToken {
     pub txn: Txn,
 }
 
-/// Creates a join token.
+/// Creates a join token for `uses` nodes. A worker's token admits no other role.
 ///
 /// # Errors
 /// Fails if `lifetime` or `uses` is out of range.
@@ -42,7 +42,7 @@ pub(crate) fn create(
     pin: [u8; 32],
     addresses: Vec<String>,
     lifetime: Duration,
-    uses: u32,
+    (uses, role): (u32, NodeRole),
     sealer: &SecretSealer,
     random: &dyn Random,
     wall: Timestamp,
@@ -62,13 +62,16 @@ pub(crate) fn create(
     let name = token.id.to_string();
     let verifier = Verifier::from_secret(&token.secret);
     let expires = wall.checked_add(lifetime).map_err(|error| refuse(error.to_string()))?;
-    let object = Object::from_value(json!({
+    let mut object = Object::from_value(json!({
         "apiVersion": JOINTOKENS.api_version(),
         "kind": JOINTOKENS.kind,
         "metadata": {"name": name, "uid": random.uid(), "creationTimestamp": rfc3339(wall), "generation": 1},
         "spec": {"verifier": sealer.seal_verifier(&name, &verifier)?, "usesLeft": uses, "expires": rfc3339(expires)},
     }))
     .map_err(|error| refuse(error.to_string()))?;
+    if role != NodeRole::Member {
+        object.set(&["spec", "role"], role.name());
+    }
     let key = JOINTOKENS.key(None, &name).map_err(|error| refuse(error.to_string()))?;
     Ok(NewToken { txn: Txn::new().create(key, object.to_document()), token })
 }

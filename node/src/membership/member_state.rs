@@ -10,15 +10,14 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_apiserver::pipeline::node_leave;
-use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
+use quorate_objects::{object::Object, snapshot::Snapshot};
 use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     cache::Snapshots,
-    membership::registration,
-    task::{OnChange, either_changed},
+    task::{self, OnChange, either_changed},
 };
 
 /// Time for which peers must keep rejecting this node before it accepts its removal. Another peer
@@ -40,19 +39,28 @@ fn derive_state(own: Option<&Object>, before: MemberState, rejected: bool) -> Me
     }
 }
 
+/// Starts to track the membership state. Returns it, and the channel that takes peers' rejections.
+pub(crate) fn spawn(
+    own: NodeId,
+    snapshots: Snapshots,
+    tasks: &TaskTracker,
+    shutdown: &CancellationToken,
+) -> (watch::Receiver<MemberState>, watch::Sender<bool>) {
+    let ((sender, member_state), (rejected, rejections)) = (watch::channel(MemberState::Member), watch::channel(false));
+    task::spawn(tasks, "member_state", run(own, snapshots, rejections, sender, shutdown.clone()));
+    (member_state, rejected)
+}
+
 /// Maintains the membership state until `shutdown` is cancelled. `rejected` is true while all
 /// reachable peers reject this node and one of them is up to date.
-pub(crate) async fn run(
+async fn run(
     own: NodeId,
     mut snapshots: Snapshots,
     mut rejected: watch::Receiver<bool>,
     member_state: watch::Sender<MemberState>,
     shutdown: CancellationToken,
 ) {
-    let find = |snapshot: &Arc<Snapshot>| {
-        let node = snapshot.list(&NODES).find(|stored| registration::node_id(&stored.object) == Some(own));
-        node.map(|stored| stored.object.clone())
-    };
+    let find = |snapshot: &Arc<Snapshot>| snapshot.node_by_id(own).map(|stored| stored.object.clone());
     let mut known = false;
     let mut passes = OnChange::new(&shutdown);
     while passes.next_pass(either_changed(&mut snapshots, &mut rejected)).await {
@@ -96,10 +104,12 @@ pub(crate) async fn run(
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NODES;
     use quorate_proto::{ids::ClusterId, kv::txn::Txn};
     use serde_json::json;
 
     use super::*;
+    use crate::membership::registration;
 
     fn node(leaving: bool) -> Object {
         let mut node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"},

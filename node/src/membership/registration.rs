@@ -4,13 +4,14 @@
 //! Invariant: registration is one compare-and-swap transaction. Two machines that race for the last
 //! token use, a name or a range cannot both win, and retrying a successful join changes nothing.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
 use ipnet::Ipv4Net;
 use quorate_mesh::join::errors;
 use quorate_objects::{
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, Kind, NAMESPACES, NODES, PRIORITYCLASSES, STORAGECLASSES},
     meta::NAMESPACE_NAME_LABEL,
+    node_role,
     object::Object,
     persistent_volume,
     pod::priority,
@@ -25,7 +26,10 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use crate::cluster_config::{ClusterSettings, NODE_PREFIX};
+use crate::{
+    cluster_config::{ClusterSettings, NODE_PREFIX},
+    membership::roles::Privileges,
+};
 
 /// Annotation that records the join token's ID and the hash of the join request.
 const JOINED_WITH: &str = "quorate.dev/joined-with";
@@ -46,6 +50,8 @@ pub struct JoinCandidate<'a> {
     pub request: &'a str,
     /// The addresses that it advertises. Other nodes must reach it before it can report its status.
     pub addresses: &'a [SocketAddr],
+    /// Its role and key.
+    pub privileges: Privileges,
 }
 
 impl JoinCandidate<'_> {
@@ -139,7 +145,14 @@ pub fn bootstrap(
     name: &str,
     context: &CreationContext<'_>,
 ) -> Result<Registration, ApiError> {
-    let candidate = JoinCandidate { node, requested_name: name, token: "", request: "", addresses: &[] };
+    let candidate = JoinCandidate {
+        node,
+        requested_name: name,
+        token: "",
+        request: "",
+        addresses: &[],
+        privileges: Privileges::default(),
+    };
     let mut registration = allocate_node(&Snapshot::default(), settings, &candidate, context)?;
     let cluster = settings.to_object(secrets).ok_or_else(|| internal("the cluster settings are not a valid object"))?;
     let namespaces = ["default", "kube-system"].map(|name| {
@@ -217,7 +230,9 @@ pub(crate) fn allocate_node(
         node["spec"]["podCIDRs"] = json!([pod_range, ipv6]);
     }
     set_addresses(&mut node["status"], candidate.addresses);
-    let txn = create(txn, &NODES, node, context)?;
+    let mut node = Object::from_value(node).map_err(|error| internal(&error.to_string()))?;
+    candidate.privileges.record(&mut node);
+    let txn = create(txn, &NODES, node.into_value(), context)?;
     Ok(Registration { node: candidate.node, name: name.to_owned(), pod_range, txn })
 }
 
@@ -285,14 +300,28 @@ pub fn provider_id(cluster: ClusterId, node: NodeId) -> String {
 /// The node id in a node object's `spec.providerID`.
 #[must_use]
 pub fn node_id(node: &Object) -> Option<NodeId> {
-    node.as_node().spec().provider_id()?.rsplit('/').next()?.parse().ok()
+    node.as_node().id()
 }
 
 /// Looks up a node's name by its ID.
 #[must_use]
 pub fn name_of(snapshot: &Snapshot, id: NodeId) -> Option<String> {
-    let node = snapshot.list(&NODES).find(|stored| node_id(&stored.object) == Some(id))?;
-    Some(node.object.name().to_owned())
+    Some(snapshot.node_by_id(id)?.key.name().to_owned())
+}
+
+/// Returns the other members whose heartbeats reach the leader.
+pub(crate) fn live_members(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
+    live(snapshot.members(), own)
+}
+
+/// Returns the other nodes that run pods and whose heartbeats reach the leader.
+pub(crate) fn live_hosts(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
+    live(snapshot.list(&NODES).filter(|node| !node_role::is_witness(&node.object)), own)
+}
+
+fn live<'a>(nodes: impl Iterator<Item = &'a Arc<Stored>>, own: NodeId) -> Vec<NodeId> {
+    let nodes = nodes.filter(|node| node.object.as_node().ready_status() != Some("Unknown"));
+    nodes.filter_map(|node| node_id(&node.object)).filter(|node| *node != own).collect()
 }
 
 /// Looks up a node's ID by its name.
@@ -370,6 +399,7 @@ mod tests {
             token: "tok",
             request: name,
             addresses: &addresses,
+            privileges: Privileges::default(),
         };
         let context = CreationContext { wall: at(second), random: &random };
         let registration = register(snapshot, &settings(), &candidate, &context).map_err(|error| error.because)?;
@@ -406,11 +436,17 @@ mod tests {
     fn join_retry_is_idempotent() {
         let mut snapshot = bootstrapped(1);
         let first = join(&mut snapshot, 2, "n2", 0).unwrap();
-        let candidate =
-            JoinCandidate { node: NodeId(22), requested_name: "n2", token: "tok", request: "n2", addresses: &[] };
+        let candidate = JoinCandidate {
+            node: NodeId(22),
+            requested_name: "n2",
+            token: "tok",
+            request: "n2",
+            addresses: &[],
+            privileges: Privileges::default(),
+        };
         let again = find_existing(&snapshot, &candidate).unwrap();
         assert_eq!(again, Registration { txn: Txn::new(), ..first });
-        assert_eq!(find_existing(&snapshot, &JoinCandidate { request: "another key's", ..candidate }), None);
+        assert_eq!(find_existing(&snapshot, &JoinCandidate { request: "another key's", ..candidate.clone() }), None);
 
         // Once the node is running, a replay of its request does not get its ID.
         let node = snapshot.find(&NODES, None, "n2").unwrap();
@@ -444,8 +480,14 @@ mod tests {
         let random = CountingRandom::new(9);
         let context = CreationContext { wall: at(0), random: &random };
         let [one, two] = [(2, "n2"), (3, "n3")].map(|(node, name)| {
-            let candidate =
-                JoinCandidate { node: NodeId(node), requested_name: name, token: "tok", request: name, addresses: &[] };
+            let candidate = JoinCandidate {
+                node: NodeId(node),
+                requested_name: name,
+                token: "tok",
+                request: name,
+                addresses: &[],
+                privileges: Privileges::default(),
+            };
             register(&snapshot, &settings(), &candidate, &context).unwrap().txn
         });
         snapshot.commit(&one).unwrap();

@@ -16,9 +16,11 @@ use super::{
 use crate::local::LocalNode;
 
 /// Collects the metrics. Blocks while it reads `/proc` and lists the store's files.
-pub(super) fn collect(local: &LocalNode, store: &Store, snapshot: &Snapshot) -> io::Result<Exposition> {
+pub(super) fn collect(local: &LocalNode, store: Option<&Store>, snapshot: &Snapshot) -> io::Result<Exposition> {
     let mut metrics = Exposition::default();
-    store.register_metrics(&mut metrics.0)?;
+    if let Some(store) = store {
+        store.register_metrics(&mut metrics.0)?;
+    }
     quorate_apiserver::register_metrics(&mut metrics.0);
     quorate_dns::register_metrics(&mut metrics.0);
     quorate_network::register_metrics(&mut metrics.0);

@@ -43,13 +43,14 @@ type Failure = Box<dyn Error + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct NodeReports {
     reader: MetricsReader,
-    store: Store,
+    /// `None` on a worker.
+    store: Option<Store>,
     clock: Arc<dyn Clock>,
     history: Arc<Mutex<History>>,
 }
 
 impl NodeReports {
-    pub(crate) fn new(reader: MetricsReader, store: Store, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(reader: MetricsReader, store: Option<Store>, clock: Arc<dyn Clock>) -> Self {
         Self { reader, store, clock, history: Arc::default() }
     }
 
@@ -102,7 +103,7 @@ impl NodeReports {
             (&self.reader.local, Arc::clone(&self.reader.snapshots.borrow()), self.clock.wall());
         offload(|| {
             let text = match report {
-                NodeReport::Metrics => daemon::collect(local, &self.store, &snapshot)?.encode()?,
+                NodeReport::Metrics => daemon::collect(local, self.store.as_ref(), &snapshot)?.encode()?,
                 NodeReport::Cadvisor => containers::cadvisor(&machine::read()?, &pods, now.as_second()).encode()?,
                 NodeReport::Resource => containers::resource(&machine::read()?, &pods).encode()?,
                 NodeReport::Summary => {

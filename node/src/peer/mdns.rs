@@ -19,12 +19,8 @@ use data_encoding::HEXLOWER;
 use mdns_sd::{IfKind, IfPredicate, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 use quorate_mesh::Mesh;
 use quorate_proto::ids::{ClusterId, NodeId};
-use quorate_raft::Status;
 use ring::digest;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::peer::local_addresses;
@@ -56,8 +52,8 @@ pub(crate) struct MdnsDiscovery {
     pub(crate) addresses: Vec<SocketAddr>,
     /// Receives the discovered addresses.
     pub(crate) mesh: Mesh,
-    /// The store's status, which shows whether there is a leader.
-    pub(crate) status: watch::Receiver<Status>,
+    /// Shows whether this node is cut off.
+    pub(crate) upstream: super::Upstream,
 }
 
 impl MdnsDiscovery {
@@ -80,10 +76,10 @@ impl MdnsDiscovery {
     /// Browses for peers whenever there is no leader. Returns when the store stops.
     async fn browse_while_leaderless(&mut self, daemon: &ServiceDaemon) -> Result<(), mdns_sd::Error> {
         loop {
-            if self.status.wait_for(|status| status.leader.is_none()).await.is_err() {
+            if self.upstream.wait_for(Option::is_none).await.is_err() {
                 return Ok(());
             }
-            if timeout(BROWSE_DELAY, wait_for_leader(self.status.clone())).await.is_ok() {
+            if timeout(BROWSE_DELAY, wait_for_leader(self.upstream.clone())).await.is_ok() {
                 continue;
             }
             let found = daemon.browse(SERVICE)?;
@@ -98,7 +94,7 @@ impl MdnsDiscovery {
             };
             tokio::select! {
                 () = receive => {}
-                () = wait_for_leader(self.status.clone()) => {}
+                () = wait_for_leader(self.upstream.clone()) => {}
             }
             daemon.stop_browse(SERVICE)?;
         }
@@ -154,8 +150,8 @@ fn parse_peer(cluster: ClusterId, own: NodeId, service: &ResolvedService) -> Opt
 }
 
 /// Waits until there is a leader or the status channel closes.
-async fn wait_for_leader(mut status: watch::Receiver<Status>) {
-    status.wait_for(|status| status.leader.is_some()).await.map(drop).unwrap_or_default();
+async fn wait_for_leader(mut upstream: super::Upstream) {
+    upstream.wait_for(Option::is_some).await.map(drop).unwrap_or_default();
 }
 
 /// Builds a node's service record. Returns `None` if the node is reachable only from its own

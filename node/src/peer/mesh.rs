@@ -5,9 +5,15 @@ mod allow_list;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use futures_util::future::OptionFuture;
 use quorate_mesh::{Alpn, Mesh, Peers, WeakMesh};
+use quorate_objects::{
+    kinds::NODES,
+    object::Object,
+    snapshot::{Snapshot, Stored},
+};
 use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision};
-use quorate_raft::{Status, Store};
+use quorate_raft::Status;
 use tokio::{
     sync::{SetOnce, watch},
     time::timeout,
@@ -16,9 +22,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     cache::Snapshots,
-    membership::join_approval,
+    membership::{join_approval, registration},
     peer::{
-        self, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority, Writer,
+        self, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority, Upstream,
+        Writer,
     },
     task::{OnChange, either_changed},
 };
@@ -74,6 +81,12 @@ impl PeerTransport for MeshTransport {
         found.map(|(node, peer)| (*node, peer.addresses.clone())).collect()
     }
 
+    fn stay_reachable_through(&self, member: NodeId) {
+        if let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) {
+            mesh.stay_reachable_through(member);
+        }
+    }
+
     fn clock_skews(&self) -> Vec<(NodeId, i64)> {
         let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return Vec::new() };
         let peers = Arc::clone(&mesh.peers().borrow());
@@ -101,21 +114,28 @@ fn disconnected(others: &[NodeId], peers: &Peers) -> Vec<NodeId> {
 pub(crate) async fn sync_addresses(mesh: Mesh, mut snapshots: Snapshots, shutdown: CancellationToken) {
     let newest = snapshots.clone();
     mesh.set_revision_source(move || newest.borrow().revision());
-    let mut known = BTreeMap::new();
+    let record = |stored: Option<&Arc<Stored>>| {
+        let node: &Object = &stored?.object;
+        Some((registration::node_id(node)?, registration::addresses(node)))
+    };
+    let mut seen = Arc::<Snapshot>::default();
     let mut passes = OnChange::new(&shutdown);
     while passes.next_pass(snapshots.changed()).await {
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
-        let peers = join_approval::peers(&snapshot).into_iter().map(|peer| (peer.node, peer.addresses));
-        let next: BTreeMap<_, _> = peers.collect();
-        for (node, addresses) in &next {
-            if known.get(node) != Some(addresses) {
-                mesh.set_recorded_addresses(*node, addresses.clone());
+        for change in snapshot.changes_since(&seen).filter(|change| NODES.matches_key(change.key)) {
+            let (before, after) = (record(change.before), record(change.after));
+            if before == after {
+                continue;
+            }
+            if let Some((node, addresses)) = after {
+                mesh.set_recorded_addresses(node, addresses);
+            }
+            // This has no effect if the node is still a member.
+            if let Some((node, _)) = before {
+                mesh.forget(node);
             }
         }
-        for node in known.keys().filter(|node| !next.contains_key(*node)) {
-            mesh.forget(*node);
-        }
-        known = next;
+        seen = snapshot;
     }
 }
 
@@ -149,16 +169,16 @@ pub(crate) async fn watch_rejections(mesh: Mesh, refused: watch::Sender<bool>, s
     }
 }
 
-/// Maintains the mesh's allow list and rediscovers peers whose addresses have changed.
+/// Maintains a replica's allow list, and rediscovers peers whose addresses have changed.
 pub(crate) async fn maintain_peers(
     mesh: Mesh,
     links: Arc<dyn PeerTransport>,
-    store: Store,
+    (raft, upstream): (Option<watch::Receiver<Status>>, Upstream),
     snapshots: Snapshots,
     shutdown: CancellationToken,
 ) {
-    let allow_list = allow_list::run(&mesh, &*links, store.status(), &snapshots);
-    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), store, snapshots.clone(), shutdown.clone());
+    let allow_list = OptionFuture::from(raft.map(|raft| allow_list::run(&mesh, &*links, raft, &snapshots)));
+    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), upstream, snapshots.clone(), shutdown.clone());
     tokio::join!(shutdown.run_until_cancelled(allow_list), lookups);
 }
 
@@ -171,13 +191,12 @@ pub(crate) async fn maintain_peers(
 async fn look_up_peers(
     mesh: Mesh,
     links: Arc<dyn PeerTransport>,
-    store: Store,
+    mut upstream: Upstream,
     snapshots: Snapshots,
     shutdown: CancellationToken,
 ) {
-    let mut status = store.status();
     loop {
-        let leaderless = status.wait_for(|status| status.leader.is_none());
+        let leaderless = upstream.wait_for(Option::is_none);
         if !matches!(shutdown.run_until_cancelled(leaderless).await, Some(Ok(_))) {
             return;
         }
@@ -203,14 +222,9 @@ async fn look_up_peers(
 
 /// Probes the operator-supplied seed addresses while there is no leader. Nodes that have all moved
 /// can thus find each other on networks without multicast.
-pub(crate) async fn probe_seeds(
-    mesh: Mesh,
-    seeds: Vec<String>,
-    mut status: watch::Receiver<Status>,
-    shutdown: CancellationToken,
-) {
+pub(crate) async fn probe_seeds(mesh: Mesh, seeds: Vec<String>, mut upstream: Upstream, shutdown: CancellationToken) {
     while !seeds.is_empty() {
-        let leaderless = status.wait_for(|status| status.leader.is_none());
+        let leaderless = upstream.wait_for(Option::is_none);
         if !matches!(shutdown.run_until_cancelled(leaderless).await, Some(Ok(_))) {
             return;
         }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use quorate_objects::{
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, NODES, PODS},
+    node_role::{self, NodeRole},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -95,14 +96,17 @@ pub(crate) fn next_txn(
     }
 }
 
-/// Returns the Node objects of former members.
+/// Returns the Node objects of former members. Workers survive a recovery, because they have no log.
 fn former_nodes<'a>(
     snapshot: &'a Snapshot,
     successor: &SuccessorNode<'_>,
 ) -> impl Iterator<Item = &'a Stored> + use<'a> {
-    let own = successor.node;
+    let (own, keeps_workers) = (successor.node, *successor.kind == RecoveryKind::Recovered);
     let nodes = snapshot.list(&NODES).map(AsRef::as_ref);
-    nodes.filter(move |node: &&Stored| registration::node_id(&node.object) != Some(own))
+    let stays = move |node: &Object| {
+        registration::node_id(node) == Some(own) || keeps_workers && node_role::role(node) == NodeRole::Worker
+    };
+    nodes.filter(move |node: &&Stored| !stays(&node.object))
 }
 
 /// Returns the pods without an agent: those bound to a former member or to an unknown node.
@@ -206,6 +210,7 @@ fn bootstrap_txn(
             token: "",
             request: "",
             addresses: &[],
+            privileges: Default::default(),
         };
         txn = merge(txn, registration::allocate_node(snapshot, successor.settings, &candidate, context)?.txn);
     }

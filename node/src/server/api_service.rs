@@ -8,22 +8,20 @@ use std::{net::SocketAddrV4, time::Duration};
 
 use quorate_network::proxy::kernel::ApiRedirect;
 use quorate_proto::error::chain;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
-use crate::{
-    server::https::{self, HttpsServer},
-    task::{self, Periodic},
-};
+use crate::{server::https, task::Periodic};
 
 /// Interval for checking that the redirect still exists. A firewall reload may remove it.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Serves `service` until `shutdown` is cancelled.
-pub(crate) async fn run(service: SocketAddrV4, server: HttpsServer, tasks: TaskTracker, shutdown: CancellationToken) {
+/// Serves `service` until `shutdown` is cancelled. `serve` takes over each listener.
+pub(crate) async fn run(service: SocketAddrV4, serve: impl Fn(TcpListener), shutdown: CancellationToken) {
     let listen = |port| {
         let listener = https::open(SocketAddrV4::new(*service.ip(), port).into())?;
         let address = SocketAddrV4::new(*service.ip(), listener.local_addr()?.port());
-        task::spawn(&tasks, "api_service_listener", server.clone().serve(listener, tasks.clone(), shutdown.clone()));
+        serve(listener);
         Ok::<_, std::io::Error>(address)
     };
     let target = match listen(0) {

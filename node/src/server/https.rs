@@ -1,6 +1,6 @@
 //! HTTPS server for `kubectl`, on the TCP port with the same number as the node's QUIC port.
 //!
-//! Every node serves it. The API server implements HTTP and translates requests, and the mesh
+//! Every member serves it. The API server implements HTTP and translates requests, and the mesh
 //! provides TLS. This module admits connections and passes requests to the API, as the QUIC port
 //! does.
 //!
@@ -36,6 +36,7 @@ use quorate_proto::{
 };
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpSocket, TcpStream},
     sync::mpsc,
     time::{sleep, timeout},
@@ -149,47 +150,21 @@ impl HttpsServer {
     /// Serves connections until the token is cancelled.
     pub(crate) async fn serve(self, listener: TcpListener, tasks: TaskTracker, shutdown: CancellationToken) {
         let handshakes = FairShareLimiter::new(MAX_HANDSHAKES);
-        while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
-            let (stream, from) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "failed to accept an HTTPS connection");
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                }
-            };
-            if self.targets_service(&stream) {
-                // The service uses this port but has no ready pod. A reset is the closest
-                // equivalent to a refused connection.
-                drop(stream.set_zero_linger());
-                continue;
-            }
-            let Some(handshake) = handshakes.try_acquire(from.ip()) else {
-                tracing::debug!(%from, "rejected connection: handshake limit reached");
-                continue;
-            };
-            tasks.spawn(self.clone().serve_connection(stream, from, handshake, shutdown.clone()));
+        while let Some((stream, from, handshake)) = accept(&listener, self.services, &handshakes, &shutdown).await {
+            tasks.spawn(self.clone().serve_connection(stream, from, Some(handshake), shutdown.clone()));
         }
     }
 
-    fn targets_service(&self, stream: &TcpStream) -> bool {
-        let api_service = quorate_objects::identity::api_service_address(self.services.network());
-        let at = stream.local_addr().map(|at| at.ip().to_canonical());
-        matches!(at, Ok(IpAddr::V4(address)) if self.services.contains(&address) && address != *api_service.ip())
-    }
-
-    /// Authenticates and serves one connection.
-    async fn serve_connection(
+    /// Authenticates and serves one connection. The permit is released after the handshake.
+    pub(super) async fn serve_connection(
         self,
-        stream: TcpStream,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         from: SocketAddr,
-        handshake: Permit,
+        handshake: Option<Permit>,
         shutdown: CancellationToken,
     ) {
-        if let Err(error) = prepare(&stream) {
-            return tracing::debug!(%from, %error, "failed to configure connection");
-        }
-        let accepted = shutdown.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, self.https.accept(stream))).await;
+        let accepted =
+            shutdown.run_until_cancelled(timeout(HANDSHAKE_TIMEOUT, self.https.clone().accept(stream))).await;
         drop(handshake);
         let (user, stream) = match accepted {
             Some(Ok(Ok(accepted))) => accepted,
@@ -208,9 +183,47 @@ impl HttpsServer {
         let expired = OptionFuture::from(user.as_ref().map(HttpsUser::expired));
         tokio::select! {
             () = quorate_apiserver::rest::serve(stream, peer, Arc::new(requests), self.clock, self.random, shutdown) => {}
-            Some(()) = expired => tracing::debug!(%from, "closed connection: client certificate expired"),
+            Some(()) = expired => tracing::debug!(%from, "closed connection: client certificate expired or revoked"),
+            () = self.https.authority_retired(), if user.is_none() => tracing::debug!(%from, "closed connection: the CA was replaced"),
         }
     }
+}
+
+/// Accepts the next connection that is meant for the API and within the limit. `services` is the
+/// service range. Returns `None` on shutdown.
+pub(super) async fn accept(
+    listener: &TcpListener,
+    services: Ipv4Net,
+    limiter: &FairShareLimiter,
+    shutdown: &CancellationToken,
+) -> Option<(TcpStream, SocketAddr, Permit)> {
+    loop {
+        let (stream, from) = match shutdown.run_until_cancelled(listener.accept()).await? {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept an HTTPS connection");
+                sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            }
+        };
+        if targets_service(&stream, services) {
+            // The service uses this port but has no ready pod. A reset is the closest equivalent to
+            // a refused connection.
+            drop(stream.set_zero_linger());
+            continue;
+        }
+        match (limiter.try_acquire(from.ip()), prepare(&stream)) {
+            (Some(permit), Ok(())) => return Some((stream, from, permit)),
+            (None, _) => tracing::debug!(%from, "rejected connection: limit reached"),
+            (_, Err(error)) => tracing::debug!(%from, %error, "failed to configure connection"),
+        }
+    }
+}
+
+fn targets_service(stream: &TcpStream, services: Ipv4Net) -> bool {
+    let api_service = quorate_objects::identity::api_service_address(services.network());
+    let at = stream.local_addr().map(|at| at.ip().to_canonical());
+    matches!(at, Ok(IpAddr::V4(address)) if services.contains(&address) && address != *api_service.ip())
 }
 
 /// Disables Nagle's algorithm and enables keepalive, which detects a vanished client that has only

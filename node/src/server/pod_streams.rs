@@ -55,22 +55,14 @@ impl PodStreams {
         &self,
         caller: &Caller,
         connect: Connect,
-        mut writer: Writer,
+        writer: Writer,
         reader: Reader,
     ) -> Result<(), LinkError> {
-        let (output, mut responses) = mpsc::channel(1);
-        let relayed = Box::pin(async {
-            self.relay(caller, connect, inputs(reader), output).await;
+        let relay = |input, output| async move {
+            self.relay(caller, connect, input, output).await;
             Ok(())
-        });
-        let written = async {
-            while let Some(response) = responses.recv().await {
-                peer::send(&mut writer, &response, cap::API).await?;
-            }
-            writer.shutdown().await.map_err(LinkError::Broken)
         };
-        // A write error means that the caller has disconnected, so stop relaying.
-        tokio::try_join!(relayed, written).map(drop)
+        serve_with(relay, writer, reader).await
     }
 
     /// Relays a connection until it ends. The last response reports the outcome.
@@ -167,6 +159,31 @@ impl PodStreams {
             ended = upstream => ended,
         }
     }
+}
+
+/// Connects the frames of a stream to `relay`. Its error becomes the last response.
+pub(super) async fn serve_with<F: Future<Output = Result<(), ApiError>>>(
+    relay: impl FnOnce(InputStream, mpsc::Sender<Response>) -> F,
+    mut writer: Writer,
+    reader: Reader,
+) -> Result<(), LinkError> {
+    let (output, mut responses) = mpsc::channel(1);
+    let relayed = Box::pin(relay(inputs(reader), output.clone()));
+    let relayed = async move {
+        if let Err(error) = relayed.await {
+            // The send fails only if the caller has disconnected.
+            let _ = output.send(Response::Error(error)).await;
+        }
+        Ok(())
+    };
+    let written = async {
+        while let Some(response) = responses.recv().await {
+            peer::send(&mut writer, &response, cap::API).await?;
+        }
+        writer.shutdown().await.map_err(LinkError::Broken)
+    };
+    // A write error means that the caller has disconnected, so stop relaying.
+    tokio::try_join!(relayed, written).map(drop)
 }
 
 /// Decodes the caller's input frames. The end of this stream is treated as a disconnect: a caller

@@ -9,24 +9,31 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use quorate_apiserver::Caller;
 use quorate_dns::{Responder, server::doq};
 use quorate_mesh::{Alpn, Handler, Stream, Subject};
 use quorate_proto::error::chain;
 use tokio::sync::SetOnce;
 
-use super::{Services, credential, reject, until_cancelled};
+use super::{Services, credential, reject, until_cancelled, worker_services::WorkerServices};
 use crate::peer::{ConnectionClass, Reader, Writer};
+
+/// The services of a node of any role.
+#[derive(Clone)]
+pub(crate) enum NodeServices {
+    /// Those of a member or witness.
+    Replica(Box<Services>),
+    Worker(Box<WorkerServices>),
+}
 
 /// Dispatches incoming mesh streams to the services.
 pub(crate) struct StreamAcceptor {
-    services: Arc<SetOnce<Services>>,
+    services: Arc<SetOnce<NodeServices>>,
 }
 
 impl StreamAcceptor {
     /// Creates an acceptor for services that are set later.
     #[must_use]
-    pub(crate) const fn new(services: Arc<SetOnce<Services>>) -> Self {
+    pub(crate) const fn new(services: Arc<SetOnce<NodeServices>>) -> Self {
         Self { services }
     }
 }
@@ -44,18 +51,17 @@ impl Handler for StreamAcceptor {
             Alpn::Data => ConnectionClass::Data,
             _ => ConnectionClass::Peer,
         };
-        let served = match (caller.alpn, caller.subject) {
-            (Alpn::Peer | Alpn::Data, Some(Subject::Node(node))) => {
-                services.serve_peer(node, class, writer, reader, cancelled).await
+        let served = match (services, caller.alpn, caller.subject) {
+            (NodeServices::Worker(services), Alpn::Peer | Alpn::Data, Some(Subject::Node(node))) => {
+                Box::pin(services.serve_peer((node, caller.role), writer, reader, cancelled)).await
             }
-            (Alpn::Client, Some(Subject::Node(node))) => {
-                until_cancelled(
-                    services.serve_request(Caller::Node { id: node, name: None }, None, writer, reader),
-                    cancelled,
-                )
-                .await
+            (NodeServices::Replica(services), Alpn::Peer | Alpn::Data, Some(Subject::Node(node))) => {
+                services.serve_peer((node, caller.role), class, writer, reader, cancelled).await
             }
-            (Alpn::Client, Some(subject)) => {
+            (NodeServices::Replica(services), Alpn::Client, Some(Subject::Node(node))) => {
+                until_cancelled(services.serve_node_request((node, caller.role), writer, reader), cancelled).await
+            }
+            (NodeServices::Replica(services), Alpn::Client, Some(subject)) => {
                 let served = async {
                     let source = Some(caller.address.ip());
                     match services.api.access().authenticate(credential(subject), source).await {

@@ -2,10 +2,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use quorate_mesh::{Client, ClusterAuthority, Handler, Identity, Mesh, Stream, UserIdentity};
+use quorate_proto::rpc::cluster::NodeRole;
 use serde_json::json;
 use tokio::sync::SetOnce;
 
-use super::*;
+use super::{quic::NodeServices, *};
 use crate::{
     clock::{SystemClock, SystemRandom},
     server::{quic::StreamAcceptor, watch_limit::MAX_WATCHES},
@@ -54,7 +55,7 @@ impl TestServer {
     pub(crate) async fn start() -> Self {
         let alone = SingleNode::start().await;
         let services = Arc::new(SetOnce::new());
-        services.set(alone.node.services.clone()).unwrap_or_default();
+        services.set(NodeServices::Replica(Box::new(alone.node.services.clone()))).unwrap_or_default();
         let open = Arc::new(AtomicUsize::new(0));
         let handler = Arc::new(CountingHandler { inner: StreamAcceptor::new(services), open: Arc::clone(&open) });
         let (clock, random) = (Arc::new(SystemClock::start()), Arc::new(SystemRandom));
@@ -131,8 +132,13 @@ async fn address_lookup_does_not_count_as_heartbeat() {
     let (reader, writer) = tokio::io::split(far);
     peer::send(&mut near, &StreamHeader::AddressLookup, cap::CONTROL).await.unwrap();
     peer::send(&mut near, &Vec::from([NodeId(3)]), cap::CONTROL).await.unwrap();
-    let served =
-        services.serve_peer(id, ConnectionClass::Peer, Box::new(writer), Box::new(reader), std::future::pending());
+    let served = services.serve_peer(
+        (id, NodeRole::Member),
+        ConnectionClass::Peer,
+        Box::new(writer),
+        Box::new(reader),
+        std::future::pending(),
+    );
     within(served).await.unwrap();
     assert!(!services.heartbeats.last().contains_key("n2"));
 }
@@ -145,8 +151,13 @@ async fn peer_stream_counts_as_heartbeat_before_response() {
     let (near, far) = tokio::io::duplex(1024);
     let (reader, writer) = tokio::io::split(far);
     let (_keep, mut near) = tokio::io::split(near);
-    let serving =
-        services.serve_peer(id, ConnectionClass::Peer, Box::new(writer), Box::new(reader), std::future::pending());
+    let serving = services.serve_peer(
+        (id, NodeRole::Member),
+        ConnectionClass::Peer,
+        Box::new(writer),
+        Box::new(reader),
+        std::future::pending(),
+    );
     let peer = async {
         peer::send(&mut near, &StreamHeader::RaftCall, cap::CONTROL).await.unwrap();
         wait_until(|| services.heartbeats.last().contains_key("n2")).await;

@@ -30,7 +30,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    peer::{self, LinkError},
+    peer::{self, LinkError, Reader, Writer},
     server::{Services, until_cancelled},
 };
 
@@ -39,6 +39,18 @@ const REJECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// User name of local callers.
 const ROOT_USER: &str = "root";
+
+/// The service behind the socket.
+pub(crate) trait LocalService: Clone + Send + Sync + 'static {
+    /// Serves one request of root.
+    fn serve_local(&self, writer: Writer, reader: Reader) -> impl Future<Output = Result<(), LinkError>> + Send;
+}
+
+impl LocalService for Services {
+    async fn serve_local(&self, writer: Writer, reader: Reader) -> Result<(), LinkError> {
+        self.serve_request(Caller::local(ROOT_USER), None, writer, reader).await
+    }
+}
 
 /// Binds the socket, replacing a stale one left by an earlier daemon.
 ///
@@ -81,7 +93,12 @@ pub(crate) async fn reject_all(listener: &UnixListener, error: ApiError) -> ApiE
 }
 
 /// Serves connections until `shutdown` is cancelled.
-pub(crate) async fn serve(listener: UnixListener, services: Services, tasks: TaskTracker, shutdown: CancellationToken) {
+pub(crate) async fn serve(
+    listener: UnixListener,
+    services: impl LocalService,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+) {
     while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
         let stream = match accepted {
             Ok((stream, _)) => stream,
@@ -105,10 +122,10 @@ pub(crate) async fn serve(listener: UnixListener, services: Services, tasks: Tas
     }
 }
 
-async fn serve_connection(stream: UnixStream, services: Services) -> Result<(), LinkError> {
+async fn serve_connection(stream: UnixStream, services: impl LocalService) -> Result<(), LinkError> {
     let duplicate = duplicate_socket(&stream).map_err(LinkError::Broken)?;
     let (reader, writer) = stream.into_split();
-    let served = services.serve_request(Caller::local(ROOT_USER), None, Box::new(writer), Box::new(reader));
+    let served = services.serve_local(Box::new(writer), Box::new(reader));
     until_cancelled(served, wait_for_hangup(&duplicate)).await
 }
 

@@ -25,7 +25,6 @@ use tokio::{
 };
 
 use crate::{
-    local::endpoint_drain,
     membership::registration,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader},
 };
@@ -36,6 +35,8 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// the first byte. It also applies to a receiver that stops reading, because other nodes may be
 /// waiting for the permit.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Number of workers that are asked for an image. A worker serves only loaded images.
+const MAX_WORKERS_TRIED: usize = 8;
 /// Read buffer size in bytes.
 const READ_CHUNK_SIZE: usize = 64 << 10;
 
@@ -90,8 +91,8 @@ pub(super) async fn fetch_from_peers(
     Err(missing)
 }
 
-/// Returns the peers to try, starting with those that run pods with the image. The order differs
-/// per node to spread the load.
+/// Returns the peers to try: members before workers, and first those that run pods with the image.
+/// The order differs per node to spread the load.
 fn candidates(snapshot: &Snapshot, own: NodeId, id: &str) -> Vec<(String, NodeId)> {
     let runs = |pod: &quorate_objects::object::Object| {
         pod.as_pod().status().container_statuses().any(|status| status.image_id() == Some(id))
@@ -101,9 +102,11 @@ fn candidates(snapshot: &Snapshot, own: NodeId, id: &str) -> Vec<(String, NodeId
         .filter(|stored| runs(&stored.object))
         .filter_map(|stored| stored.object.as_pod().node_name())
         .collect();
-    let others = endpoint_drain::live_peers(snapshot, own).into_iter();
+    let others = registration::live_hosts(snapshot, own).into_iter();
     let mut nodes: Vec<_> = others.filter_map(|node| Some((registration::name_of(snapshot, node)?, node))).collect();
-    nodes.sort_by_key(|(name, node)| (!running.contains(name.as_str()), node.0 ^ own.0));
+    let members = registration::live_members(snapshot, own);
+    nodes.sort_by_key(|(name, node)| (!members.contains(node), !running.contains(name.as_str()), node.0 ^ own.0));
+    nodes.truncate(members.len() + MAX_WORKERS_TRIED);
     nodes
 }
 

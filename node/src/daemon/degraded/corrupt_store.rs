@@ -27,6 +27,10 @@ use crate::{
 /// Delay between requests for a new ID.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// Number of failed requests for each attempt to renew the certificate. Release 0.1 counts such an
+/// attempt as a failed join, so they must be rare.
+const FAILURES_PER_RENEWAL: u32 = 6;
+
 impl Daemon {
     /// Persists that this node's store is corrupt, unless it is already fenced, and returns the
     /// fence record.
@@ -47,6 +51,7 @@ impl Daemon {
             request: self.random.request_id(),
             since: rfc3339(self.clock.wall()),
             left_behind: None,
+            promotion: false,
         }
     }
 
@@ -68,11 +73,13 @@ impl Daemon {
         // If the identity differs from the corrupt store's, the cluster has already granted a new
         // ID.
         if identity.node == fenced.node {
-            tracing::error!(
-                because = fenced.because,
-                since = fenced.since,
-                "node is fenced: it does not vote or serve requests; its containers continue to run"
-            );
+            if !fenced.promotion {
+                tracing::error!(
+                    because = fenced.because,
+                    since = fenced.since,
+                    "node is fenced: it does not vote or serve requests; its containers continue to run"
+                );
+            }
             let members = peer_addresses(fenced, &record);
             let granted = async {
                 match members.is_empty() {
@@ -125,10 +132,11 @@ impl Daemon {
         tracing::info!("requesting a new node ID from peers");
         let build = env!("CARGO_PKG_VERSION");
         let (mut last_logged, mut discovered) = (None, Vec::new());
+        let (mut identity, mut failures) = (identity.clone(), 0_u32);
         loop {
             let clock = Arc::clone(&self.clock);
             let members = [members, &self.resolve_peers().await, &discovered].concat();
-            let request = join::replace(identity, fenced.request, &members, self.addresses.clone(), build, clock);
+            let request = join::replace(&identity, fenced.request, &members, self.addresses.clone(), build, clock);
             match request.await {
                 Ok(grant) => return grant,
                 Err(error) => {
@@ -143,6 +151,13 @@ impl Daemon {
                     }
                 }
             }
+            // Members no longer accept this certificate if they have rotated the CA meanwhile.
+            if failures.is_multiple_of(FAILURES_PER_RENEWAL)
+                && let Ok(renewed) = Box::pin(join::renew(&identity, &members, Arc::clone(&self.clock))).await
+            {
+                identity = renewed.identity;
+            }
+            failures = failures.wrapping_add(1);
             // All peers may have new addresses, for example after a power failure.
             (discovered, ()) =
                 tokio::join!(mdns::discover(identity.cluster, identity.node), tokio::time::sleep(RETRY_DELAY));
@@ -206,6 +221,7 @@ mod tests {
             request: RequestId(2),
             since: "2027-01-15T08:00:00Z".to_owned(),
             left_behind: None,
+            promotion: false,
         };
         let message = fenced_error(&fenced, false).to_string();
         assert!(message.contains("fenced since 2027-01-15T08:00:00Z: db/000012.log is corrupt"), "{message}");

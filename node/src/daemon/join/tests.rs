@@ -17,8 +17,8 @@ use crate::{
         up,
     },
     data_dir::DataDir,
+    keys::sealer::SecretSealer,
     membership::{
-        cluster_secrets::SecretSealer,
         join_approval::JoinApprover,
         join_tokens,
         registration::{CreationContext, bootstrap},
@@ -50,13 +50,14 @@ impl Cluster {
             zone: "cluster.local".to_owned(),
             max_voters: MAX_VOTERS,
         };
-        let secrets = sealer.seal_authority(&authority).unwrap();
+        let secrets = sealer.initial_state(&authority).unwrap();
         let context = CreationContext { wall, random: &*random };
         let first = bootstrap(&cluster, &secrets, identity.node, "n1", &context).unwrap();
         alone.node.objects.propose(random.request_id(), first.txn).await.unwrap();
 
         let approver = JoinApprover::new(
             Arc::new(alone.node.objects.clone()),
+            alone.node.services.store.status(),
             sealer.clone(),
             Epoch::default(),
             Arc::clone(&clock),
@@ -64,7 +65,16 @@ impl Cluster {
         );
         let mesh = start_mesh(identity, pending_handler(), Some(Arc::new(approver)), clock, &alone.shutdown);
         let (pin, addresses) = (authority.pin().unwrap(), vec![mesh.local_address().to_string()]);
-        let new = join_tokens::create(pin, addresses, Duration::from_secs(3600), 1, &sealer, &*random, wall).unwrap();
+        let new = join_tokens::create(
+            pin,
+            addresses,
+            Duration::from_secs(3600),
+            (1, Default::default()),
+            &sealer,
+            &*random,
+            wall,
+        )
+        .unwrap();
         alone.node.objects.propose(random.request_id(), new.txn).await.unwrap();
         Self { alone, token: new.token, _mesh: mesh }
     }

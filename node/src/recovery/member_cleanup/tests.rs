@@ -55,8 +55,14 @@ fn populated_state() -> Snapshot {
         "spec": {"usesLeft": 9, "expires": "1970-01-01T01:00:00Z"}}),
     );
     for (id, name) in [(2, "n2"), (3, "n3")] {
-        let candidate =
-            JoinCandidate { node: NodeId(id), requested_name: name, token: "tok", request: name, addresses: &[] };
+        let candidate = JoinCandidate {
+            node: NodeId(id),
+            requested_name: name,
+            token: "tok",
+            request: name,
+            addresses: &[],
+            privileges: Default::default(),
+        };
         snapshot.commit(&register(&snapshot, &settings(7), &candidate, &context).unwrap().txn).unwrap();
     }
     put(&mut snapshot, &PODS, pod("web-1", Some("n1"), true));

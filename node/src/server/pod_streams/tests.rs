@@ -25,9 +25,17 @@ impl PeerTransport for LoopbackTransport {
         let (reader, writer) = tokio::io::split(far);
         let services = self.0.clone();
         let stays = std::future::pending();
-        self.1.spawn(
-            async move { services.serve_peer(NodeId(2), lane, Box::new(writer), Box::new(reader), stays).await },
-        );
+        self.1.spawn(async move {
+            services
+                .serve_peer(
+                    (NodeId(2), quorate_proto::rpc::cluster::NodeRole::Member),
+                    lane,
+                    Box::new(writer),
+                    Box::new(reader),
+                    stays,
+                )
+                .await
+        });
         let (reader, writer) = tokio::io::split(near);
         Ok((Box::new(writer), Box::new(reader)))
     }

@@ -1,0 +1,242 @@
+//! Keeps the node's certificate, trusted CAs and keys current.
+//!
+//! A member with an up-to-date store signs its own certificate. Any other node asks a member. It also
+//! asks while it is cut off, because the cause may be a rotation or a change of role that it missed.
+//!
+//! Invariant: the key and the node ID never change, a new certificate is on disk before it is used,
+//! and a CA that this node has dropped is never trusted again.
+
+use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
+
+use quorate_apiserver::ObjectStore;
+use quorate_mesh::{
+    Identity, Mesh, fingerprint,
+    join::{self, JoinGrant},
+};
+use quorate_objects::{
+    node_role::{self, ISSUER, NodeRole},
+    snapshot::Snapshot,
+};
+use quorate_offload::offload;
+use quorate_proto::{
+    clock::{Clock, Timestamp},
+    error::chain,
+    limits::backoff::Backoff,
+    random::Random,
+    rpc::handshake::Epoch,
+};
+use tokio::time::{Instant, sleep};
+
+use super::sealed_files::SealedFiles;
+use crate::{
+    cache::Snapshots,
+    data_dir::DataDir,
+    keys::{
+        rotation,
+        sealer::SecretSealer,
+        state::{self, KeyState},
+    },
+    membership::{join_approval::JoinSettings, roles},
+    peer::Upstream,
+};
+
+/// Remaining validity below which a certificate is renewed: half of its thirty days.
+const RENEW_BEFORE: Duration = Duration::from_secs(15 * 24 * 3600);
+/// Interval between checks. Polling is needed because the wall clock can jump without notice.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Time for which a node must be cut off before it asks why.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
+/// Delays between requests to the members.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The keys that a node holds besides its own.
+pub(super) enum Keys {
+    /// A member's cluster keys, and the store in which it records its certificate.
+    Member(SecretSealer, Arc<dyn ObjectStore>),
+    /// The key of a worker's local copy.
+    Worker(Arc<SealedFiles>),
+    Witness,
+}
+
+/// The task that maintains the credentials.
+pub(super) struct CredentialKeeper {
+    pub data_dir: Arc<DataDir>,
+    pub keys: Keys,
+    pub epoch: Epoch,
+    pub snapshots: Snapshots,
+    pub upstream: Upstream,
+    pub mesh: Mesh,
+    pub clock: Arc<dyn Clock>,
+    pub random: Arc<dyn Random>,
+}
+
+impl CredentialKeeper {
+    /// Runs until a member grants credentials that take effect only with a restart of the node:
+    /// another role, another epoch, or a cluster key that this member has missed.
+    pub(super) async fn run(mut self) -> JoinGrant {
+        let (mut backoff, mut ask_at) = (Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF), Instant::now());
+        let (mut cut_off_since, mut last_error) = (None, None);
+        loop {
+            let snapshot = Arc::clone(&self.snapshots.borrow());
+            cut_off_since =
+                self.upstream.borrow_and_update().is_none().then(|| cut_off_since.unwrap_or_else(Instant::now));
+            let is_cut_off = cut_off_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
+            let mut result = self.update_locally(&snapshot).await;
+            let is_outdated = matches!(result, Ok(false));
+            // Release 0.1 counts a renewal as a failed join.
+            let must_ask = (is_outdated || is_cut_off) && rotation::old_member(&snapshot).is_none();
+            if !must_ask {
+                backoff.reset();
+                ask_at = Instant::now();
+            } else if Instant::now() >= ask_at {
+                match Box::pin(self.ask_members(&snapshot)).await {
+                    Ok(Some(grant)) => return grant,
+                    Err(error) if is_outdated => result = Err(error),
+                    Err(error) => tracing::debug!(error = %chain(&*error), "no member renewed the certificate"),
+                    Ok(None) => {}
+                }
+                ask_at = Instant::now() + backoff.next_delay();
+            }
+            let error = result.err().map(|error| chain(&*error));
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::warn!(error, "failed to renew the node certificate; will retry");
+            }
+            let is_settled = !must_ask && cut_off_since.is_none() && error.is_none();
+            last_error = error;
+            self.wait_for_change(snapshot, if is_settled { POLL_INTERVAL } else { INITIAL_BACKOFF }).await;
+        }
+    }
+
+    /// Waits until the `Cluster` object, this Node or the upstream changes, or `at_most` has passed.
+    async fn wait_for_change(&mut self, seen: Arc<Snapshot>, at_most: Duration) {
+        let own = self.mesh.node();
+        let inputs = |snapshot: &Snapshot| {
+            // The revision of the `Cluster` object does not change in a worker's view.
+            (
+                state::cluster(snapshot).map(|cluster| cluster.object.to_document()),
+                snapshot.node_by_id(own).map(|node| node.modified),
+            )
+        };
+        let known = inputs(&seen);
+        drop(seen);
+        tokio::select! {
+            true = async { self.snapshots.wait_for(|snapshot| inputs(snapshot) != known).await.is_ok() } => {}
+            Ok(()) = self.upstream.changed() => {}
+            () = sleep(at_most) => {}
+        }
+    }
+
+    /// Does what needs no other node. Returns whether the credentials are then up to date.
+    async fn update_locally(&self, snapshot: &Snapshot) -> Result<bool, Failure> {
+        let (mut identity, wall) = (self.mesh.identity(), self.clock.wall());
+        let (Ok(state), Some(node)) = (KeyState::read(snapshot), snapshot.node_by_id(identity.node)) else {
+            return Ok(!is_due(identity.credentials.not_after, wall));
+        };
+        let (authorities, issuer) = (state.authorities()?, state.fingerprint()?);
+        let has_issuer = identity.credentials.authorities.first() == authorities.first();
+        if has_issuer && identity.credentials.authorities.iter().any(|known| !authorities.contains(known)) {
+            identity.credentials.authorities.retain(|known| authorities.contains(known));
+            self.install(identity.clone())?;
+            tracing::info!("stopped trusting the previous CA");
+        }
+        let needs_certificate = !has_issuer || is_due(identity.credentials.not_after, wall);
+        if node_role::role(&node.object) != identity.role {
+            return Ok(false);
+        }
+        let Keys::Member(sealer, objects) = &self.keys else {
+            return Ok(!needs_certificate && node.object.annotation(ISSUER) == Some(&issuer));
+        };
+        if !sealer.is_current(&state) {
+            return Ok(!is_due(identity.credentials.not_after, wall));
+        }
+        if state.rotation.is_none() {
+            sealer.forget_older_keys();
+        }
+        if offload(|| self.data_dir.cluster_keys())? != sealer.keys() {
+            offload(|| self.data_dir.save_cluster_keys(&sealer.keys()))?;
+        }
+        let key = identity.credentials.key;
+        if needs_certificate {
+            let leaf = sealer.authority(snapshot)?.issue_node(
+                &key.signing_request()?,
+                (identity.node, identity.role),
+                wall,
+                &*self.random,
+            )?;
+            self.install(Identity::assemble(key, leaf, authorities, wall)?)?;
+            tracing::info!("renewed the node certificate");
+        }
+        // The record also tells the leader that this member has stored the cluster key.
+        let record = roles::record_certificate(node, &fingerprint(&identity.credentials.leaf)?, &issuer);
+        let is_connected = self.upstream.borrow().is_some();
+        if let Some(txn) = record.filter(|_| is_connected) {
+            objects.propose(self.random.request_id(), txn).await?;
+        }
+        Ok(true)
+    }
+
+    /// Requests credentials from the members. Returns the grant if it needs a restart.
+    async fn ask_members(&self, snapshot: &Snapshot) -> Result<Option<JoinGrant>, Failure> {
+        let old = self.mesh.identity();
+        let grant = join::renew(&old, &self.member_addresses(snapshot), Arc::clone(&self.clock)).await?;
+        let (held, granted) = (&old.credentials.authorities, &grant.identity.credentials.authorities);
+        if granted.first().is_some_and(|issuer| held.iter().skip(1).any(|previous| previous == issuer)) {
+            return Err("the member has not seen the rotation yet".into());
+        }
+        let settings: JoinSettings = serde_json::from_slice(&grant.settings)?;
+        let needs_restart = match &self.keys {
+            Keys::Member(sealer, _) => !sealer.keys().contains(&grant.cluster_key),
+            Keys::Worker(_) => settings.epoch.number > self.epoch.number,
+            Keys::Witness => false,
+        };
+        if needs_restart || grant.identity.role != old.role {
+            return Ok(Some(grant));
+        }
+        if held.first() != granted.first()
+            || granted.len() < held.len()
+            || is_due(old.credentials.not_after, self.clock.wall())
+        {
+            if let Keys::Worker(files) = &self.keys {
+                offload(|| files.replace_key(&grant.cluster_key))?;
+            }
+            self.install(grant.identity)?;
+            tracing::info!("renewed the node certificate through a member");
+        }
+        Ok(None)
+    }
+
+    /// Returns the addresses at which members may be, those of the upstream first.
+    fn member_addresses(&self, snapshot: &Snapshot) -> Vec<SocketAddr> {
+        let (peers, upstream) = (Arc::clone(&self.mesh.peers().borrow()), *self.upstream.borrow());
+        let may_be_member =
+            |id| snapshot.node_by_id(id).is_none_or(|node| node_role::role(&node.object) == NodeRole::Member);
+        let mut members: Vec<_> = peers.iter().filter(|(id, _)| may_be_member(**id)).collect();
+        members.sort_by_key(|(id, peer)| (Some(**id) != upstream, !peer.is_up));
+        members.into_iter().flat_map(|(_, peer)| peer.addresses.clone()).collect()
+    }
+
+    fn install(&self, identity: Identity) -> Result<(), Failure> {
+        offload(|| identity.store(self.data_dir.path()))?;
+        Ok(self.mesh.replace_identity(identity)?)
+    }
+}
+
+/// Returns whether a 30-day certificate should be renewed.
+pub(super) fn is_due(not_after: Timestamp, wall: Timestamp) -> bool {
+    let left = not_after.as_second().saturating_sub(wall.as_second());
+    u64::try_from(left).is_ok_and(|left| left < RENEW_BEFORE.as_secs()) || left < 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificate_is_due_in_second_half_and_after_expiry() {
+        let at = |day: i64| Timestamp::from_second(1_800_000_000 + day * 86_400).unwrap();
+        assert_eq!([0, 14, 16, 29, 31].map(|day| is_due(at(30), at(day))), [false, false, true, true, true]);
+    }
+}

@@ -1,0 +1,87 @@
+//! The files of a worker's local copy, encrypted with the node's own key.
+
+use std::{
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use quorate_mesh::{ClusterKey, atomic_file};
+use quorate_proto::random::Random;
+
+use crate::{data_dir::DataDir, worker::LocalStorage};
+
+/// The directory `view/`.
+pub(super) struct SealedFiles {
+    data_dir: Arc<DataDir>,
+    /// The node's keys, newest first. The lock also serializes writes.
+    keys: Mutex<Vec<ClusterKey>>,
+    random: Arc<dyn Random>,
+}
+
+impl SealedFiles {
+    pub(super) const fn new(data_dir: Arc<DataDir>, keys: Vec<ClusterKey>, random: Arc<dyn Random>) -> Self {
+        Self { data_dir, keys: Mutex::new(keys), random }
+    }
+
+    /// Encrypts all files with another key. Both keys are on disk until that is done.
+    pub(super) fn replace_key(&self, key: &ClusterKey) -> io::Result<()> {
+        let mut keys = self.keys();
+        if keys.as_slice() == std::slice::from_ref(key) {
+            return Ok(());
+        }
+        keys.retain(|older| older != key);
+        keys.insert(0, key.clone());
+        self.data_dir.save_cluster_keys(&keys).map_err(io::Error::other)?;
+        for entry in fs::read_dir(self.data_dir.view()).into_iter().flatten() {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            // A file that no key opens is already useless.
+            if let Ok(Some(contents)) = self.read(&keys, &name) {
+                self.write(&keys, &name, &contents)?;
+            }
+        }
+        keys.truncate(1);
+        self.data_dir.save_cluster_keys(&keys).map_err(io::Error::other)
+    }
+
+    fn keys(&self) -> MutexGuard<'_, Vec<ClusterKey>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn read(&self, keys: &[ClusterKey], name: &str) -> io::Result<Option<Vec<u8>>> {
+        let sealed = match fs::read(self.data_dir.view().join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        let opened = keys.iter().find_map(|key| key.open(&context(name), &sealed).ok());
+        Ok(Some(
+            opened.ok_or_else(|| io::Error::other(format!("this node's key does not decrypt view/{name}")))?.to_vec(),
+        ))
+    }
+
+    fn write(&self, keys: &[ClusterKey], name: &str, contents: &[u8]) -> io::Result<()> {
+        let key = keys.first().ok_or_else(|| io::Error::other("this node has no key"))?;
+        let sealed = key.seal(&context(name), contents, &*self.random).map_err(io::Error::other)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(self.data_dir.view())?;
+        atomic_file::write_durable(&self.data_dir.view().join(name), &sealed)
+    }
+}
+
+fn context(name: &str) -> String {
+    format!("view/{name}")
+}
+
+impl LocalStorage for SealedFiles {
+    fn load(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        self.read(&self.keys(), name)
+    }
+
+    fn save(&self, name: &str, contents: &[u8]) -> io::Result<()> {
+        self.write(&self.keys(), name, contents).inspect_err(|_| {
+            if let Err(error) = fs::remove_file(self.data_dir.view().join(name)) {
+                tracing::debug!(%error, name, "failed to remove an outdated file of the local copy");
+            }
+        })
+    }
+}

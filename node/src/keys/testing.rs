@@ -1,0 +1,55 @@
+//! Test fixture: a snapshot whose `Cluster` object has real keys.
+
+use std::sync::Arc;
+
+use quorate_mesh::{ClusterAuthority, ClusterKey};
+use quorate_objects::{
+    kinds::{CLUSTERS, Kind, NODES},
+    object::Object,
+    snapshot::Snapshot,
+};
+use quorate_proto::{clock::Timestamp, kv::txn::Txn};
+use serde_json::{Value, json};
+
+use super::{sealer::SecretSealer, state::KeyState};
+use crate::{clock::SystemRandom, testing::CLUSTER};
+
+pub(crate) fn at(second: i64) -> Timestamp {
+    Timestamp::from_second(1_800_000_000 + second).unwrap()
+}
+
+pub(crate) struct KeyedCluster {
+    pub snapshot: Snapshot,
+    pub sealer: SecretSealer,
+}
+
+impl KeyedCluster {
+    pub(crate) fn new() -> Self {
+        let sealer = SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::new(SystemRandom));
+        let spec = sealer.initial_state(&ClusterAuthority::generate(CLUSTER, at(0), &SystemRandom).unwrap()).unwrap();
+        let mut cluster = Self { snapshot: Snapshot::default(), sealer };
+        cluster.patch(&CLUSTERS, "cluster", &json!({"spec": spec}));
+        cluster.sealer.learn(&KeyState::read(&cluster.snapshot).unwrap());
+        cluster
+    }
+
+    pub(crate) fn patch_node(&mut self, name: &str, patch: &Value) {
+        self.patch(&NODES, name, patch);
+    }
+
+    /// Merges a patch into an object, which is created in the namespace `default` if it is missing.
+    pub(crate) fn patch(&mut self, kind: &Kind, name: &str, patch: &Value) {
+        let namespace = kind.namespaced.then_some("default");
+        let key = kind.key(namespace, name).unwrap();
+        let mut object = self.snapshot.get(&key).map(|stored| stored.object.clone()).unwrap_or_else(|| {
+            let mut new = Object::from_value(
+                json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name}}),
+            )
+            .unwrap();
+            new.merge(&json!({"metadata": {"namespace": namespace, "uid": format!("uid-{name}")}}));
+            new
+        });
+        object.merge(patch);
+        self.snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
+    }
+}

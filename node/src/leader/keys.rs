@@ -1,0 +1,107 @@
+//! Executes the steps of key rotation and of the encryption of Secrets, and promotes workers when
+//! members are lost.
+
+use std::{sync::Arc, time::Duration};
+
+use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
+use quorate_offload::offload;
+use quorate_proto::{
+    error::{ApiError, Reason, chain},
+    kv::txn::{CommandRejection, Txn},
+};
+use quorate_raft::CommandError;
+use tokio_util::sync::CancellationToken;
+
+use super::LeaderTasks;
+use crate::{
+    keys::{
+        envelope,
+        rotation::{self, Step},
+        sealer::SecretError,
+        state::KeyState,
+    },
+    membership::roles,
+    task::Periodic,
+};
+
+/// Interval between checks while there is nothing to do.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+const FAILED: &str = "failed to update the cluster's keys";
+
+/// Takes all due steps until `end` is cancelled.
+pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
+    if !leader.confirm_leadership(&end).await {
+        return;
+    }
+    let (mut passes, mut last_error) = (Periodic::immediate(POLL_INTERVAL, &end), None);
+    while passes.next_pass().await {
+        let error = end.run_until_cancelled(reconcile(&leader)).await.and_then(Result::err);
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(because = error.because, "{FAILED}; will retry");
+        }
+        last_error = error;
+    }
+}
+
+async fn reconcile(leader: &LeaderTasks) -> Result<(), ApiError> {
+    let mut snapshot = leader.objects.latest();
+    if let Some((node, txn)) = roles::replace_lost_member(&snapshot, leader.clock.wall()) {
+        tracing::info!(node, "promoting a worker, because the cluster has too few members");
+        commit(leader, vec![txn]).await?;
+    }
+    while KeyState::read(&snapshot).is_ok() {
+        match rotation::next_step(&snapshot, &leader.sealer, leader.clock.wall())? {
+            Some(Step::Commit(txn)) => commit(leader, vec![txn]).await?,
+            Some(Step::Reencrypt(key)) => reencrypt(leader, &snapshot, key.as_deref()).await?,
+            None => break,
+        }
+        // Without a change, the step was stale, and the next pass repeats it.
+        let latest = leader.objects.latest();
+        if Arc::ptr_eq(&std::mem::replace(&mut snapshot, Arc::clone(&latest)), &latest) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Rewrites the Secrets that are not stored under the data key `wanted`, or settles if none is left.
+async fn reencrypt(leader: &LeaderTasks, snapshot: &Snapshot, wanted: Option<&str>) -> Result<(), ApiError> {
+    // The old data keys are dropped afterwards, so this node must not skip a Secret for lack of a key.
+    if !leader.sealer.is_current(&KeyState::read(snapshot)?) {
+        return Err(SecretError::Missing("cluster key").into());
+    }
+    let (revision, writes) = offload(|| {
+        let (revision, rows) = leader.store.rows(&SECRETS.prefix(None)).map_err(|error| unavailable(&error))?;
+        let mut writes = Vec::new();
+        for (key, mut row) in rows.into_iter().filter(|(_, row)| envelope::key_id(&row.document) != wanted) {
+            match envelope::open(&key, &mut row.document, &leader.sealer) {
+                Ok(()) => writes.push(Txn::new().update(key, row.modified, row.document)),
+                Err(error) => tracing::error!(%key, error = %chain(&error), "skipping a Secret that no key decrypts"),
+            }
+        }
+        Ok::<_, ApiError>((revision, writes))
+    })?;
+    if !writes.is_empty() {
+        tracing::info!(count = writes.len(), data_key = wanted.unwrap_or("none"), "rewriting Secrets");
+        return commit(leader, writes).await;
+    }
+    if wanted.is_some() {
+        match leader.store.compact(leader.random.request_id(), revision).await {
+            Ok(_) | Err(CommandError::Rejected(CommandRejection::Compacted { .. })) => {}
+            Err(error) => return Err(unavailable(&error)),
+        }
+    }
+    commit(leader, vec![rotation::settle(snapshot, wanted.map(|_| revision))?]).await
+}
+
+fn unavailable(error: &dyn std::error::Error) -> ApiError {
+    ApiError::new(Reason::Unavailable, FAILED, chain(error))
+}
+
+async fn commit(leader: &LeaderTasks, operations: Vec<Txn>) -> Result<(), ApiError> {
+    match leader.commit(operations).await {
+        true => Ok(()),
+        false => Err(ApiError::new(Reason::Unavailable, FAILED, "the store did not accept the write")),
+    }
+}

@@ -1,0 +1,268 @@
+//! Node roles: the role of a joining machine, promotion and demotion (pure).
+//!
+//! A promotion only marks the worker, which then rejoins under a new ID. A demotion changes the
+//! label, after which the leader removes the node from the Raft group and the node drops its store.
+//!
+//! Invariant: a node that joined with a worker token becomes a member only on an explicit request.
+
+use std::time::Duration;
+
+use quorate_apiserver::pipeline::node_leave;
+use quorate_objects::{
+    kinds::NODES,
+    node_role::{
+        self, ISSUER, JOINED_VERSION, NodeRole, PROMOTION, PROMOTION_ALLOWED, PROMOTION_REQUESTED, PUBLIC_KEY,
+    },
+    object::Object,
+    snapshot::{Snapshot, Stored},
+};
+use quorate_proto::{
+    clock::Timestamp,
+    error::{ApiError, Reason},
+    kv::txn::Txn,
+};
+use serde_json::json;
+
+use crate::{keys::rotation::old_member, membership::registration::JOIN_FAILED};
+
+/// Number of members beyond which machines join as workers.
+pub const MAX_MEMBERS: usize = 15;
+
+/// Time for which a member must be lost before a worker takes its place.
+const REPLACE_AFTER: Duration = Duration::from_secs(300);
+
+/// Label and value that exclude a node from voting.
+const NO_VOTE_LABEL: (&str, &str) = ("quorate.dev/voter", "never");
+
+/// The role and the key that the cluster records for a node. Absent values are left unchanged.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Privileges {
+    /// The role.
+    pub role: NodeRole,
+    /// Whether the leader may promote this worker.
+    pub is_promotable: bool,
+    /// The version, if it is release 0.1.
+    pub old_version: Option<String>,
+    /// The fingerprints of the node's key and of the CA that certifies it.
+    pub certificate: Option<(String, String)>,
+}
+
+impl Privileges {
+    /// Writes the privileges into a new Node.
+    pub(crate) fn record(&self, node: &mut Object) {
+        node_role::set_role(node, self.role);
+        let promotion = self.is_promotable.then_some(PROMOTION_ALLOWED);
+        node.merge(&json!({"metadata": {"annotations": {PROMOTION: promotion, JOINED_VERSION: self.old_version}}}));
+        if let Some((key, issuer)) = &self.certificate {
+            node.merge(&json!({"metadata": {"annotations": {PUBLIC_KEY: key, ISSUER: issuer}}}));
+        }
+    }
+}
+
+/// Plans the record of a node's current certificate. Returns `None` if it is up to date.
+#[must_use]
+pub fn record_certificate(node: &Stored, key: &str, issuer: &str) -> Option<Txn> {
+    let is_current = node.object.annotation(PUBLIC_KEY) == Some(key) && node.object.annotation(ISSUER) == Some(issuer);
+    (!is_current).then(|| {
+        edit(node, |node| node.merge(&json!({"metadata": {"annotations": {PUBLIC_KEY: key, ISSUER: issuer}}})))
+    })
+}
+
+/// Returns whether a node is eligible to vote.
+pub(crate) fn may_vote(node: &Object) -> bool {
+    let (label, never) = NO_VOTE_LABEL;
+    node.label(label) != Some(never) && node_role::role(node) != NodeRole::Worker && !node_leave::is_leaving(node)
+}
+
+fn edit(node: &Stored, change: impl FnOnce(&mut Object)) -> Txn {
+    let mut object = node.object.clone();
+    change(&mut object);
+    Txn::new().update(node.key.clone(), node.modified, object.to_document())
+}
+
+/// Fails unless all members know about roles. An older leader would send the log to every node.
+pub(crate) fn check_supported(what: &str, snapshot: &Snapshot) -> Result<(), ApiError> {
+    old_member(snapshot).map_or(Ok(()), |name| {
+        let because = format!("node {name} runs release 0.1, which supports neither workers nor witnesses");
+        Err(ApiError::new(Reason::Conflict, what, because).hint("upgrade all nodes first"))
+    })
+}
+
+/// Decides the role of a machine that joins with `token` and runs version `build`.
+pub(crate) fn admit(
+    snapshot: &Snapshot,
+    token: &Object,
+    requested: NodeRole,
+    build: &str,
+) -> Result<Privileges, ApiError> {
+    let refuse = |because: &str, hint: &str| Err(ApiError::new(Reason::Conflict, JOIN_FAILED, because).hint(hint));
+    let workers_only = token.text(&["spec", "role"]).is_some();
+    if build.starts_with("0.1.") {
+        let has_roles = snapshot.members().count() < snapshot.list(&NODES).count();
+        let is_rotating = crate::keys::state::KeyState::read(snapshot).is_ok_and(|state| state.rotation.is_some());
+        if workers_only || has_roles || is_rotating {
+            return refuse("release 0.1 supports no workers, witnesses or CA rotation", "upgrade this machine");
+        }
+        return Ok(Privileges { old_version: Some(build.chars().take(32).collect()), ..Privileges::default() });
+    }
+    let is_full = snapshot.members().count() >= MAX_MEMBERS && old_member(snapshot).is_none();
+    let (role, is_promotable) = match requested {
+        NodeRole::Witness if workers_only => {
+            return refuse("the token admits only workers", "create a token without --worker for the witness");
+        }
+        NodeRole::Member if workers_only => (NodeRole::Worker, false),
+        NodeRole::Member if is_full => (NodeRole::Worker, true),
+        role => (role, false),
+    };
+    if role != NodeRole::Member {
+        check_supported(JOIN_FAILED, snapshot)?;
+    }
+    Ok(Privileges { role, is_promotable, ..Privileges::default() })
+}
+
+fn find<'a>(what: &str, snapshot: &'a Snapshot, name: &str) -> Result<&'a Stored, ApiError> {
+    let not_found = || ApiError::new(Reason::NotFound, what, "node not found").hint("`quorate nodes` lists the nodes");
+    let node = snapshot.find(&NODES, None, name).ok_or_else(not_found)?;
+    if node_role::is_witness(&node.object) {
+        return Err(ApiError::new(Reason::Conflict, what, "it is a witness")
+            .hint("remove it with `quorate leave`, and join the machine again with --fresh"));
+    }
+    Ok(node)
+}
+
+/// Plans the promotion of a worker. The transaction is empty for a member.
+///
+/// # Errors
+/// Fails if the node does not exist or is a witness.
+pub fn promote(snapshot: &Snapshot, name: &str) -> Result<Txn, ApiError> {
+    let node = find(&format!("failed to promote node {name}"), snapshot, name)?;
+    Ok(if node_role::role(&node.object) == NodeRole::Member { Txn::new() } else { request_promotion(node) })
+}
+
+fn request_promotion(node: &Stored) -> Txn {
+    edit(node, |node| node.set(&["metadata", "annotations", PROMOTION], PROMOTION_REQUESTED))
+}
+
+/// Plans the demotion of a member. For a worker, it withdraws any permission to be promoted.
+///
+/// # Errors
+/// Fails if the node does not exist, is a witness, or is the last member that could lead.
+pub fn demote(snapshot: &Snapshot, name: &str) -> Result<Txn, ApiError> {
+    let what = format!("failed to demote node {name}");
+    let node = find(&what, snapshot, name)?;
+    check_supported(&what, snapshot)?;
+    let is_successor =
+        |other: &Stored| other.key != node.key && other.object.as_node().is_ready() && may_vote(&other.object);
+    let Some(successor) = snapshot.members().find(|other| is_successor(other)) else {
+        return Err(ApiError::new(Reason::Conflict, what, "no other Ready member could vote in its place")
+            .hint("promote or add another member first"));
+    };
+    let txn = edit(node, |node| {
+        node_role::set_role(node, NodeRole::Worker);
+        node.unset(&["metadata", "annotations", PROMOTION]);
+    });
+    // The compare keeps two concurrent demotions from relying on each other.
+    Ok(txn.expect(successor.key.clone(), Some(successor.modified)))
+}
+
+/// Plans the promotion of one worker that permits it, if fewer than [`MAX_MEMBERS`] members remain.
+pub(crate) fn replace_lost_member(snapshot: &Snapshot, wall: Timestamp) -> Option<(&str, Txn)> {
+    let is_lost = |node: &Object| {
+        let since = node.condition("Ready").and_then(|ready| ready["lastTransitionTime"].as_str()?.parse().ok());
+        node.as_node().ready_status() == Some("Unknown")
+            && since.is_some_and(|since: Timestamp| {
+                wall.duration_since(since).as_secs() >= REPLACE_AFTER.as_secs().cast_signed()
+            })
+    };
+    let members = snapshot.members().filter(|node| !is_lost(&node.object)).count();
+    let workers = || {
+        let ready = snapshot.list(&NODES).filter(|node| node.object.as_node().is_ready());
+        ready.filter(|node| !node_leave::is_leaving(&node.object))
+    };
+    let with = |state| workers().filter(move |node| node.object.annotation(PROMOTION) == Some(state));
+    let candidate = with(PROMOTION_ALLOWED).find(|node| !node_role::is_metered(&node.object))?;
+    (members + with(PROMOTION_REQUESTED).count() < MAX_MEMBERS)
+        .then(|| (candidate.key.name(), request_promotion(candidate)))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::clock::rfc3339;
+
+    use super::*;
+    use crate::keys::testing::{KeyedCluster, at};
+
+    fn set_ready(cluster: &mut KeyedCluster, name: &str, status: &str) {
+        let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": rfc3339(at(0))});
+        cluster.patch_node(name, &json!({"status": {"conditions": [ready]}}));
+    }
+
+    fn with_members(count: usize) -> KeyedCluster {
+        let mut cluster = KeyedCluster::new();
+        (1..=count).for_each(|number| set_ready(&mut cluster, &format!("n{number}"), "True"));
+        cluster
+    }
+
+    fn join(
+        cluster: &KeyedCluster,
+        token_role: Option<&str>,
+        requested: NodeRole,
+        build: &str,
+    ) -> Result<Privileges, String> {
+        let token =
+            json!({"apiVersion": "v1", "kind": "JoinToken", "metadata": {"name": "t"}, "spec": {"role": token_role}});
+        admit(&cluster.snapshot, &Object::from_value(token).unwrap(), requested, build).map_err(|error| error.because)
+    }
+
+    fn add(cluster: &mut KeyedCluster, name: &str, privileges: &Privileges) {
+        set_ready(cluster, name, "True");
+        let txn = edit(cluster.snapshot.find(&NODES, None, name).unwrap(), |node| privileges.record(node));
+        cluster.snapshot.commit(&txn).unwrap();
+    }
+
+    #[test]
+    fn only_workers_that_overflowed_replace_a_lost_member() {
+        assert_eq!(
+            join(&with_members(MAX_MEMBERS - 1), None, NodeRole::Member, "0.2.0").unwrap().role,
+            NodeRole::Member
+        );
+        let mut cluster = with_members(MAX_MEMBERS);
+        for (name, token) in [("a", Some("worker")), ("b", None), ("c", None)] {
+            let privileges = join(&cluster, token, NodeRole::Member, "0.2.0").unwrap();
+            assert_eq!(privileges.role, NodeRole::Worker);
+            add(&mut cluster, name, &privileges);
+        }
+        set_ready(&mut cluster, "n1", "Unknown");
+        assert_eq!(replace_lost_member(&cluster.snapshot, at(299)), None);
+        let (name, txn) = replace_lost_member(&cluster.snapshot, at(300)).unwrap();
+        assert_eq!(name, "b");
+        cluster.snapshot.commit(&txn).unwrap();
+        assert_eq!(replace_lost_member(&cluster.snapshot, at(300)), None, "one loss promotes one worker");
+    }
+
+    #[test]
+    fn worker_token_admits_neither_a_witness_nor_release_0_1() {
+        let mut cluster = with_members(1);
+        assert_eq!(
+            join(&cluster, Some("worker"), NodeRole::Witness, "0.2.0").unwrap_err(),
+            "the token admits only workers"
+        );
+        assert!(join(&cluster, Some("worker"), NodeRole::Member, "0.1.0").is_err());
+        let old = join(&cluster, None, NodeRole::Member, "0.1.0").unwrap();
+        add(&mut cluster, "old", &old);
+        assert!(
+            join(&cluster, Some("worker"), NodeRole::Member, "0.2.0")
+                .unwrap_err()
+                .starts_with("node old runs release 0.1")
+        );
+    }
+
+    #[test]
+    fn concurrent_demotions_leave_one_member() {
+        let mut cluster = with_members(2);
+        let [first, second] = ["n1", "n2"].map(|name| demote(&cluster.snapshot, name).unwrap());
+        cluster.snapshot.commit(&first).unwrap();
+        assert!(cluster.snapshot.commit(&second).is_err());
+        assert_eq!(demote(&cluster.snapshot, "n2").unwrap_err().reason, Reason::Conflict);
+    }
+}

@@ -1,0 +1,261 @@
+//! The subsystems that run pods, which members and workers share: the agent, DNS and the data plane.
+//!
+//! Invariant: the agent does not start until the local snapshot contains this node's Node object
+//! with its current ID. An empty store, or one that is still catching up and shows old state, is
+//! therefore never read as an instruction to stop all pods.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, Reporter, TokenSource};
+use quorate_apiserver::ObjectStore;
+use quorate_objects::snapshot::Snapshot;
+use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState};
+use tokio::sync::{OnceCell, watch};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{NodeDeps, StartError};
+use crate::{
+    backend::images::{ImageService, ImageServiceDeps},
+    cache::{Snapshots, agent_view, local_overlay::LocalOverlay},
+    local::{
+        endpoint_drain::{DrainCoordinator, RouteProgress},
+        network::{NetworkStatus, PolicyGate, first_of_each_family},
+        service_sync::ServiceSync,
+        status_reporter,
+    },
+    membership::registration,
+    metrics::MetricsReader,
+    peer::proxy_tunnel::LinkTunnel,
+    task::{self, OnChange},
+    worker_sync::hub::WorkerHub,
+};
+
+/// The handles that other subsystems need before the agent can start.
+pub(crate) struct PodHost<'a> {
+    pub agent: Arc<OnceCell<Agent>>,
+    pub images: ImageService,
+    pub metrics: MetricsReader,
+    snapshots: Snapshots,
+    tasks: &'a TaskTracker,
+    shutdown: &'a CancellationToken,
+}
+
+impl<'a> PodHost<'a> {
+    pub(crate) fn new(
+        deps: &NodeDeps,
+        snapshots: Snapshots,
+        objects: Arc<dyn ObjectStore>,
+        tasks: &'a TaskTracker,
+        shutdown: &'a CancellationToken,
+    ) -> Self {
+        let (agent, NodeDeps { local, links, .. }) = (Arc::new(OnceCell::new()), deps);
+        let metrics = MetricsReader {
+            local: local.clone(),
+            agent: Arc::clone(&agent),
+            snapshots: snapshots.clone(),
+            links: Arc::clone(links),
+        };
+        let images = ImageServiceDeps {
+            local_id: local.node,
+            name: local.name.clone(),
+            objects,
+            snapshots: snapshots.clone(),
+            links: Arc::clone(links),
+            agent: Arc::clone(&agent),
+            clock: Arc::clone(&deps.clock),
+            random: Arc::clone(&deps.random),
+        };
+        Self { agent, images: ImageService::new(images, tasks, shutdown), metrics, snapshots, tasks, shutdown }
+    }
+
+    /// Starts the data plane, DNS and the agent.
+    pub(crate) fn start(
+        self,
+        deps: NodeDeps,
+        member_state: watch::Receiver<MemberState>,
+        (reporter, tokens): (Arc<dyn Reporter>, Arc<dyn TokenSource>),
+        workers: Option<WorkerHub>,
+    ) -> Result<(LocalOverlay, RouteProgress), StartError> {
+        let Self { agent, images, snapshots, tasks, shutdown, .. } = self;
+        let NodeDeps { local, links, .. } = &deps;
+        let (data_plane, proxy, network) = match &deps.pod_network {
+            Some(setup) => {
+                let streams = LinkTunnel::new(Arc::clone(links), snapshots.clone());
+                let started = setup.start(local, streams, Arc::clone(&deps.random), tasks, shutdown);
+                let (data_plane, proxy, status) = started.map_err(StartError::Proxy)?;
+                (Some(data_plane), Some(proxy), Some(status))
+            }
+            None => (None, None, None),
+        };
+        let (enforced, enforced_rx) = watch::channel(Default::default());
+        let gate = |status| Arc::new(PolicyGate { snapshots: snapshots.clone(), enforced: enforced_rx, status }) as _;
+        let network_gate = network.clone().map(gate);
+        let (route, revision) = watch::channel(Revision(0));
+        let routed = RouteProgress { revision, proxy, workers };
+
+        let (presence, local_endpoints) = watch::channel(Vec::new());
+        let overlay = LocalOverlay::new(snapshots.clone(), local_endpoints);
+        match deps.dns.clone() {
+            Some((responder, settings)) => {
+                let (node, clock) = (local.name.clone(), Arc::clone(&deps.clock));
+                let dns_address = deps.settings.dns_address();
+                let service_sync =
+                    ServiceSync { node, responder, settings, dns_address, data_plane, routed: route, enforced, clock };
+                let registered = wait_until_registered(local.node, snapshots.clone());
+                task::spawn(tasks, "service_sync", service_sync.run(overlay.clone(), registered, shutdown.clone()));
+            }
+            // Without DNS and routes, the routed revision is simply the snapshot's revision.
+            None => task::spawn(tasks, "route_progress", publish_revisions(snapshots.clone(), route, shutdown.clone())),
+        }
+        let (drain_coordinator, drain_handle) =
+            DrainCoordinator::new(local.node, routed.clone(), Arc::clone(links), snapshots.clone());
+        task::spawn(tasks, "endpoint_drain", drain_coordinator.run(shutdown.clone()));
+
+        let (sender, agent_snapshots) = watch::channel(Arc::clone(&snapshots.borrow()));
+        task::spawn(
+            tasks,
+            "agent_view",
+            agent_view::run(local.name.clone(), snapshots.clone(), member_state, sender, shutdown.clone()),
+        );
+        let (withdrawal, peers) = (Arc::new(drain_handle), Arc::new(images));
+        let agent_task = AgentTask {
+            tokens,
+            reporter,
+            withdrawal,
+            peers,
+            agent,
+            agent_snapshots,
+            presence,
+            network,
+            network_gate,
+            tasks: tasks.clone(),
+        };
+        task::spawn(tasks, "node_status", agent_task.run(deps, snapshots, shutdown.clone()));
+        Ok((overlay, routed))
+    }
+
+    /// Starts nothing, for a witness. It has no routes, so they are always current.
+    pub(crate) fn start_without_pods(self) -> (LocalOverlay, RouteProgress) {
+        let (route, revision) = watch::channel(Revision(0));
+        task::spawn(
+            self.tasks,
+            "route_progress",
+            publish_revisions(self.snapshots.clone(), route, self.shutdown.clone()),
+        );
+        (
+            LocalOverlay::new(self.snapshots, watch::channel(Vec::new()).1),
+            RouteProgress { revision, proxy: None, workers: None },
+        )
+    }
+}
+
+impl NodeDeps {
+    fn agent_config(&self) -> quorate_agent::Config {
+        let dual_stack = self.pod_network.as_ref().map(|setup| setup.network.dual_stack).unwrap_or_default();
+        let (host_address, host) = match first_of_each_family(&self.local.addresses)[..] {
+            [IpAddr::V4(ipv4), IpAddr::V6(ipv6)] if dual_stack.is_enabled() => (ipv4, Some(ipv6)),
+            [IpAddr::V4(ipv4), ..] => (ipv4, None),
+            [IpAddr::V6(ipv6), ..] => (Ipv4Addr::LOCALHOST, Some(ipv6)),
+            [] => (Ipv4Addr::LOCALHOST, None),
+        };
+        quorate_agent::Config {
+            cluster: self.settings.cluster_id,
+            node: self.local.name.clone(),
+            host_address,
+            ipv6: quorate_agent::Ipv6Config { host, dual_stack },
+            dns: self.settings.dns_address(),
+            zone: self.settings.zone.clone(),
+            drain: quorate_agent::Config::DRAIN_TIMEOUT,
+            parallel_starts: self.parallel_starts,
+        }
+    }
+}
+
+/// Dependencies of the agent task.
+struct AgentTask {
+    tokens: Arc<dyn TokenSource>,
+    reporter: Arc<dyn Reporter>,
+    withdrawal: Arc<dyn EndpointDrain>,
+    peers: Arc<dyn ImagePeers>,
+    agent: Arc<OnceCell<Agent>>,
+    /// The agent's view of the cluster state.
+    agent_snapshots: Snapshots,
+    /// Channel on which the agent publishes the state of its pods.
+    presence: watch::Sender<Vec<LocalEndpoint>>,
+    network: Option<NetworkStatus>,
+    network_gate: Option<Arc<dyn NetworkGate>>,
+    tasks: TaskTracker,
+}
+
+impl AgentTask {
+    /// Waits until this node is registered, then runs the agent and reports the node's status.
+    async fn run(self, deps: NodeDeps, snapshots: Snapshots, shutdown: CancellationToken) {
+        let registered = wait_until_registered(deps.local.node, self.agent_snapshots.clone());
+        if shutdown.run_until_cancelled(registered).await != Some(true) {
+            return;
+        }
+        let for_agent = quorate_agent::AgentDependencies {
+            config: deps.agent_config(),
+            runtime: Arc::clone(&deps.runtime),
+            snapshots: self.agent_snapshots,
+            reporter: Arc::clone(&self.reporter),
+            withdrawal: self.withdrawal,
+            network_gate: self.network_gate,
+            peers: self.peers,
+            tokens: self.tokens,
+            presence: self.presence,
+            verify_incremental: deps.verify_incremental,
+            clock: Arc::clone(&deps.clock),
+            random: Arc::clone(&deps.random),
+        };
+        let agent = Agent::start(for_agent, &self.tasks, &shutdown);
+        let agent = self.agent.get_or_init(async || agent).await;
+        let (own, reporter, clock) = (&deps.local, &*self.reporter, &*deps.clock);
+        status_reporter::sync_node_status(own, snapshots, agent, self.network, reporter, clock, &shutdown).await;
+    }
+}
+
+/// Publishes the revision of each new snapshot.
+async fn publish_revisions(mut snapshots: Snapshots, revision: watch::Sender<Revision>, shutdown: CancellationToken) {
+    let mut passes = OnChange::new(&shutdown);
+    while passes.next_pass(snapshots.changed()).await {
+        revision.send_replace(snapshots.borrow_and_update().revision());
+    }
+}
+
+/// Waits until a snapshot contains this node's Node object. Returns `false` if the channel closes
+/// first. Matches by ID, because the name may still belong to this node's identity from before a
+/// data loss, or to another machine.
+async fn wait_until_registered(own: NodeId, mut snapshots: Snapshots) -> bool {
+    let has_own = |snapshot: &Arc<Snapshot>| registration::name_of(snapshot, own).is_some();
+    snapshots.wait_for(has_own).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use quorate_objects::{kinds::NODES, object::Object};
+    use quorate_proto::{ids::ClusterId, kv::txn::Txn};
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn registration_is_matched_by_id_not_by_name() {
+        let shown = |id| {
+            let spec = json!({"providerID": registration::provider_id(ClusterId(7), NodeId(id))});
+            let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "spec": spec});
+            let document = Object::from_value(node).unwrap().to_document();
+            let mut snapshot = Snapshot::default();
+            snapshot.commit(&Txn::new().create(NODES.key(None, "n2").unwrap(), document)).unwrap();
+            Arc::new(snapshot)
+        };
+        let (sender, snapshots) = watch::channel(shown(2));
+        assert_eq!(wait_until_registered(NodeId(9), snapshots.clone()).now_or_never(), None);
+        sender.send_replace(shown(9));
+        assert!(wait_until_registered(NodeId(9), snapshots).await);
+    }
+}

@@ -1,0 +1,126 @@
+//! The API on the Unix socket of a worker or witness, where root is no administrator.
+//!
+//! It answers what `quorate status`, `quorate doctor` and the service's readiness check need.
+
+use std::{sync::Arc, time::Duration};
+
+use quorate_objects::kinds::{NODES, Registry};
+use quorate_proto::{
+    codec::cap,
+    error::{ApiError, Reason},
+    ids::ClusterId,
+    kv::{query::ReadConsistency, txn::Document},
+    rpc::{
+        ClusterStatus, Reference, Request, Response,
+        cluster_status::{ClusterHealth, MemberState},
+    },
+};
+use quorate_raft::Status;
+use tokio::{sync::watch, time::timeout};
+
+use super::{respond, unix_socket::LocalService};
+use crate::{
+    backend::cluster_status,
+    cache::Snapshots,
+    local::LocalNode,
+    membership::registration,
+    peer::{self, LinkError, PeerTransport, Reader, StreamHeader, Upstream, Writer},
+};
+
+/// Timeout for a member's description of the cluster.
+const OVERVIEW_TIMEOUT: Duration = Duration::from_millis(2500);
+
+/// Answers from the local snapshot. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct LimitedApi {
+    pub local: LocalNode,
+    pub cluster: ClusterId,
+    pub simulated: bool,
+    pub snapshots: Snapshots,
+    pub upstream: Upstream,
+    pub member_state: watch::Receiver<MemberState>,
+    pub links: Arc<dyn PeerTransport>,
+}
+
+impl LocalService for LimitedApi {
+    async fn serve_local(&self, writer: Writer, mut reader: Reader) -> Result<(), LinkError> {
+        let request = peer::receive(&mut reader, cap::API).await?;
+        respond(writer, &self.handle(request).await.unwrap_or_else(Response::Error)).await
+    }
+}
+
+impl LimitedApi {
+    pub(super) async fn handle(&self, request: Request) -> Result<Response, ApiError> {
+        match request {
+            Request::Status => Ok(Response::Status(self.status())),
+            Request::Overview { forwarded } => self.overview(forwarded).await,
+            Request::Endpoints => {
+                let snapshot = self.snapshots.borrow();
+                let addresses = snapshot.members().flat_map(|member| registration::addresses(&member.object));
+                Ok(Response::Endpoints(addresses.map(|address| address.to_string()).collect()))
+            }
+            Request::Get { object, read } if self.is_own_node(&object) => self.own_node(read),
+            _ => Err(ApiError::new(
+                Reason::Forbidden,
+                "failed to handle the request",
+                "this node is not a member, so its root user is no administrator",
+            )
+            .hint("run the command on a member, or use a context, which also works through this node")),
+        }
+    }
+
+    fn status(&self) -> ClusterStatus {
+        let LocalNode { node, name, .. } = &self.local;
+        cluster_status::local_status(
+            &Status::default(),
+            &self.snapshots.borrow(),
+            self.cluster,
+            (*node, name),
+            self.simulated,
+        )
+    }
+
+    fn is_own_node(&self, object: &Reference) -> bool {
+        object.name == self.local.name && Registry::builtin().by_name(&object.kind) == Some(&NODES)
+    }
+
+    fn own_node(&self, read: ReadConsistency) -> Result<Response, ApiError> {
+        let (snapshot, is_current) =
+            (self.snapshots.borrow(), read == ReadConsistency::Stale || self.upstream.borrow().is_some());
+        let node = snapshot.node_by_id(self.local.node).filter(|_| is_current);
+        let node =
+            node.ok_or_else(|| ApiError::new(Reason::Unavailable, "failed to read this node's state", NO_MEMBER))?;
+        Ok(Response::Objects { revision: snapshot.revision(), objects: vec![node.to_served_document()] })
+    }
+
+    async fn overview(&self, forwarded: bool) -> Result<Response, ApiError> {
+        let standing = *self.member_state.borrow();
+        let mut overview = match self.remote_overview(forwarded).await {
+            Some(overview) => ClusterHealth { answered: self.local.name.clone(), standing, ..overview },
+            None => {
+                cluster_status::from_local_state(&self.status(), &Status::default(), &self.snapshots.borrow(), standing)
+            }
+        };
+        if overview.members.is_empty() {
+            overview.problem = Some(NO_MEMBER.to_owned());
+        }
+        let encoded = serde_json::to_vec(&overview);
+        let encoded = encoded.map_err(|error| {
+            ApiError::new(Reason::Internal, "failed to encode the cluster status", error.to_string())
+        })?;
+        Ok(Response::Overview(Document(encoded.into())))
+    }
+
+    async fn remote_overview(&self, forwarded: bool) -> Option<ClusterHealth> {
+        let (member, request) =
+            (self.upstream.borrow().filter(|_| !forwarded)?, Request::Overview { forwarded: false });
+        match timeout(OVERVIEW_TIMEOUT, peer::call(&*self.links, member, StreamHeader::ApiRequest, &request, cap::API))
+            .await
+        {
+            Ok(Ok(Response::Overview(document))) => serde_json::from_slice(&document.0).ok(),
+            _ => None,
+        }
+    }
+}
+
+const NO_MEMBER: &str = "this node cannot reach a member that has a quorum";

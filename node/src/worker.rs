@@ -1,0 +1,103 @@
+//! Worker assembly: a node that runs pods without a store, an API server or the cluster's keys.
+//!
+//! Its snapshots come from a member's filtered view instead of the log, so the agent, DNS and the
+//! data plane above them are those of a member.
+
+mod local_copy;
+mod member_client;
+mod subscription;
+mod view_store;
+
+use std::sync::Arc;
+
+use quorate_agent::Agent;
+use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState};
+use tokio::sync::{OnceCell, watch};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+pub use self::local_copy::LocalStorage;
+use self::{local_copy::LocalCopy, member_client::MemberClient, subscription::Subscription, view_store::ViewStore};
+use crate::{
+    cache::{Snapshots, local_overlay::LocalOverlay},
+    membership::member_state,
+    metrics::reports::NodeReports,
+    node::{NodeDeps, StartError, pod_host::PodHost},
+    peer::Upstream,
+    server::worker_services::WorkerServices,
+    task,
+};
+
+/// The dependencies of a [`Worker`] beyond those of every node.
+pub struct WorkerDeps {
+    /// The members to try until the worker has a view.
+    pub seeds: Vec<NodeId>,
+    /// Holds the local copy. Without it, the worker runs no pod until it has reached a member.
+    pub storage: Option<Arc<dyn LocalStorage>>,
+}
+
+/// A running worker. Cheap to clone.
+#[derive(Clone)]
+pub struct Worker {
+    /// Serves incoming streams.
+    pub services: WorkerServices,
+    /// The worker's view of the cluster.
+    pub snapshots: Snapshots,
+    /// The state from which DNS records and routes are derived.
+    pub overlay: LocalOverlay,
+    /// The member that serves the view.
+    pub upstream: Upstream,
+    /// This node's membership state.
+    pub member_state: watch::Receiver<MemberState>,
+    /// Set to `true` when all reachable peers reject this node.
+    pub rejected: watch::Sender<bool>,
+    /// The agent, which starts once the view contains this node.
+    pub agent: Arc<OnceCell<Agent>>,
+}
+
+impl Worker {
+    /// Builds and starts the subsystems. They stop when `shutdown` is cancelled, after which `tasks`
+    /// drains.
+    ///
+    /// # Errors
+    /// Fails if the proxy cannot listen.
+    pub fn start(
+        deps: NodeDeps,
+        WorkerDeps { seeds, storage }: WorkerDeps,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) -> Result<Self, StartError> {
+        let (own, links) = (deps.local.node, Arc::clone(&deps.links));
+        let copy = LocalCopy::load(storage.clone());
+        let (views, snapshots) = watch::channel(Arc::new(copy.snapshot().clone()));
+        let (member, upstream) = watch::channel(None);
+        let (member_state, rejected) = member_state::spawn(own, snapshots.clone(), tasks, shutdown);
+        let client = MemberClient::new(
+            Arc::clone(&links),
+            upstream.clone(),
+            snapshots.clone(),
+            storage,
+            Arc::clone(&deps.clock),
+        );
+        let client = Arc::new(client);
+        let host = PodHost::new(&deps, snapshots.clone(), Arc::new(ViewStore(snapshots.clone())), tasks, shutdown);
+        let (agent, images, metrics) = (Arc::clone(&host.agent), host.images.clone(), host.metrics.clone());
+        let reports = NodeReports::new(metrics.clone(), None, Arc::clone(&deps.clock));
+        let (local, cluster, simulated) = (deps.local.clone(), deps.settings.cluster_id, deps.simulated);
+        let (overlay, routes) = host.start(deps, member_state.clone(), (Arc::clone(&client) as _, client), None)?;
+        let subscription =
+            Subscription { own, seeds, links: Arc::clone(&links), copy, views, member, routes: routes.clone() };
+        task::spawn(tasks, "subscription", subscription.run(shutdown.clone()));
+        let limited = crate::server::limited_api::LimitedApi {
+            local,
+            cluster,
+            simulated,
+            snapshots: snapshots.clone(),
+            upstream: upstream.clone(),
+            member_state: member_state.clone(),
+            links,
+        };
+        let services =
+            WorkerServices { limited, agent: Arc::clone(&agent), images, metrics, reports, proxy: routes.proxy };
+        Ok(Self { services, snapshots, overlay, upstream, member_state, rejected, agent })
+    }
+}

@@ -1,0 +1,199 @@
+//! A worker's view of the cluster, and its copy on disk, from which the worker boots alone.
+//!
+//! The copy has two files. The private one is written before the worker acts on a change, because an
+//! outdated copy would make a restarted agent stop pods. The shared one may lag.
+//!
+//! Invariant: an unreadable copy counts as empty, and an agent does nothing on an empty view.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
+
+use quorate_objects::snapshot::{Snapshot, SnapshotError};
+use quorate_offload::{offload, offload_if};
+use quorate_proto::{
+    codec,
+    error::chain,
+    kv::{
+        key::Key,
+        txn::{Change, Revision, Versioned},
+    },
+};
+
+use crate::{
+    cache::sweeper::Sweeper,
+    worker_sync::protocol::{Digest, Entry, MAX_FRAME, Update},
+};
+
+const PRIVATE_FILE: &str = "private";
+const SHARED_FILE: &str = "shared";
+
+/// Largest update that is applied on the runtime's worker.
+const MAX_INLINE_ENTRIES: usize = 64;
+
+/// Durable storage for a few named files. Its methods may block.
+pub trait LocalStorage: Send + Sync + 'static {
+    /// Returns a file's contents, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or corrupt.
+    fn load(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
+
+    /// Replaces a file atomically.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written. Its earlier contents must then be gone.
+    fn save(&self, name: &str, contents: &[u8]) -> io::Result<()>;
+}
+
+pub(super) struct LocalCopy {
+    storage: Option<Arc<dyn LocalStorage>>,
+    snapshot: Snapshot,
+    /// The digest of each entry, and whether it is private.
+    entries: BTreeMap<Key, (Digest, bool)>,
+    has_unsaved_shared: bool,
+}
+
+impl LocalCopy {
+    pub(super) fn load(storage: Option<Arc<dyn LocalStorage>>) -> Self {
+        let empty = |storage| Self {
+            storage,
+            snapshot: Snapshot::default(),
+            entries: BTreeMap::new(),
+            has_unsaved_shared: false,
+        };
+        let mut copy = empty(None);
+        let loaded = storage.iter().try_for_each(|storage| {
+            [SHARED_FILE, PRIVATE_FILE].into_iter().try_for_each(|name| {
+                copy.apply(decode(&storage.load(name)?.unwrap_or_default())?).map_err(io::Error::other)
+            })
+        });
+        if let Err(error) = loaded {
+            tracing::warn!(error = %chain(&error), "failed to read the local copy of the cluster state; waiting for a member");
+            return empty(storage);
+        }
+        Self { storage, has_unsaved_shared: false, ..copy }
+    }
+
+    pub(super) const fn snapshot(&self) -> &Snapshot {
+        &self.snapshot
+    }
+
+    pub(super) fn digests(&self) -> Vec<Digest> {
+        self.entries.values().map(|(digest, _)| *digest).collect()
+    }
+
+    /// Applies an update, and stores its private part.
+    pub(super) fn apply(
+        &mut self,
+        Update { revision, outdated, mut removed, entries, .. }: Update,
+    ) -> Result<(), SnapshotError> {
+        if !outdated.is_empty() {
+            let outdated = BTreeSet::from_iter(outdated);
+            removed.extend(
+                self.entries.iter().filter(|(_, (digest, _))| outdated.contains(digest)).map(|(key, _)| key.clone()),
+            );
+        }
+        let is_first = self.entries.is_empty();
+        let mut changed_parts = BTreeSet::new();
+        offload_if(removed.len() + entries.len() > MAX_INLINE_ENTRIES, || {
+            for key in removed {
+                changed_parts.extend(self.entries.remove(&key).map(|(_, is_private)| is_private));
+                self.snapshot.apply(&Change { revision, key, now: None })?;
+            }
+            for Entry { key, value, is_private, digest } in entries {
+                self.snapshot.apply(&Change { revision, key: key.clone(), now: Some(value) })?;
+                let replaced = self.entries.insert(key, (digest, is_private));
+                changed_parts.extend(replaced.map(|(_, was_private)| was_private).into_iter().chain([is_private]));
+            }
+            Ok(())
+        })?;
+        self.snapshot.advance(revision);
+        self.has_unsaved_shared |= changed_parts.contains(&false);
+        if is_first {
+            self.save_shared();
+        }
+        if changed_parts.contains(&true) {
+            self.save(PRIVATE_FILE, true);
+        }
+        Ok(())
+    }
+
+    /// Stores the shared part if it has changed.
+    pub(super) fn save_shared(&mut self) {
+        if std::mem::take(&mut self.has_unsaved_shared) {
+            self.save(SHARED_FILE, false);
+        }
+    }
+
+    /// Releases parsed objects. Returns whether there were any.
+    pub(super) fn sweep(&mut self, sweeper: &mut Sweeper) -> bool {
+        sweeper.step(&mut self.snapshot)
+    }
+
+    /// Writes one part. A failure does not stop the worker, which only loses the ability to boot alone.
+    fn save(&self, name: &str, private: bool) {
+        let Some(storage) = &self.storage else { return };
+        let entries = self.entries.iter().filter(|(_, (_, is_private))| *is_private == private);
+        let entries = entries.filter_map(|(key, &(digest, is_private))| {
+            let stored = self.snapshot.get(key)?;
+            let value =
+                Versioned { document: stored.object.to_document(), created: stored.created, modified: stored.modified };
+            Some(Entry { key: key.clone(), value, is_private, digest })
+        });
+        if let Err(error) = offload(|| storage.save(name, &encode(self.snapshot.revision(), entries)?)) {
+            tracing::warn!(file = name, error = %chain(&error), "failed to save the local copy; this worker cannot boot alone");
+        }
+    }
+}
+
+/// Encodes a file: one frame with the revision, and one for each entry.
+fn encode(revision: Revision, entries: impl Iterator<Item = Entry>) -> io::Result<Vec<u8>> {
+    let mut file = codec::frame(&revision, MAX_FRAME).map_err(io::Error::other)?.to_vec();
+    for entry in entries {
+        file.extend_from_slice(&codec::frame(&entry, MAX_FRAME).map_err(io::Error::other)?);
+    }
+    Ok(file)
+}
+
+fn decode(mut file: &[u8]) -> io::Result<Update> {
+    let (mut update, mut is_first) = (Update::default(), true);
+    while !file.is_empty() {
+        let (header, rest) = file.split_first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
+        let length = codec::length(*header, MAX_FRAME).map_err(io::Error::other)?;
+        let (frame, rest) = rest.split_at_checked(length).ok_or(io::ErrorKind::UnexpectedEof)?;
+        match std::mem::take(&mut is_first) {
+            true => update.revision = codec::decode(frame, MAX_FRAME).map_err(io::Error::other)?,
+            false => update.entries.push(codec::decode(frame, MAX_FRAME).map_err(io::Error::other)?),
+        }
+        file = rest;
+    }
+    Ok(update)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_objects::kinds::NODES;
+    use quorate_proto::{random::Random as _, testing::SeededRandom};
+
+    use super::*;
+    use crate::keys::testing::KeyedCluster;
+
+    #[test]
+    fn file_round_trips_and_damaged_files_do_not_panic() {
+        let mut cluster = KeyedCluster::new();
+        cluster.patch_node("w1", &serde_json::json!({}));
+        let entries = vec![Entry::whole(cluster.snapshot.find(&NODES, None, "w1").unwrap(), true); 3];
+        let file = encode(Revision(7), entries.iter().cloned()).unwrap();
+        assert_eq!(decode(&file).unwrap(), Update { revision: Revision(7), entries, ..Update::default() });
+        assert!(decode(&file[..file.len() - 1]).is_err());
+        let random = SeededRandom::new(1);
+        for _ in 0..2000 {
+            let mut damaged = file.clone();
+            damaged[random.number() as usize % file.len()] = random.number() as u8;
+            assert!(decode(&damaged).map_or(0, |update| update.entries.len()) <= 3);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The requests of a worker's agent to its member: status reports and service account tokens.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use quorate_agent::{IssuedToken, ReportError, Reporter, TokenSource};
+use quorate_objects::{identity::token::Claims, kinds::PODS};
+use quorate_offload::offload;
+use quorate_proto::{
+    clock::Clock,
+    codec::cap,
+    error::{ApiError, Reason, chain},
+    ids::RequestId,
+    rpc::{Request, Response, StatusUpdate},
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::timeout;
+
+use super::local_copy::LocalStorage;
+use crate::{
+    cache::Snapshots,
+    peer::{self, PeerTransport, StreamHeader, Upstream},
+    worker_sync::protocol::TokenRequest,
+};
+
+const TOKENS_FILE: &str = "tokens";
+
+/// Time that a request waits for a subscription, and then for the response.
+const MEMBER_WAIT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Time after which a pod that got an earlier token tries again for a new one.
+const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+pub(super) struct MemberClient {
+    links: Arc<dyn PeerTransport>,
+    upstream: Upstream,
+    snapshots: Snapshots,
+    storage: Option<Arc<dyn LocalStorage>>,
+    /// The last token of each volume, with which its pod starts while no member is reachable.
+    tokens: Mutex<BTreeMap<TokenRequest, String>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl MemberClient {
+    pub(super) fn new(
+        links: Arc<dyn PeerTransport>,
+        upstream: Upstream,
+        snapshots: Snapshots,
+        storage: Option<Arc<dyn LocalStorage>>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let load = || -> io::Result<Vec<(TokenRequest, String)>> {
+            let file = storage.as_ref().map(|storage| storage.load(TOKENS_FILE)).transpose()?.flatten();
+            Ok(file.map(|file| serde_json::from_slice(&file)).transpose()?.unwrap_or_default())
+        };
+        let tokens = load().inspect_err(|error| tracing::warn!(%error, "failed to read the pods' earlier tokens"));
+        Self { links, upstream, snapshots, storage, tokens: Mutex::new(tokens.into_iter().flatten().collect()), clock }
+    }
+
+    async fn call<Q: Serialize + Sync, A: DeserializeOwned>(
+        &self,
+        header: StreamHeader,
+        request: &Q,
+    ) -> Result<A, ApiError> {
+        let unavailable = |because: String| ApiError::new(Reason::Unavailable, "failed to reach a member", because);
+        let mut upstream = self.upstream.clone();
+        let member =
+            timeout(MEMBER_WAIT, async { *upstream.wait_for(Option::is_some).await.ok()? }).await.ok().flatten();
+        let member = member.ok_or_else(|| unavailable("this worker is not connected to any member".to_owned()))?;
+        tokio::select! {
+            response = timeout(RESPONSE_TIMEOUT, peer::call(&*self.links, member, header, request, cap::API)) => match response {
+                Ok(response) => response.map_err(|error| unavailable(chain(&error))),
+                Err(_) => Err(unavailable(format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()))),
+            },
+            () = async { drop(upstream.wait_for(|current| *current != Some(member)).await) } => {
+                Err(unavailable("the connection to the member was lost".to_owned()))
+            }
+        }
+    }
+
+    /// Stores a token, and drops those of pods that are gone.
+    fn remember(&self, request: TokenRequest, token: String) {
+        let Some(storage) = &self.storage else { return };
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let saved = offload(|| {
+            let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+            tokens.insert(request, token);
+            tokens.retain(|of, _| {
+                snapshot.find(&PODS, Some(&of.namespace), &of.pod).is_some_and(|pod| pod.object.uid() == of.uid)
+            });
+            storage.save(TOKENS_FILE, &serde_json::to_vec(&Vec::from_iter(&*tokens))?)
+        });
+        if let Err(error) = saved {
+            tracing::warn!(error = %chain(&error), "failed to save a token; its pod cannot start without a member");
+        }
+    }
+}
+
+#[async_trait]
+impl Reporter for MemberClient {
+    async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
+        // A report is idempotent by its contents, so members ignore its ID.
+        match self.call(StreamHeader::ApiRequest, &Request::Report { request: RequestId::default(), updates }).await {
+            Ok(Response::Error(error)) | Err(error) => Err(ReportError(error.into())),
+            Ok(_) => Ok(()),
+        }
+    }
+}
+
+#[async_trait]
+impl TokenSource for MemberClient {
+    async fn issue(&self, claims: Claims, expiration_seconds: u64) -> Result<IssuedToken, ApiError> {
+        let Claims { audiences, binding, .. } = claims;
+        let (pod, uid) = binding.pod.map(|pod| (pod.name, pod.uid)).unwrap_or_default();
+        let request = TokenRequest { namespace: binding.namespace, pod, uid, audiences, expiration_seconds };
+        match self.call::<_, Result<String, ApiError>>(StreamHeader::PodToken, &request).await {
+            Ok(issued) => {
+                let text = issued?;
+                self.remember(request, text.clone());
+                Ok(IssuedToken { text, retry_at: None })
+            }
+            Err(unreachable) => {
+                let text = self
+                    .tokens
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .get(&request)
+                    .cloned()
+                    .ok_or(unreachable)?;
+                Ok(IssuedToken { text, retry_at: Some(self.clock.now() + TOKEN_RETRY_DELAY) })
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! A worker's subscription to a member, which it replaces when that member fails.
+//!
+//! Each worker ranks the members by rendezvous hashing, which spreads the workers evenly.
+
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, future::OptionFuture, stream};
+use quorate_objects::{
+    node_role,
+    snapshot::{Snapshot, SnapshotError},
+};
+use quorate_proto::{
+    error::{ApiError, chain},
+    ids::NodeId,
+    limits::backoff::Backoff,
+};
+use thiserror::Error;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::local_copy::LocalCopy;
+use crate::{
+    cache::sweeper::Sweeper,
+    local::endpoint_drain::RouteProgress,
+    peer::{self, ConnectionClass, LinkError, PeerTransport, StreamHeader},
+    worker_sync::protocol::{MAX_FRAME, MemberMessage, Update, WorkerMessage},
+};
+
+/// Time that a member has to answer a heartbeat.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
+/// Time that a member has to send the next part of the first update.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delays after all members have failed.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
+/// Time after which a worker returns to the member that it prefers.
+const REBALANCE_AFTER: Duration = Duration::from_secs(600);
+
+/// The reason why a subscription ended.
+#[derive(Debug, Error)]
+enum SubscriptionError {
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error("the member refused: {}", .0.because)]
+    Refused(ApiError),
+    #[error("the member does not respond")]
+    Silent,
+    #[error(transparent)]
+    Object(#[from] SnapshotError),
+}
+
+pub(super) struct Subscription {
+    pub own: NodeId,
+    pub seeds: Vec<NodeId>,
+    pub links: Arc<dyn PeerTransport>,
+    pub copy: LocalCopy,
+    pub views: watch::Sender<Arc<Snapshot>>,
+    /// Publishes the member from which the view is current.
+    pub member: watch::Sender<Option<NodeId>>,
+    pub routes: RouteProgress,
+}
+
+impl Subscription {
+    /// Keeps the view current until `shutdown` is cancelled.
+    pub(super) async fn run(mut self, shutdown: CancellationToken) {
+        shutdown.run_until_cancelled(Box::pin(self.follow_any_member())).await;
+        self.copy.save_shared();
+    }
+
+    async fn follow_any_member(&mut self) {
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+        loop {
+            for member in self.ranked_members() {
+                let ended = self.follow(member).await;
+                let was_connected = self.member.send_if_modified(|current| current.take().is_some());
+                if was_connected {
+                    backoff.reset();
+                }
+                match ended {
+                    Ok(()) => break,
+                    Err(error) if was_connected => tracing::info!(%member, error = %chain(&error), "lost the member"),
+                    Err(error) => tracing::debug!(%member, error = %chain(&error), "failed to subscribe"),
+                }
+            }
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Returns the members, the preferred one first.
+    fn ranked_members(&self) -> Vec<NodeId> {
+        let members = self.copy.snapshot().members().map(|member| member.object.as_node());
+        let mut members: Vec<_> =
+            members.filter_map(|node| Some((node.ready_status() == Some("Unknown"), node.id()?))).collect();
+        if members.is_empty() {
+            members.extend(self.seeds.iter().filter(|seed| **seed != self.own).map(|seed| (false, *seed)));
+        }
+        members.sort_by_cached_key(|&(is_lost, member)| {
+            let mut hasher = DefaultHasher::new();
+            (self.own, member).hash(&mut hasher);
+            (is_lost, hasher.finish())
+        });
+        members.into_iter().map(|(_, member)| member).collect()
+    }
+
+    fn heartbeat_interval(&self) -> Duration {
+        self.copy
+            .snapshot()
+            .node_by_id(self.own)
+            .map_or(SYNC_TIMEOUT, |node| node_role::heartbeat_interval(&node.object))
+    }
+
+    /// Follows one member. Returns `Ok` if another member should take over.
+    async fn follow(&mut self, member: NodeId) -> Result<(), SubscriptionError> {
+        let (mut writer, reader) =
+            peer::open(&*self.links, member, ConnectionClass::Peer, StreamHeader::WorkerSync).await?;
+        peer::send(&mut writer, &WorkerMessage::Subscribe(self.copy.digests()), MAX_FRAME).await?;
+        // A stream keeps a partly received frame while the other branches run.
+        let mut messages = Box::pin(stream::unfold(reader, async |mut reader| {
+            Some((peer::receive::<MemberMessage>(&mut reader, MAX_FRAME).await, reader))
+        }));
+        let (started, mut sweeper) = (Instant::now(), Sweeper::default());
+        let (mut next_heartbeat, mut deadline) = (started + self.heartbeat_interval(), Some(started + SYNC_TIMEOUT));
+        let (mut received, mut routing, mut to_route) = (Vec::new(), None, None);
+        loop {
+            if let Some(revision) = to_route.take_if(|_| routing.is_none()) {
+                let routes = self.routes.clone();
+                routing = Some(Box::pin(async move { routes.wait_for_revision(revision).await.then_some(revision) }));
+            }
+            tokio::select! {
+                biased;
+                () = sleep_until(next_heartbeat) => {
+                    if started.elapsed() >= REBALANCE_AFTER && self.ranked_members().first() != Some(&member) {
+                        return Ok(());
+                    }
+                    peer::send(&mut writer, &WorkerMessage::Heartbeat, MAX_FRAME).await?;
+                    self.links.stay_reachable_through(member);
+                    self.copy.save_shared();
+                    next_heartbeat = Instant::now() + self.heartbeat_interval();
+                    deadline.get_or_insert(Instant::now() + HEARTBEAT_TIMEOUT);
+                }
+                Some(routed) = OptionFuture::from(routing.as_mut()) => {
+                    routing = None;
+                    if let Some(revision) = routed {
+                        peer::send(&mut writer, &WorkerMessage::Routed(revision), MAX_FRAME).await?;
+                    }
+                }
+                Some(message) = messages.next() => {
+                    deadline = None;
+                    match message? {
+                        MemberMessage::Entries(entries) => received.extend(entries),
+                        MemberMessage::Update(mut update) => {
+                            update.entries.append(&mut received);
+                            to_route = update.moves_endpoints.then_some(update.revision).or(to_route);
+                            self.apply(member, update)?;
+                            next_heartbeat = next_heartbeat.min(Instant::now() + self.heartbeat_interval());
+                            sweeper.schedule();
+                        }
+                        MemberMessage::Heartbeat => {}
+                        MemberMessage::Refused(error) => return Err(SubscriptionError::Refused(error)),
+                    }
+                }
+                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => return Err(SubscriptionError::Silent),
+                () = sweeper.due() => if self.copy.sweep(&mut sweeper) {
+                    self.publish();
+                },
+            }
+        }
+    }
+
+    fn apply(&mut self, member: NodeId, update: Update) -> Result<(), SnapshotError> {
+        self.copy.apply(update)?;
+        self.publish();
+        if self.member.send_if_modified(|current| current.replace(member).is_none()) {
+            tracing::info!(%member, "subscribed to a member");
+            self.links.stay_reachable_through(member);
+        }
+        Ok(())
+    }
+
+    fn publish(&self) {
+        self.views.send_replace(Arc::new(self.copy.snapshot().clone()));
+    }
+}

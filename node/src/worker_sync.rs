@@ -1,0 +1,11 @@
+//! The members' side of workers: what each worker may see, and the streams that deliver it.
+//!
+//! A worker subscribes to one member, which sends it a filtered view in place of the log. The same
+//! stream carries the worker's heartbeats, which the member passes to the leader in batches.
+
+pub(crate) mod hub;
+mod projection;
+pub(crate) mod protocol;
+mod references;
+pub(crate) mod tokens;
+mod view;

@@ -1,0 +1,126 @@
+//! The parts of objects that every worker may see (pure).
+//!
+//! Invariant: fields are copied by name, so a field that is added to an object stays hidden.
+
+use quorate_objects::{node_role::ROLE_LABEL, object::Object};
+use serde_json::{Value, json};
+
+/// The labels of a Node that the data plane reads.
+const NODE_LABELS: [&str; 3] =
+    [ROLE_LABEL, "topology.kubernetes.io/zone", "node.kubernetes.io/exclude-from-external-load-balancers"];
+
+/// Returns an object's identity and the fields at `paths`.
+pub(super) fn only(object: &Object, paths: &[&[&str]]) -> Object {
+    let mut part = object.clone();
+    object
+        .as_map()
+        .keys()
+        .filter(|field| !["apiVersion", "kind", "metadata"].contains(&field.as_str()))
+        .for_each(|field| part.unset(&[field]));
+    part.set(&["metadata"], json!({"name": object.name(), "uid": object.uid()}));
+    for path in [&["metadata", "namespace"][..]].iter().chain(paths) {
+        if let Some(value) = object.at(path) {
+            part.set(path, value.clone());
+        }
+    }
+    part
+}
+
+/// Copies the named fields of each item of a list.
+fn items<'a>(list: impl IntoIterator<Item = &'a Value>, fields: &[&str]) -> Value {
+    let pick = |item: &Value| {
+        fields.iter().filter_map(|field| Some(((*field).to_owned(), item.get(field)?.clone()))).collect()
+    };
+    list.into_iter().map(|item| Value::Object(pick(item))).collect()
+}
+
+/// Returns the address, labels, ports and readiness of a pod. Its environment and commands may be
+/// confidential.
+pub(super) fn pod(pod: &Object) -> Object {
+    let mut part = only(
+        pod,
+        &[
+            &["metadata", "labels"],
+            &["metadata", "deletionTimestamp"],
+            &["spec", "nodeName"],
+            &["spec", "hostname"],
+            &["spec", "subdomain"],
+            &["spec", "hostNetwork"],
+            &["status", "phase"],
+            &["status", "podIP"],
+            &["status", "podIPs"],
+        ],
+    );
+    for list in ["containers", "initContainers"] {
+        let with_ports: Vec<_> =
+            pod.items(&["spec", list]).iter().filter(|container| container.get("ports").is_some()).collect();
+        if !with_ports.is_empty() {
+            part.set(&["spec", list], items(with_ports, &["name", "ports", "restartPolicy"]));
+        }
+    }
+    part.set(&["status", "conditions"], items(pod.condition("Ready"), &["type", "status"]));
+    part
+}
+
+/// Returns the addresses, pod range and readiness of a node.
+pub(super) fn node(node: &Object) -> Object {
+    let [role, zone, excluded] = NODE_LABELS.map(|label| ["metadata", "labels", label]);
+    let mut part = only(
+        node,
+        &[
+            &role,
+            &zone,
+            &excluded,
+            &["spec", "providerID"],
+            &["spec", "podCIDR"],
+            &["status", "daemonEndpoints"],
+            &["status", "nodeInfo", "architecture"],
+        ],
+    );
+    let addresses = node.items(&["status", "addresses"]).iter().filter(|address| address["type"] == "InternalIP");
+    part.set(&["status", "addresses"], items(addresses, &["type", "address"]));
+    let conditions = ["Ready", "PodNetworkRelayed"].into_iter().filter_map(|kind| node.condition(kind));
+    part.set(&["status", "conditions"], items(conditions, &["type", "status", "reason"]));
+    part
+}
+
+/// Returns the cluster's settings and CA certificates, without any sealed key.
+pub(super) fn cluster(cluster: &Object) -> Object {
+    only(
+        cluster,
+        &[
+            &["spec", "clusterId"],
+            &["spec", "serviceRange"],
+            &["spec", "podRange"],
+            &["spec", "ipv6"],
+            &["spec", "zone"],
+            &["spec", "authority", "certificate"],
+            &["spec", "bridges"],
+            &["spec", "rotation", "previousCertificate"],
+            &["spec", "rotation", "notBefore"],
+            &["spec", "rotation", "after"],
+        ],
+    )
+}
+
+/// Returns the image pins and the template of a pod's owner, which change far less than its status.
+pub(super) fn template_owner(owner: &Object) -> Object {
+    only(
+        owner,
+        &[
+            &["metadata", "labels"],
+            &["metadata", "annotations"],
+            &["metadata", "ownerReferences"],
+            &["spec", "template"],
+            &["data"],
+        ],
+    )
+}
+
+/// Returns an object without the records of its writers, which are often most of its size.
+pub(super) fn without_history(object: &Object) -> Object {
+    let mut object = object.clone();
+    object.unset(&["metadata", "managedFields"]);
+    object.unset(&["metadata", "annotations", "kubectl.kubernetes.io/last-applied-configuration"]);
+    object
+}
