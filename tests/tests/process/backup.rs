@@ -36,7 +36,8 @@ fn keygen(machines: &LoopbackCluster, name: &str) -> (String, String) {
 }
 
 fn contains(file: &str, text: &str) -> bool {
-    String::from_utf8_lossy(&fs::read(file).unwrap()).contains(text)
+    let bytes = fs::read(file).unwrap_or_else(|error| panic!("failed to read {file}: {error}"));
+    String::from_utf8_lossy(&bytes).contains(text)
 }
 
 /// Checks that the file does not show the Secret, and that a new node restored from it serves it.
@@ -55,7 +56,7 @@ fn assert_restores_secret(machines: &mut LoopbackCluster, node: &str, file: &str
 
 /// Lists a node's completed scheduled backups, oldest first.
 fn scheduled_backups(directory: &Path) -> Vec<PathBuf> {
-    let mut files: Vec<_> = fs::read_dir(directory).into_iter().flatten().map(|file| file.unwrap().path()).collect();
+    let mut files: Vec<_> = fs::read_dir(directory).into_iter().flatten().flatten().map(|file| file.path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "age"));
     files.sort();
     files
