@@ -3,12 +3,12 @@
 //! Runs a whole cluster on one thread, from one seed, in virtual time. Consensus, the API, the
 //! controllers and the agents are real. The hosts, the network and the containers are simulated.
 //!
-//! Every node is a [`quorate_node::node::Node`], built as the daemon builds it. Only the I/O traits
-//! have other implementations: in-memory storage, in-memory links, the simulated container runtime,
-//! and a clock that jumps to the next deadline.
+//! Every node is a [`quorate_node::node::Node`] or a [`quorate_node::worker::Worker`], built as the
+//! daemon builds it. Only the I/O traits have other implementations: in-memory storage, in-memory
+//! links, the simulated container runtime, and a clock that jumps to the next deadline.
 //!
 //! Invariant: a seed determines a run. All randomness derives from the seed, and all waits use
-//! virtual time.
+//! virtual time. The exception is the CA key of [`Sim::bootstrap_with_keys`], which `ring` generates.
 
 #![expect(clippy::expect_used, reason = "a panic fails the simulation")]
 
@@ -18,9 +18,11 @@ mod client;
 pub(crate) mod clock;
 mod convergence;
 mod coverage;
+mod credentials;
 pub(crate) mod faults;
 pub mod generator;
 mod host;
+mod local_storage;
 mod manifest;
 mod network;
 mod render;
@@ -35,13 +37,16 @@ use std::{
 };
 
 use quorate_agent::runtime::simulated::Behaviour;
+use quorate_mesh::{ClusterAuthority, ClusterKey};
 use quorate_node::{
     cluster_config::{ClusterSettings, MAX_VOTERS},
-    membership::registration,
+    keys::sealer::SecretSealer,
+    membership::{registration, roles::Privileges},
 };
 use quorate_objects::{
     endpoints,
     kinds::{JOINTOKENS, NODES},
+    node_role::{NodeRole, PUBLIC_KEY},
     object::Object,
     snapshot::Snapshot,
 };
@@ -77,6 +82,8 @@ compile_error!(
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 /// ID of the join token that simulated hosts use.
 const JOIN_TOKEN_ID: &str = "sim";
+/// The cluster key until the first rotation.
+const INITIAL_KEY: [u8; 32] = [7; 32];
 
 /// A simulated cluster.
 pub struct Sim {
@@ -128,6 +135,7 @@ impl Sim {
             clock,
             random,
             checker,
+            has_keys: false,
         };
         Self {
             world,
@@ -147,11 +155,34 @@ impl Sim {
     /// # Panics
     /// If the cluster does not come up.
     pub async fn bootstrap(&mut self, count: usize) {
+        self.bootstrap_from(count, &json!({})).await;
+    }
+
+    /// Like [`Sim::bootstrap`], with a CA and a data key. The cluster then encrypts Secrets, issues
+    /// service account tokens and can rotate its keys. [`Sim::trace`] differs between such runs.
+    ///
+    /// # Panics
+    /// If the cluster does not come up.
+    pub async fn bootstrap_with_keys(&mut self, count: usize) {
+        self.world.has_keys = true;
+        let SimEnvironment { settings, clock, random, .. } = &self.world;
+        let authority = ClusterAuthority::generate(settings.cluster_id, clock.wall(), &**random)
+            .expect("failed to generate the CA");
+        let sealer = SecretSealer::new(ClusterKey::from_bytes(INITIAL_KEY), Arc::clone(random) as _);
+        let keys = sealer.initial_state(&authority).expect("failed to seal the initial keys");
+        self.bootstrap_from(count, &keys).await;
+        self.wait_until("all nodes have recorded their keys", |sim| {
+            sim.snapshot().list(&NODES).all(|node| node.object.annotation(PUBLIC_KEY).is_some())
+        })
+        .await;
+    }
+
+    async fn bootstrap_from(&mut self, count: usize, keys: &Value) {
         let first = NodeId(self.world.random.id());
         let context = registration::CreationContext { wall: self.world.clock.wall(), random: &*self.world.random };
-        let initial = registration::bootstrap(&self.world.settings, &json!({}), first, "n1", &context)
+        let initial = registration::bootstrap(&self.world.settings, keys, first, "n1", &context)
             .expect("failed to register the first node");
-        let mut host = Host::new(first, "n1", initial.pod_range, &self.world.clock);
+        let mut host = Host::new(first, "n1", NodeRole::Member, initial.pod_range, &self.world.clock);
         host.start(&self.world).await;
         host.store().initialize().await.expect("failed to initialise the store");
         host.store()
@@ -160,7 +191,7 @@ impl Sim {
             .expect("failed to store the initial objects");
         self.hosts.insert("n1".to_owned(), host);
         for index in 2..=count {
-            self.join(&format!("n{index}")).await;
+            self.join(&format!("n{index}"), NodeRole::Member).await;
         }
         let voters = if count < 3 { 1 } else { count - (count + 1) % 2 };
         self.wait_until("all nodes are ready and the voters are promoted", |sim| {
@@ -176,7 +207,12 @@ impl Sim {
     fn record_fault(&self, name: &str, how: &str) {
         if self.host(name).is_on() {
             let is_leader = self.leader().as_deref() == Some(name);
-            self.coverage.record(&format!("a {} was {how}", if is_leader { "leader" } else { "follower" }));
+            let part = match self.host(name).role() {
+                _ if is_leader => "leader",
+                NodeRole::Member => "follower",
+                role => role.name(),
+            };
+            self.coverage.record(&format!("a {part} was {how}"));
         }
     }
 
@@ -186,13 +222,17 @@ impl Sim {
         self.coverage.all()
     }
 
-    async fn join(&mut self, name: &str) {
+    /// Registers a new host and powers it on. Does not wait until its node is ready.
+    ///
+    /// # Panics
+    /// If the registration fails.
+    pub async fn join(&mut self, name: &str, role: NodeRole) {
         let expires = "2028-01-01T00:00:00Z";
         let token = json!({"apiVersion": "quorate.dev/v1", "kind": "JoinToken", "metadata": {"name": JOIN_TOKEN_ID},
             "spec": {"usesLeft": 1, "expires": expires}});
         let token = Object::from_value(token).expect("valid join token");
         let key = JOINTOKENS.key(None, JOIN_TOKEN_ID).expect("valid key");
-        let store = self.any_host().store().clone();
+        let store = self.any_member().store().clone();
         store
             .propose(self.world.random.request_id(), Txn::new().put(key, token.to_document()))
             .await
@@ -210,6 +250,7 @@ impl Sim {
             token: JOIN_TOKEN_ID,
             request: name,
             addresses: &[],
+            privileges: Privileges { role, ..Privileges::default() },
         };
         let context = registration::CreationContext { wall: self.world.clock.wall(), random: &*self.world.random };
         let snapshot = self.snapshot();
@@ -220,7 +261,12 @@ impl Sim {
             .await
             .expect("failed to store the registration");
         assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
-        let mut host = Host::new(node, name, registered.pod_range, &self.world.clock);
+        let mut host = Host::new(node, name, role, registered.pod_range, &self.world.clock);
+        let members = self.hosts.values().filter(|host| host.role() == NodeRole::Member);
+        host.set_seeds(members.map(Host::id).collect());
+        if let Some(key) = self.missed_key(name) {
+            host.store_key(&key);
+        }
         host.start(&self.world).await;
         self.hosts.insert(name.to_owned(), host);
     }
@@ -283,17 +329,34 @@ impl Sim {
 
     /// Powers on a killed host. Does nothing if the host is on.
     pub async fn start(&mut self, name: &str) {
-        let host = self.hosts.get_mut(name).expect("unknown host");
-        if !host.is_on() {
-            host.start(&self.world).await;
+        if self.host(name).is_on() {
+            return;
         }
+        if let Some(key) = self.missed_key(name) {
+            self.host(name).store_key(&key);
+        }
+        self.hosts.get_mut(name).expect("unknown host").start(&self.world).await;
+    }
+
+    /// Returns the cluster key that a member would grant to a host that has missed a rotation.
+    fn missed_key(&self, name: &str) -> Option<ClusterKey> {
+        let member = self.newest_member().filter(|_| self.world.has_keys)?;
+        credentials::missed_key(&member.snapshot(), member.sealer(), name)
     }
 
     /// Returns the name of the leader among the reachable hosts.
     #[must_use]
     pub fn leader(&self) -> Option<String> {
-        let leading = self.reachable().find(|host| host.store().status().borrow().leading)?;
+        let leading = self.reachable().find(|host| host.is_leading())?;
         Some(leading.name().to_owned())
+    }
+
+    /// Returns the name of the node that a running host follows: its member if it is a worker, and
+    /// the leader otherwise.
+    #[must_use]
+    pub fn upstream(&self, name: &str) -> Option<String> {
+        let upstream = self.host(name).upstream()?;
+        self.hosts.values().find(|host| host.id() == upstream).map(|host| host.name().to_owned())
     }
 
     /// Returns the host called `name`.
@@ -368,11 +431,10 @@ impl Sim {
         );
     }
 
-    /// Returns the newest snapshot among the reachable hosts, which is normally the leader's.
+    /// Returns the newest snapshot among the reachable members, which is normally the leader's.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        let newest = self.reachable().map(Host::snapshot).max_by_key(|snapshot| snapshot.revision());
-        newest.unwrap_or_default()
+        self.newest_member().map(Host::snapshot).unwrap_or_default()
     }
 
     /// Renders all pods by owner and age, with their nodes and statuses.
@@ -393,7 +455,7 @@ impl Sim {
     /// Renders all Services with the pods that their connections reach from the most up-to-date
     /// host.
     pub async fn services(&self) -> String {
-        let Some(host) = self.reachable().max_by_key(|host| host.snapshot().revision()) else { return String::new() };
+        let Some(host) = self.newest_member() else { return String::new() };
         let mut text = String::new();
         for service in endpoints::derive(&host.overlay_snapshot()) {
             let mut pods = BTreeSet::new();
@@ -434,9 +496,14 @@ impl Sim {
     fn diagnostics(&self) -> String {
         let mut text = self.describe();
         for host in self.alive() {
-            let (leading, voters) = (host.store().status().borrow().leading, host.voters());
-            let revision = host.snapshot().revision();
-            _ = writeln!(text, "{} at revision {revision}, sees {voters} voters, is leader: {leading}", host.name());
+            let (name, revision) = (host.name(), host.snapshot().revision());
+            _ = match host.role() {
+                NodeRole::Worker => writeln!(text, "{name} at revision {revision}, follows {:?}", self.upstream(name)),
+                NodeRole::Member | NodeRole::Witness => {
+                    let (leading, voters) = (host.is_leading(), host.voters());
+                    writeln!(text, "{name} at revision {revision}, sees {voters} voters, is leader: {leading}")
+                }
+            };
         }
         text
     }
@@ -449,8 +516,13 @@ impl Sim {
         self.alive().filter(|host| !self.world.network.is_cut(host.id()))
     }
 
-    fn any_host(&self) -> &Host {
-        self.reachable().next().or_else(|| self.alive().next()).expect("no host is powered on")
+    fn newest_member(&self) -> Option<&Host> {
+        self.reachable().filter(|host| host.role() == NodeRole::Member).max_by_key(|host| host.snapshot().revision())
+    }
+
+    fn any_member(&self) -> &Host {
+        let mut hosts = self.reachable().chain(self.alive());
+        hosts.find(|host| host.role() == NodeRole::Member).expect("no member is powered on")
     }
 }
 

@@ -14,8 +14,9 @@ use std::{
 
 use quorate_objects::{
     endpoints::{self, Endpoints},
-    kinds::{DEPLOYMENTS, NODES, PODS, REPLICASETS},
+    kinds::{DEPLOYMENTS, NODES, PODS, REPLICASETS, SECRETS},
     meta::quantity::Quantity,
+    node_role::NodeRole,
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -58,8 +59,15 @@ impl InvariantChecker {
         Self { clock: Arc::clone(clock), state: Mutex::default() }
     }
 
-    /// Checks every snapshot that a node receives, until the node stops.
-    pub(super) async fn watch(self: Arc<Self>, node: String, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
+    /// Checks every snapshot that a node receives, until the node stops. If the cluster `has_keys`,
+    /// replicas may differ in their Secrets, because each omits those that it cannot decrypt.
+    pub(super) async fn watch(
+        self: Arc<Self>,
+        node: String,
+        role: NodeRole,
+        has_keys: bool,
+        mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    ) {
         let (mut last, mut services) = (Revision::default(), Endpoints::default());
         snapshots.mark_changed();
         while snapshots.changed().await.is_ok() {
@@ -77,7 +85,15 @@ impl InvariantChecker {
             if !services.apply_changes(&snapshot).iter().map(|service| &**service).eq(&endpoints::derive(&snapshot)) {
                 state.record_violation(now, &node, &format!("incremental endpoints are wrong at revision {last}"));
             }
-            state.check(now, &node, &snapshot);
+            if role == NodeRole::Worker || role == NodeRole::Witness && has_keys {
+                for secret in foreign_secrets(&snapshot, &node) {
+                    state.record_violation(now, &node, &format!("holds {}, which none of its pods uses", secret.key));
+                }
+            }
+            match role {
+                NodeRole::Worker => (now, &node, last).hash(&mut state.trace),
+                NodeRole::Member | NodeRole::Witness => state.check(now, &node, &snapshot, digest(&snapshot, has_keys)),
+            }
         }
     }
 
@@ -112,9 +128,8 @@ impl CheckerState {
         self.violations.push(format!("after {:?}, on {node}: {message}", now.0));
     }
 
-    fn check(&mut self, now: Instant, node: &str, snapshot: &Snapshot) {
+    fn check(&mut self, now: Instant, node: &str, snapshot: &Snapshot, digest: u64) {
         let revision = snapshot.revision();
-        let digest = digest(snapshot);
         (now, node, revision, digest).hash(&mut self.trace);
         let (expected, first_node) = self.digests.entry(revision).or_insert_with(|| (digest, node.to_owned())).clone();
         if expected != digest {
@@ -186,15 +201,27 @@ impl CheckerState {
 
 /// Hashes a snapshot: the contents of the objects modified at this revision, and the keys and
 /// revisions of all objects.
-fn digest(snapshot: &Snapshot) -> u64 {
+fn digest(snapshot: &Snapshot, omits_secrets: bool) -> u64 {
     let mut hasher = DefaultHasher::new();
-    for stored in snapshot.all() {
+    for stored in snapshot.all().filter(|stored| !(omits_secrets && SECRETS.matches_key(&stored.key))) {
         (stored.key.as_str(), stored.created, stored.modified).hash(&mut hasher);
         if stored.modified == snapshot.revision() {
             stored.object.to_string().hash(&mut hasher);
         }
     }
     hasher.finish()
+}
+
+/// Returns the Secrets that no pod on `node` names. A text search keeps this check independent of
+/// the code that selects a worker's Secrets.
+fn foreign_secrets<'a>(snapshot: &'a Snapshot, node: &str) -> Vec<&'a Arc<Stored>> {
+    let is_used = |secret: &Stored| {
+        let name = format!("\"{}\"", secret.key.name());
+        let pods = snapshot.list_in(&PODS, secret.key.namespace().unwrap_or_default()).map(|pod| &pod.object);
+        let own = pods.filter(|pod| pod.as_pod().node_name() == Some(node));
+        own.filter_map(|pod| pod.at(&["spec"])).any(|spec| spec.to_string().contains(&name))
+    };
+    snapshot.list(&SECRETS).filter(|secret| !is_used(secret)).collect()
 }
 
 /// Reports nodes whose pods request more than the node's allocatable resources.

@@ -13,6 +13,7 @@ use quorate_apiserver::Caller;
 use quorate_node::{peer, server::Services};
 use quorate_objects::{
     kinds::{Kind, PODS},
+    node_role::NodeRole,
     object::Object,
     workload::rollout::undo_patch,
 };
@@ -52,7 +53,8 @@ pub(super) struct PendingRequest {
 }
 
 impl Sim {
-    /// Routes requests to this host while it is powered on, even if it is partitioned.
+    /// Routes requests to this host while it is powered on, even if it is partitioned. Only
+    /// members receive requests, because the simulator has no client connections to pass through.
     pub fn via(&mut self, name: &str) {
         self.via = Some(self.host(name).name().to_owned());
     }
@@ -177,7 +179,7 @@ impl Sim {
     /// Returns the host that receives client requests.
     fn entry_host(&self) -> &Host {
         let via = self.via.as_deref().map(|name| self.host(name)).filter(|host| host.is_on());
-        via.unwrap_or_else(|| self.any_host())
+        via.filter(|host| host.role() == NodeRole::Member).unwrap_or_else(|| self.any_member())
     }
 
     /// Returns whether a fault is active.

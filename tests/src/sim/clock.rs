@@ -21,6 +21,8 @@ pub(super) struct SimEnvironment {
     pub(super) clock: Arc<SimClock>,
     pub(super) random: Arc<SimRandom>,
     pub(super) checker: Arc<InvariantChecker>,
+    /// Whether the cluster has a CA and a data key.
+    pub(super) has_keys: bool,
 }
 
 /// Wall clock time at the start of a simulation: 2027-01-15T08:00:00Z.

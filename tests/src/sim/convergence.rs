@@ -11,6 +11,7 @@ use std::{
 use quorate_agent::runtime::PodRef;
 use quorate_objects::{
     kinds::{DEPLOYMENTS, NODES, PODS, REPLICASETS, STATEFULSETS},
+    node_role::NodeRole,
     object::Object,
 };
 use quorate_proto::kv::txn::Revision;
@@ -137,6 +138,8 @@ impl Sim {
     fn common_revision(&self) -> Option<Revision> {
         let leader = self.host(&self.leader()?).snapshot();
         let is_current = |host: &Host| match leader.find(&NODES, None, host.name()) {
+            // The revision of a worker's view advances only with the objects in it.
+            Some(node) if host.role() == NodeRole::Worker => node.object.is_true("Ready") && host.upstream().is_some(),
             Some(node) => node.object.is_true("Ready") && host.snapshot().revision() == leader.revision(),
             None => true,
         };

@@ -25,6 +25,8 @@ use super::{Sim, coverage, scenario};
 
 /// Time allowed for the cluster to converge after all faults are healed.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for a cluster with workers, which notice a failed member only at their next heartbeat.
+const WORKER_RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
 /// Coverage points that every run must reach to be meaningful.
 pub const REQUIRED_COVERAGE: [&str; 2] = [coverage::ELECTED, coverage::ACKNOWLEDGED];
 
@@ -35,6 +37,7 @@ const STATEFUL: &str = "db";
 struct Generator<'a> {
     sim: Sim,
     random: StdRng,
+    workers: usize,
     transcript: &'a Mutex<String>,
     last_target: String,
     last_leader: Option<String>,
@@ -43,16 +46,17 @@ struct Generator<'a> {
     faulty: BTreeSet<String>,
 }
 
-/// Generates and runs the scenario of a seed, and returns its coverage points. `transcript`
-/// receives each step as it runs.
+/// Generates and runs the scenario of a seed on three or five members and `workers` workers, and
+/// returns its coverage points. `transcript` receives each step as it runs.
 ///
 /// # Panics
 /// If an invariant is violated or the cluster does not converge.
-pub async fn run_generated(seed: u64, sim: Sim, transcript: &Mutex<String>) -> BTreeSet<String> {
+pub async fn run_generated(seed: u64, workers: usize, sim: Sim, transcript: &Mutex<String>) -> BTreeSet<String> {
     let random = StdRng::seed_from_u64(seed);
     let mut generator = Generator {
         sim,
         random,
+        workers,
         transcript,
         last_target: String::new(),
         last_leader: None,
@@ -61,6 +65,12 @@ pub async fn run_generated(seed: u64, sim: Sim, transcript: &Mutex<String>) -> B
     };
     let nodes = if generator.chance(60) { 3 } else { 5 };
     generator.step(format!("nodes {nodes}")).await;
+    for index in 1..=workers {
+        generator.step(format!("join w{index} as worker")).await;
+    }
+    if workers > 0 {
+        generator.step("settle".to_owned()).await;
+    }
     generator.step("apply web replicas=3".to_owned()).await;
     for _ in 0..generator.random.random_range(8..20) {
         match generator.random.random_range(0..100) {
@@ -156,7 +166,8 @@ impl Generator<'_> {
         let (victim, other) = (self.victim(), self.victim());
         self.faulty.insert(victim.clone());
         let line = match self.random.random_range(0..100) {
-            0..25 if self.off.len() + 1 < self.sim.host_names().len() => {
+            // One member stays on to receive requests.
+            0..25 if self.off.len() + 1 + self.workers < self.sim.host_names().len() => {
                 self.off.insert(victim.clone());
                 format!("kill {victim}")
             }
@@ -212,7 +223,8 @@ impl Generator<'_> {
     /// and reads.
     async fn finish(&mut self) {
         self.heal_all().await;
-        self.step(format!("converge {}s", RECOVERY_TIMEOUT.as_secs())).await;
+        let timeout = if self.workers == 0 { RECOVERY_TIMEOUT } else { WORKER_RECOVERY_TIMEOUT };
+        self.step(format!("converge {}s", timeout.as_secs())).await;
         let names = self.sim.host_names();
         for round in 0..10 {
             let (writer, reader) = (&names[round % names.len()], &names[(round + 1) % names.len()]);
@@ -232,6 +244,6 @@ impl Generator<'_> {
                 "write on {writer} or read on {reader} failed: {written:?}, {read:?}"
             );
         }
-        self.sim.converge(RECOVERY_TIMEOUT).await;
+        self.sim.converge(timeout).await;
     }
 }

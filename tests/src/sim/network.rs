@@ -10,6 +10,7 @@
 
 use std::{
     collections::BTreeMap,
+    future::pending,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -17,9 +18,9 @@ use std::{
 use async_trait::async_trait;
 use quorate_node::{
     peer::{ConnectionClass, LinkError, PeerTransport, Reader, StreamPriority, Writer},
-    server::Services,
+    server::{Services, worker_services::WorkerServices},
 };
-use quorate_proto::ids::NodeId;
+use quorate_proto::{ids::NodeId, rpc::cluster::NodeRole};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -52,10 +53,18 @@ struct State {
     random: StdRng,
 }
 
+/// The stream server of a host.
+#[derive(Clone)]
+pub(super) enum StreamServer {
+    /// A member or a witness.
+    Replica(Arc<Services>),
+    Worker(Arc<WorkerServices>),
+}
+
 /// A running host.
 #[derive(Clone)]
 struct AttachedHost {
-    services: Services,
+    server: StreamServer,
     tasks: TaskTracker,
     off: CancellationToken,
 }
@@ -67,8 +76,8 @@ impl Network {
         Self { state: Mutex::new(state), changed: watch::Sender::new(0), checker: Arc::clone(checker) }
     }
 
-    pub(super) fn attach(&self, node: NodeId, services: Services, tasks: TaskTracker, off: CancellationToken) {
-        self.state().hosts.insert(node, AttachedHost { services, tasks, off });
+    pub(super) fn attach(&self, node: NodeId, server: StreamServer, tasks: TaskTracker, off: CancellationToken) {
+        self.state().hosts.insert(node, AttachedHost { server, tasks, off });
     }
 
     /// Detaches a host and closes its streams.
@@ -165,6 +174,8 @@ impl Network {
 /// A host's `PeerTransport` implementation on the simulated network.
 pub(super) struct SimLinks {
     pub(super) own: NodeId,
+    /// The role that the host's certificate would state.
+    pub(super) role: NodeRole,
     pub(super) network: Arc<Network>,
     pub(super) tasks: TaskTracker,
     pub(super) off: CancellationToken,
@@ -203,10 +214,17 @@ impl PeerTransport for SimLinks {
             }
         });
         let (far_reader, far_writer) = tokio::io::split(far);
-        let (services, off) = (host.services.clone(), host.off.clone());
+        let (server, off, caller) = (host.server.clone(), host.off.clone(), (own, self.role));
         host.tasks.spawn(async move {
-            let served =
-                services.serve_peer(own, lane, Box::new(far_writer), Box::new(far_reader), std::future::pending());
+            let (writer, reader): (Writer, Reader) = (Box::new(far_writer), Box::new(far_reader));
+            let served = async {
+                match &server {
+                    StreamServer::Replica(services) => {
+                        services.serve_peer(caller, lane, writer, reader, pending()).await
+                    }
+                    StreamServer::Worker(services) => services.serve_peer(caller, writer, reader, pending()).await,
+                }
+            };
             if let Some(Err(error)) = off.run_until_cancelled(served).await {
                 tracing::trace!(%error, "simulated stream failed");
             }

@@ -24,7 +24,7 @@ use quorate_agent::runtime::{
     AvailableResources, DiskSpace,
     simulated::{self, Behaviour},
 };
-use quorate_objects::object::Object;
+use quorate_objects::{node_role::NodeRole, object::Object};
 use quorate_proto::{
     kv::{
         key::Key,
@@ -151,7 +151,9 @@ pub(super) async fn execute(sim: &mut Sim, command: &str, last_target: &mut Stri
             sim.host(name).runtime().set_available_resources(AvailableResources { disks, ..Default::default() });
         }
         ["engine", name, how @ ("away" | "back")] => sim.host(name).runtime().set_unavailable(*how == "away"),
-        ["join", name] => sim.join(name).await,
+        ["join", name] => sim.join(name, NodeRole::Member).await,
+        ["join", name, "as", "worker"] => sim.join(name, NodeRole::Worker).await,
+        ["join", name, "as", "witness"] => sim.join(name, NodeRole::Witness).await,
         ["run", time] => sim.advance(parse_seconds(time)).await,
         ["settle"] => sim.settle().await,
         ["converge", time] => sim.converge(parse_seconds(time)).await,

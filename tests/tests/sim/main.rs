@@ -2,5 +2,6 @@
 
 mod membership;
 mod randomized;
+mod roles;
 mod scenarios;
 mod store;

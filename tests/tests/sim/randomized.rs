@@ -9,7 +9,9 @@
 //! Invariant: a run fails if it misses the required coverage points, because it then proves
 //! nothing.
 
-use std::{collections::BTreeSet, sync::Mutex};
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
+use std::{collections::BTreeSet, ops::RangeInclusive, sync::Mutex};
 
 use quorate_tests::{
     seeds,
@@ -17,7 +19,7 @@ use quorate_tests::{
 };
 
 /// The default seeds, few enough to run on every change.
-const SEEDS: std::ops::RangeInclusive<u64> = 1..=40;
+const SEEDS: RangeInclusive<u64> = 1..=40;
 
 /// Coverage points that the default seeds must reach between them.
 const COMBINED_COVERAGE: [&str; 12] = [
@@ -37,14 +39,25 @@ const COMBINED_COVERAGE: [&str; 12] = [
 
 #[test]
 fn cluster_converges_after_random_faults() {
-    let seeds = seeds::from_env_or(SEEDS);
-    let is_default = seeds.iter().copied().eq(SEEDS);
+    check_seeds(SEEDS, 0, &COMBINED_COVERAGE);
+}
+
+#[test]
+fn cluster_with_workers_converges_after_random_faults() {
+    check_seeds(1..=12, 3, &["a worker was cut off", "a worker was restarted"]);
+}
+
+/// Runs the generated scenarios. The `default` seeds must reach all `expected` coverage points.
+#[expect(clippy::print_stdout, reason = "the test runner captures the scenario")]
+fn check_seeds(default: RangeInclusive<u64>, workers: usize, expected: &[&str]) {
+    let seeds = seeds::from_env_or(default.clone());
+    let is_default = seeds.iter().copied().eq(default);
     let single = seeds.len() == 1;
     let scenarios: Mutex<Vec<(u64, String)>> = Mutex::default();
     let runs = seeds::run(seeds, |seed| {
         let transcript = Mutex::new(format!("# Generated from seed {seed}.\n"));
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            sim::run(seed, |sim| generator::run_generated(seed, sim, &transcript))
+            sim::run(seed, |sim| generator::run_generated(seed, workers, sim, &transcript))
         }));
         let scenario = transcript.into_inner().unwrap_or_default();
         match result {
@@ -80,6 +93,6 @@ fn cluster_converges_after_random_faults() {
         }
     }
     assert!(failed.is_empty(), "{} runs failed:\n{}", failed.len(), failed.join("\n"));
-    let missing: Vec<_> = COMBINED_COVERAGE.iter().filter(|point| is_default && !combined.contains(**point)).collect();
+    let missing: Vec<_> = expected.iter().filter(|point| is_default && !combined.contains(**point)).collect();
     assert!(missing.is_empty(), "the default seeds missed {missing:?}; they covered {combined:?}");
 }
