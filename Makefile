@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long test-vm test-upgrade nextest build-tests sim mutants fuzz chaos conformance bench-api bench-store bench-control bench-schedule bench-deploy bench-network build package install fmt lint clean help
+.PHONY: demo check test test-long test-vm test-upgrade nextest build-tests sim mutants fuzz chaos conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network build package install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -87,6 +87,11 @@ bench-control: install ## Benchmark the controllers at up to 30,000 pods, or 3,0
 	@. tools/env
 	cargo build --release $(FEATURES) --bin quorate --bin bench-control
 	"$$CARGO_TARGET_DIR/release/bench-control" $(if $(QUICK),--quick)
+
+bench-fleet: install ## Benchmark 3 members with 100 and 1,000 workers, or only 100 with QUICK=1; needs root
+	@. tools/env
+	cargo build --release $(FEATURES) --bin quorate --bin bench-fleet
+	"$$CARGO_TARGET_DIR/release/bench-fleet" $(if $(QUICK),--workers 100) $(ARGS)
 
 bench-schedule: install ## Benchmark the scheduler on 100, 1,000 and 5,000 simulated nodes
 	@. tools/env

@@ -1,5 +1,6 @@
-//! The objects that the control plane and API benchmarks create.
+//! The objects that the control plane, fleet and API benchmarks create.
 
+use quorate_objects::node_role::ROLE_LABEL;
 use quorate_proto::kv::txn::Document;
 use serde_json::{Value, json};
 
@@ -26,10 +27,27 @@ fn pod_spec(node_selector: &Value) -> Value {
 /// Returns a Deployment whose pods fit on any node, or on none.
 #[must_use]
 pub fn deployment(name: &str, fits: bool) -> Document {
-    let labels = json!({"app": name});
     let node_selector = if fits { json!({}) } else { json!({"disk": "none"}) };
-    let template = json!({"metadata": {"labels": labels}, "spec": pod_spec(&node_selector)});
-    let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template});
+    deployment_on(name, REPLICAS, &node_selector)
+}
+
+/// Returns a Deployment whose pods fit only on workers.
+#[must_use]
+pub fn worker_deployment(name: &str, replicas: usize) -> Document {
+    deployment_on(name, replicas, &json!({ROLE_LABEL: "worker"}))
+}
+
+/// Returns a Service that selects the pods of the Deployment with the same name.
+#[must_use]
+pub fn service(name: &str) -> Document {
+    let spec = json!({"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]});
+    document("v1", "Service", name, ("spec", spec))
+}
+
+fn deployment_on(name: &str, replicas: usize, node_selector: &Value) -> Document {
+    let labels = json!({"app": name});
+    let template = json!({"metadata": {"labels": labels}, "spec": pod_spec(node_selector)});
+    let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": template});
     document("apps/v1", "Deployment", name, ("spec", spec))
 }
 
