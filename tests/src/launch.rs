@@ -9,6 +9,8 @@ use std::{
 
 use crate::error::BoxError;
 
+pub mod wall_clock;
+
 /// Options for starting a daemon, in addition to its arguments.
 #[derive(Debug, Clone, Default)]
 pub struct LaunchOptions {
@@ -77,9 +79,22 @@ pub fn daemon(
     verb: &[&str],
     launch: &LaunchOptions,
 ) -> Result<Command, BoxError> {
+    let mut command = daemon_without_runtime(directory, name, port, verb, launch)?;
+    command.arg("--simulated");
+    Ok(command)
+}
+
+/// Like [`daemon`], but the caller selects the container runtime.
+pub(crate) fn daemon_without_runtime(
+    directory: &Path,
+    name: &str,
+    port: u16,
+    verb: &[&str],
+    launch: &LaunchOptions,
+) -> Result<Command, BoxError> {
     let node = name.split_once('-').map_or(name, |(node, _)| node);
     let mut command = command(directory, launch)?;
-    command.args(verb).arg("--simulated").arg("--data-dir").arg(directory.join(name));
+    command.args(verb).arg("--data-dir").arg(directory.join(name));
     command.args(["--listen", &format!("127.0.0.1:{port}"), "--name", node]);
     let log = File::options().create(true).append(true).open(directory.join(format!("{name}.log")))?;
     command.stdout(Stdio::null()).stderr(log);

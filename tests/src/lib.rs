@@ -6,6 +6,7 @@
 pub mod chaos;
 pub mod e2e;
 pub mod error;
+pub mod file_search;
 pub mod launch;
 pub mod loopback;
 pub mod program;

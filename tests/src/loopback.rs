@@ -10,7 +10,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, ExitStatus},
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod delay_proxy;
+mod roles;
 
 use self::delay_proxy::DelayProxy;
 
@@ -41,6 +42,7 @@ pub struct LoopbackCluster {
     ports: BTreeMap<String, u16>,
     /// Delay proxies of the daemons that have added latency.
     proxies: BTreeMap<String, DelayProxy>,
+    launch: LaunchOptions,
 }
 
 impl LoopbackCluster {
@@ -55,6 +57,7 @@ impl LoopbackCluster {
             running: BTreeMap::new(),
             ports: BTreeMap::new(),
             proxies: BTreeMap::new(),
+            launch: LaunchOptions::default(),
         }
     }
 
@@ -70,8 +73,13 @@ impl LoopbackCluster {
         self.directory.path().join(name)
     }
 
+    /// Sets environment variables for all later daemons and commands.
+    pub fn set_environment(&mut self, environment: Vec<(String, String)>) {
+        self.launch.environment = environment;
+    }
+
     fn command(&self) -> Command {
-        launch::command(self.directory.path(), &LaunchOptions::default()).unwrap()
+        launch::command(self.directory.path(), &self.launch).unwrap()
     }
 
     /// Starts a daemon: `up`, or `join` with a token.
@@ -91,7 +99,7 @@ impl LoopbackCluster {
     /// If it cannot be started.
     pub fn start_with(&mut self, name: &str, verb: &[&str]) {
         let port = self.port(name);
-        let mut command = launch::daemon(self.directory.path(), name, port, verb, &LaunchOptions::default()).unwrap();
+        let mut command = launch::daemon(self.directory.path(), name, port, verb, &self.launch).unwrap();
         if let Some(proxy) = self.proxies.get(name) {
             command.args(["--advertise", &proxy.address.to_string()]);
         }
@@ -164,11 +172,23 @@ impl LoopbackCluster {
     /// # Panics
     /// If it is not running, keeps running or exits with an error.
     pub fn wait_for_exit(&mut self, name: &str) {
+        assert!(self.wait_for_exit_status(name).success(), "{}", self.read_log(name));
+    }
+
+    /// Waits until a daemon has exited with an error, and returns its log.
+    ///
+    /// # Panics
+    /// If it is not running, keeps running or exits with code 0.
+    pub fn wait_for_failure(&mut self, name: &str) -> String {
+        assert!(!self.wait_for_exit_status(name).success(), "{}", self.read_log(name));
+        self.read_log(name)
+    }
+
+    fn wait_for_exit_status(&mut self, name: &str) -> ExitStatus {
         let mut process = self.running.remove(name).unwrap();
-        let status = wait_for(&format!("{name} to exit"), WAIT_TIMEOUT, || {
+        wait_for(&format!("{name} to exit"), WAIT_TIMEOUT, || {
             process.try_wait().unwrap().ok_or_else(|| self.read_log(name))
-        });
-        assert!(status.success(), "{}", self.read_log(name));
+        })
     }
 
     /// Suspends a daemon until [`Self::thaw`], which makes it appear unreachable.
@@ -250,8 +270,9 @@ impl LoopbackCluster {
     pub fn wait_for_voters(&self, node: &str, count: usize) {
         self.wait_for_output(node, "status", |status| {
             let members = status.lines().skip_while(|line| !line.starts_with("NAME")).skip(1);
+            let roles = members.map(|line| line.split_whitespace().nth(1).unwrap_or_default());
             let votes: Vec<_> =
-                members.map(|line| matches!(line.split_whitespace().nth(1), Some("leader" | "voter"))).collect();
+                roles.map(|role| matches!(role.trim_end_matches(",witness"), "leader" | "voter")).collect();
             votes.len() == count && votes.iter().all(|votes| *votes)
         });
     }

@@ -42,4 +42,5 @@ mod setup;
 mod stateful;
 mod streaming;
 mod upgrade;
+mod workers;
 mod workloads;

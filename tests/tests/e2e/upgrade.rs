@@ -7,10 +7,14 @@ use std::{
     time::Duration,
 };
 
-use quorate_tests::e2e::{
-    cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
-    pods, process,
-    wait::{ensure, wait_for},
+use quorate_objects::node_role::{ISSUER, PUBLIC_KEY};
+use quorate_tests::{
+    e2e::{
+        cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
+        pods, process,
+        wait::{ensure, wait_for},
+    },
+    file_search::SECRET,
 };
 use serde_json::Value;
 use similar::TextDiff;
@@ -35,6 +39,9 @@ fn rolling_upgrade_keeps_containers_and_objects() {
     cluster.use_binary(&old);
     cluster.create_hosts();
     deploy_workloads(&cluster);
+    for host in HOSTS {
+        assert!(!SECRET.files_in(&cluster.data_dir(host)).is_empty(), "the search must find {host}'s clear text");
+    }
     let (containers_before, objects_before) = (pods::containers(&cluster), objects(&cluster));
 
     // The leader is upgraded second, so that it first leads a new follower.
@@ -60,6 +67,7 @@ fn rolling_upgrade_keeps_containers_and_objects() {
                 assert_cli_works(&cluster, number, &format!("{name}-{step}-{number}"));
             }
         }
+        assert_secret_is_readable(&cluster);
         assert_service_is_reachable(&cluster);
         assert_pods_start_on_every_host(&cluster);
         wait_for("exactly the original containers", WAIT_TIMEOUT, || {
@@ -72,6 +80,12 @@ fn rolling_upgrade_keeps_containers_and_objects() {
         assert!(difference.is_empty(), "objects changed after the upgrade of {host}:\n{difference}");
         println!("upgraded {host}, leader {:?}: {} containers untouched", cluster.leader(), containers_before.len());
     }
+
+    wait_for("the Secret's clear text to be erased", WAIT_TIMEOUT, || {
+        let files: Vec<_> = HOSTS.iter().flat_map(|host| SECRET.files_in(&cluster.data_dir(host))).collect();
+        ensure(files.is_empty(), format!("{files:?}"))
+    });
+    assert_secret_is_readable(&cluster);
 }
 
 #[test]
@@ -82,9 +96,11 @@ fn nodes_join_a_cluster_of_the_other_release() {
         let mut cluster = DevCluster::without_hosts();
         cluster.use_binary(members);
         let _ = cluster.run_ok("dev up --nodes 2");
+        cluster.apply(&SECRET.manifest());
         cluster.use_binary(joiner);
         cluster.create_hosts();
         assert_eq!(HOSTS.map(|host| daemon_binary(&cluster, host)), [members, members, joiner].map(PathBuf::clone));
+        assert_secret_is_readable(&cluster);
         cluster.load_images();
         assert_pods_start_on_every_host(&cluster);
     }
@@ -94,6 +110,8 @@ fn deploy_workloads(cluster: &DevCluster) {
     cluster.load_images();
     let web = [pods::deployment("web", 3), pods::service("web"), pods::disruption_budget("web", 1)];
     cluster.apply(&(web.join("---") + "---\n" + WORKLOADS));
+    // No pod uses this Secret, so its value has no reason to be in any file after the upgrade.
+    cluster.apply(&SECRET.manifest());
     for (app, count) in [("web", 3), ("db", 1), ("logger", 3)] {
         wait_for("ready pods", WAIT_TIMEOUT, || pods::ready(cluster, app, count, &HOSTS));
     }
@@ -139,6 +157,16 @@ fn assert_cli_works(cluster: &DevCluster, node: usize, name: &str) {
     }
 }
 
+/// Reads the Secret through every node, while the leader may be rewriting it.
+fn assert_secret_is_readable(cluster: &DevCluster) {
+    for node in 1..=HOSTS.len() {
+        wait_for(&format!("n{node} to serve the Secret"), WAIT_TIMEOUT, || {
+            let secret = cluster.json(&format!("--endpoint 10.99.0.{node}:7443 get secret {}", SECRET.name))?;
+            ensure(secret["data"]["password"] == SECRET.base64, secret.to_string())
+        });
+    }
+}
+
 /// Fetches the Service by name, and each replica by address, from a pod on every host.
 fn assert_service_is_reachable(cluster: &DevCluster) {
     let replicas = pods::list_pods(cluster, "web").unwrap();
@@ -168,18 +196,24 @@ fn assert_pods_start_on_every_host(cluster: &DevCluster) {
 ///
 /// Events are left out, because the checks cause new ones. So is the status of nodes, which
 /// reports the daemon's version. A restarting node is briefly not ready, which a DaemonSet's status
-/// follows, so the resource version of DaemonSets is left out too. Nodes from release 0.1.0 gain the
-/// kubelet's beta platform labels, and their cluster gains the objects of [`is_built_in`].
+/// follows, so the resource version of DaemonSets is left out too. So is that of Secrets, which the
+/// leader rewrites to encrypt them. Nodes from release 0.1.0 gain the kubelet's beta platform labels
+/// and the record of their certificate, and their cluster gains the objects of [`is_built_in`].
 fn objects(cluster: &DevCluster) -> String {
     let state = cluster.dump_state();
     let mut documents = serde_json::Deserializer::from_str(&state).into_iter::<Value>();
     let mut list = documents.next().unwrap().unwrap();
-    for set in list["items"].as_array_mut().unwrap().iter_mut().filter(|item| item["kind"] == "DaemonSet") {
-        set["metadata"]["resourceVersion"].take();
+    for item in list["items"].as_array_mut().unwrap() {
+        if item["kind"] == "DaemonSet" || item["kind"] == "Secret" {
+            item["metadata"]["resourceVersion"].take();
+        }
     }
     for node in list["items"].as_array_mut().unwrap().iter_mut().filter(|item| item["kind"] == "Node") {
         let labels = node["metadata"]["labels"].as_object_mut().unwrap();
         labels.retain(|label, _| !["beta.kubernetes.io/arch", "beta.kubernetes.io/os"].contains(&label.as_str()));
+        let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.retain(|annotation, _| ![ISSUER, PUBLIC_KEY].contains(&annotation.as_str()));
+        node["metadata"]["annotations"] = annotations.into();
     }
     let items = list["items"].as_array().unwrap().iter().filter(|item| item["kind"] != "Event" && !is_built_in(item));
     let by_uid: BTreeMap<_, _> = items.map(|item| (item["metadata"]["uid"].as_str().unwrap(), item)).collect();

@@ -3,6 +3,7 @@
 mod address_change;
 mod autolock;
 mod backup;
+mod certificates;
 mod chaos;
 mod corruption;
 mod dev_simulated;
@@ -10,5 +11,9 @@ mod kv;
 mod membership;
 mod node_shutdown;
 mod recovery;
+mod rotation;
 mod service;
+mod threats;
 mod users;
+mod witness;
+mod workers;

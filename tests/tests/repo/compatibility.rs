@@ -46,6 +46,7 @@ use quorate_proto::{
     rpc::{
         ChangeKind, ClusterStatus, EventKind, Logs, Member, OutputFormat, Propagation, Reference, Request, Response,
         Selection, StatusUpdate, Table, TableColumn, TableRow, TokenInfo,
+        cluster::NodeRole,
         handshake::{Epoch, Hello, PeerInfo},
         image::{ImageRequest, ImageResponse, LoadedImage, TemplateImage},
         kv::{KvRequest, KvResponse},
@@ -378,6 +379,11 @@ fn request_encoding_is_stable() {
         ],
     );
     golden.variants("write-operation", &requests::write_operations());
+    golden.variants("cluster-request", &requests::cluster_requests());
+    golden.variants(
+        "node-role",
+        &[NodeRole::Member, NodeRole::Worker, NodeRole::Witness].map(|role| (role.name(), role)),
+    );
     golden.variants("request", &requests::requests());
     golden.close();
 }

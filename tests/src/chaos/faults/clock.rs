@@ -5,13 +5,7 @@
 //!
 //! Invariant: the node's monotonic clock does not change.
 
-use std::{
-    fs::{self, File},
-    os::unix::fs::FileExt as _,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::{fs, path::Path, time::Duration};
 
 use quorate_node::clock::SystemClock;
 use quorate_proto::clock::{Clock as _, rfc3339};
@@ -24,12 +18,9 @@ use crate::{
         schedule::{FaultTarget, Round, targets},
     },
     error::BoxError,
-    launch::{self, LaunchOptions},
+    launch::{self, LaunchOptions, wall_clock::WallClock},
     stores::cluster::StoreCluster,
 };
-
-/// C source of the `LD_PRELOAD` library that offsets a process's wall clock.
-const LIBRARY: &str = include_str!("clock.c");
 
 /// One hour, in seconds.
 const HOUR: i64 = 60 * 60;
@@ -145,44 +136,10 @@ fn offset_to_1970() -> i64 {
     DAY - SystemClock::start().wall().as_second()
 }
 
-/// An adjustable wall clock for the processes that are started with its environment.
-struct WallClock {
-    library: PathBuf,
-    /// File that holds the offset in seconds. Processes map it into memory, so it is never
-    /// truncated.
-    offset_file: PathBuf,
-}
-
-impl WallClock {
-    /// Compiles the preload library in `directory`.
-    fn compile(directory: &Path) -> Result<Self, BoxError> {
-        let [source, library, offset_file] = ["clock.c", "clock.so", "clock"].map(|name| directory.join(name));
-        fs::write(&source, LIBRARY)?;
-        let compiler =
-            Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").output();
-        let compiler =
-            compiler.map_err(|error| format!("failed to run cc: {error}; install it with tools/install chaos"))?;
-        match compiler.status.success() {
-            true => Ok(Self { library, offset_file }),
-            false => Err(String::from_utf8_lossy(&compiler.stderr).into_owned().into()),
-        }
-    }
-
-    /// Sets the offset from the real time, in seconds.
-    fn set(&self, ahead: i64) -> std::io::Result<()> {
-        let file = File::options().write(true).create(true).truncate(false).open(&self.offset_file)?;
-        file.write_all_at(&ahead.to_ne_bytes(), 0)
-    }
-
-    /// Returns the environment variables that make a process use this clock.
-    fn environment(&self) -> Vec<(String, String)> {
-        let variables = [("LD_PRELOAD", &self.library), ("CLOCK_AHEAD", &self.offset_file)];
-        variables.map(|(name, path)| (name.to_owned(), path.display().to_string())).into()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
     #[test]

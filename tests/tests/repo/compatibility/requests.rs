@@ -1,6 +1,9 @@
 //! One value of every request variant and write operation, for the golden tests.
 
-use quorate_proto::rpc::user::{NewUser, UserRequest};
+use quorate_proto::rpc::{
+    cluster::{ClusterRequest, Passphrase},
+    user::{NewUser, UserRequest},
+};
 
 use super::*;
 
@@ -94,6 +97,21 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
                 },
             },
         ),
+        ("cluster", Request::Cluster(ClusterRequest::RotateDataKey)),
+    ]
+}
+
+pub(super) fn cluster_requests() -> [(&'static str, ClusterRequest); 6] {
+    [
+        (
+            "create-worker-token",
+            ClusterRequest::CreateWorkerToken { request: REQUEST, lifetime_seconds: 3600, uses: 1 },
+        ),
+        ("promote", ClusterRequest::Promote("n2".into())),
+        ("demote", ClusterRequest::Demote("n2".into())),
+        ("rotate-authority", ClusterRequest::RotateAuthority { grace_seconds: 90 }),
+        ("rotate-data-key", ClusterRequest::RotateDataKey),
+        ("unlock", ClusterRequest::Unlock(Passphrase("open".into()))),
     ]
 }
 

@@ -1,5 +1,5 @@
-// Offsets the wall clock by the number of seconds stored in a file. `clock.rs` compiles this
-// library and preloads it into a daemon.
+// Offsets the wall clock by the number of seconds stored in a file. `wall_clock.rs` compiles
+// this library and preloads it into a daemon.
 //
 // The file is memory-mapped, so reading the time has no extra cost. Monotonic time is unaffected.
 //
