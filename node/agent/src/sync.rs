@@ -539,7 +539,8 @@ impl SyncLoop {
         }
         for action in plan.actions {
             if worker.busy.insert(action.slot().to_owned()) {
-                tracing::debug!(pod = %worker.reference.name, namespace = %worker.reference.namespace, ?action, "starting action");
+                let (pod, namespace) = (&worker.reference.name, &worker.reference.namespace);
+                tracing::debug!(%pod, %namespace, action = %action.name(), slot = action.slot(), "starting action");
                 let cancellation = worker.cancellation_for(&action);
                 self.spawn_background(self.executor.clone().execute(worker.reference.clone(), action, cancellation));
             }

@@ -68,7 +68,7 @@ fn worker_passes_clients_through_and_boots_without_members() {
     machines.stop("w1");
     machines.kill("n1");
     machines.start_with("w1", &["up", "--log", "info,quorate_agent=debug"]);
-    machines.wait_for_log("w1", &["starting action", "web", "action=Start {"]);
+    machines.wait_for_log("w1", &["starting action", "web", "action=start_container"]);
 
     machines.start("n1", None);
     machines.run_pod("n1", "later", "w1", &SECRET);

@@ -75,6 +75,20 @@ pub(crate) enum Action {
 }
 
 impl Action {
+    /// Returns the name for the log. The fields must not be logged, because they contain Secrets.
+    pub(crate) const fn name(&self) -> &'static str {
+        match self {
+            Self::Mount { .. } => "mount",
+            Self::StartSandbox(_) => "start_sandbox",
+            Self::Start { .. } => "start_container",
+            Self::PostStart { .. } => "post_start",
+            Self::UpdateLimits { .. } => "update_limits",
+            Self::Stop { .. } => "stop",
+            Self::Remove { .. } => "remove",
+            Self::Unmount => "unmount",
+        }
+    }
+
     /// Returns the slot that the action occupies. Actions in the same slot are mutually exclusive.
     pub(crate) fn slot(&self) -> &str {
         match self {
