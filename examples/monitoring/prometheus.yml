@@ -6,13 +6,19 @@ global:
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # The daemon of every node.
+  # The daemon of every node. Scrapes go through the API, because workers serve no HTTPS themselves.
   - &node
     job_name: quorate
     scheme: https
     tls_config: {ca_file: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt}
     authorization: {credentials_file: /var/run/secrets/kubernetes.io/serviceaccount/token}
     kubernetes_sd_configs: [{role: node}]
+    relabel_configs:
+      - {target_label: __address__, replacement: "kubernetes.default.svc:443"}
+      - source_labels: [__meta_kubernetes_node_name, __metrics_path__]
+        regex: (.+);(.+)
+        target_label: __metrics_path__
+        replacement: /api/v1/nodes/${1}/proxy${2}
 
   # The containers of every node.
   - <<: *node

@@ -13,7 +13,7 @@ rules:
     resources: [nodes, pods]
     verbs: [get, list, watch]
   - apiGroups: [""]
-    resources: [nodes/metrics]
+    resources: [nodes/proxy]
     verbs: [get]
   - nonResourceURLs: [/metrics]
     verbs: [get]
