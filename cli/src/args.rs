@@ -449,7 +449,7 @@ pub(crate) struct Delete {
     #[arg(long, conflicts_with_all = ["grace_period", "force"])]
     pub(crate) now: bool,
     /// Act like --now, and also remove pods whose nodes do not confirm termination in time; they
-    /// may keep running there
+    /// may keep running there. Removes a Ready node without its consent
     #[arg(long)]
     pub(crate) force: bool,
     /// Choose whether dependents are deleted afterwards, deleted first or orphaned

@@ -94,7 +94,6 @@ pub(crate) fn start(
         previous_certificate: std::mem::replace(&mut state.authority, next.seal_authority(&authority)?).certificate,
         sealed_cluster_key: sealer.seal_successor(&next.key())?,
         not_before: wall.as_second().saturating_add(grace_seconds.into()),
-        after: snapshot.revision(),
     });
     Ok(state.update(cluster))
 }
@@ -124,8 +123,10 @@ pub(crate) fn next_step(
     let has_old_member = old_member(snapshot).is_some();
     // A member that has not reported its version may run release 0.1.
     let all_new = !has_old_member && snapshot.members().all(|node| node.object.annotation(PUBLIC_KEY).is_some());
-    let stale_token = |rotation: &Rotation| snapshot.list(&JOINTOKENS).find(|token| token.created <= rotation.after);
-    if let Some(token) = state.rotation.as_ref().and_then(stale_token) {
+    if state.rotation.is_some()
+        && sealer.is_current(&state)
+        && let Some(token) = snapshot.list(&JOINTOKENS).find(|token| !sealer.is_current_token(&token.object))
+    {
         return Ok(Some(Step::Commit(Txn::new().remove(token.key.clone(), token.modified))));
     }
     let may_finish = progress(snapshot, &state, wall)?.is_some_and(|progress| progress.waits.is_empty());

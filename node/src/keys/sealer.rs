@@ -228,6 +228,12 @@ impl SecretSealer {
         Ok(Verifier::from_bytes(opened.as_slice().try_into().map_err(|_| SecretError::Missing("verifier"))?))
     }
 
+    /// Returns whether a join token was created under the newest cluster key.
+    pub(crate) fn is_current_token(&self, token: &Object) -> bool {
+        let stored = token.text(&["spec", "verifier"]).unwrap_or_default();
+        matches!(self.keyring().open("verifier", &verifier_context(token.name()), stored), Ok((0, _)))
+    }
+
     fn seal_data_key(&self, id: String, key: &ClusterKey) -> Result<DataKey, SecretError> {
         Ok(DataKey { sealed_key: self.seal("encryption.keys", &data_key_context(&id), key.as_bytes())?, id, key: None })
     }

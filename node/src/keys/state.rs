@@ -80,8 +80,6 @@ pub(crate) struct Rotation {
     pub sealed_cluster_key: String,
     /// The Unix time before which the rotation does not finish.
     pub not_before: i64,
-    /// The last revision before the rotation. Join tokens that are no newer are revoked.
-    pub after: Revision,
 }
 
 /// The encryption of Secrets.

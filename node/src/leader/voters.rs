@@ -97,7 +97,11 @@ impl VoterPlanner {
             view.policy.promote_after = INITIAL_STABLE_PERIOD;
         }
         let mut plan = plan(&view);
-        if let (Some((Step::SetVoters(_) | Step::Transfer(_), _)), Some(left)) = (&plan.step, self.settle_time_left()) {
+        // Nothing is scheduled while a witness leads, so it hands over without delay.
+        if let Some((Step::SetVoters(_) | Step::Transfer(_), reasons)) = &plan.step
+            && !reasons.iter().any(|reason| matches!(reason, Reason::WitnessLeads(_)))
+            && let Some(left) = self.settle_time_left()
+        {
             plan.waits.push(Reason::Cooldown { left });
         }
         Some((view, plan))

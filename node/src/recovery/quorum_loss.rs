@@ -16,7 +16,7 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use quorate_mesh::Identity;
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_objects::{kinds::NODES, node_role::NodeRole, object::Object};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason, chain},
@@ -102,6 +102,11 @@ impl StoppedNode {
         }
         let identity = Identity::load(data_dir.path())
             .map_err(|error| ApiError::new(Reason::Invalid, RECOVERY_FAILED, chain(&error)).hint("check --data-dir"))?;
+        if identity.role != NodeRole::Member {
+            let because = format!("{} is a {}, and lacks the cluster's keys", record.name, identity.role);
+            return Err(ApiError::new(Reason::Conflict, RECOVERY_FAILED, because)
+                .hint("run the command on a surviving member, or restore a backup"));
+        }
         Ok(Self { data_dir, record, identity })
     }
 

@@ -35,7 +35,7 @@ use crate::{
 
 /// Time that a member has to answer a heartbeat.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
-/// Time that a member has to send the next part of the first update.
+/// Time that a member has to start sending the view.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delays after all members have failed.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(250);

@@ -98,7 +98,6 @@ pub(super) fn cluster(cluster: &Object) -> Object {
             &["spec", "bridges"],
             &["spec", "rotation", "previousCertificate"],
             &["spec", "rotation", "notBefore"],
-            &["spec", "rotation", "after"],
         ],
     )
 }
