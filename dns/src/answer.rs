@@ -6,6 +6,8 @@
 //!
 //! Names outside the cluster's zones resolve to `External`. Nothing in this module blocks.
 
+use std::borrow::Cow;
+
 use hickory_proto::{
     op::{Query, ResponseCode},
     rr::{
@@ -133,7 +135,7 @@ fn lookup_step(
     let is_apex = apex == lower;
     let stored = match zone.find(lower) {
         Some(stored) => stored,
-        None if is_apex => &[],
+        None if is_apex => Cow::default(),
         None => return LookupStep::Negative(ResponseCode::NXDomain),
     };
     let record = |data, ttl| Record::from_rdata(name.clone(), ttl, data);
@@ -183,10 +185,8 @@ fn additionals(zone: &Zone, records: &[Record]) -> Vec<Record> {
     });
     let addresses = targets.flat_map(|target| {
         let stored = zone.find(&LowerName::new(target)).unwrap_or_default();
-        stored
-            .iter()
-            .filter(|stored| matches!(stored.data, RData::A(_)))
-            .map(|stored| Record::from_rdata(target.clone(), stored.ttl, stored.data.clone()))
+        let addresses = stored.iter().filter(|stored| matches!(stored.data, RData::A(_)));
+        Vec::from_iter(addresses.map(|stored| Record::from_rdata(target.clone(), stored.ttl, stored.data.clone())))
     });
     let mut found: Vec<Record> = Vec::new();
     for address in addresses {

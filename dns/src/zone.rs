@@ -5,8 +5,9 @@
 //! name, so an empty non-terminal never gets NXDOMAIN (RFC 8020).
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    hash::{DefaultHasher, Hash as _, Hasher as _},
+    borrow::Cow,
+    collections::{BTreeMap, HashMap},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash as _, Hasher as _},
     mem,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
@@ -39,9 +40,9 @@ pub struct Sources<'a> {
     /// All services with their endpoints.
     pub services: &'a [Arc<ServiceEndpoints>],
     /// Namespace and address of each pod. Pods that are service endpoints may be omitted.
-    pub pods: &'a [(String, Ipv4Addr)],
+    pub pods: &'a [(&'a str, Ipv4Addr)],
     /// Name and address of all nodes. A node is listed once for each address family.
-    pub nodes: &'a [(String, IpAddr)],
+    pub nodes: &'a [(&'a str, IpAddr)],
 }
 
 /// All DNS records of the cluster at one revision.
@@ -50,11 +51,14 @@ pub struct Zone {
     settings: Arc<Settings>,
     serial: u32,
     names: Names,
-    /// The records of cluster IPs, with a hash of their inputs. Successive zones share them, because
-    /// they do not change with the pods.
+    /// The records of cluster IPs and of nodes, each with a hash of its inputs. Successive zones share
+    /// them, because they do not change with the pods.
     cluster_ips: (u64, Arc<Names>),
+    node_names: (u64, Arc<Names>),
     /// The nodes by their bare names, which are outside the cluster domain.
-    pub(crate) nodes: HostTable,
+    pub(crate) nodes: Arc<HostTable>,
+    /// The sorted pod addresses of each namespace. Their records are derived from the queried name.
+    pods: BTreeMap<String, Vec<Ipv4Addr>>,
 }
 
 type Names = HashMap<LowerName, Vec<DnsRecord>>;
@@ -87,9 +91,21 @@ impl Zone {
     }
 
     fn build_after(previous: Option<&Self>, settings: &Arc<Settings>, sources: &Sources<'_>, revision: u64) -> Self {
-        let nodes = HostTable::new(sources.nodes.iter().map(|(name, address)| (name.as_str(), *address)));
-        let (names, cluster_ips) = Default::default();
-        let mut zone = Self { settings: Arc::clone(settings), serial: revision as u32, names, cluster_ips, nodes };
+        let (names, cluster_ips, node_names, nodes, pods) = Default::default();
+        let (settings, serial) = (Arc::clone(settings), revision as u32);
+        let mut zone = Self { settings, serial, names, cluster_ips, node_names, nodes, pods };
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(sources.nodes);
+        (zone.node_names, zone.nodes) = match previous.filter(|previous| previous.node_names.0 == hash) {
+            Some(previous) => (previous.node_names.clone(), Arc::clone(&previous.nodes)),
+            None => {
+                for (node, address) in sources.nodes {
+                    let labels: Vec<&str> = node.split('.').chain(["node"]).collect();
+                    zone.add(zone.cluster_name(&labels), (*address).into(), SERVICE_TTL, false);
+                }
+                let nodes = HostTable::new(sources.nodes.iter().copied());
+                ((hash, Arc::new(mem::take(&mut zone.names))), Arc::new(nodes))
+            }
+        };
         let hash = hash_cluster_ips(sources.services);
         zone.cluster_ips = match previous.filter(|previous| previous.cluster_ips.0 == hash) {
             Some(previous) => previous.cluster_ips.clone(),
@@ -98,34 +114,27 @@ impl Zone {
                 (hash, Arc::new(mem::take(&mut zone.names)))
             }
         };
-        let server = RData::A(settings.server.into());
-        zone.add(zone.name_server(), server, SERVICE_TTL, false);
+        let server = RData::A(zone.settings.server.into());
+        zone.add(zone.name_server(), server.clone(), SERVICE_TTL, false);
         // The conversion fails only for a text of more than 255 bytes.
         if let Ok(version) = TXT::try_from(SPECIFICATION.to_owned()) {
             zone.add(zone.cluster_name(&["dns-version"]), RData::TXT(version), SERVICE_TTL, false);
         }
-        for (node, address) in sources.nodes {
-            let labels: Vec<&str> = node.split('.').chain(["node"]).collect();
-            zone.add(zone.cluster_name(&labels), (*address).into(), SERVICE_TTL, false);
+        for pods in sources.pods.chunk_by(|first, second| first.0 == second.0) {
+            zone.add_pods(pods[0].0, pods.iter().map(|(_, address)| *address));
         }
-        let mut pods: BTreeSet<_> = sources.pods.iter().map(|(namespace, address)| (*address, namespace)).collect();
         for service in sources.services {
             zone.add_service(service);
-            pods.extend(service.pods.iter().map(|pod| (pod.address, &service.namespace)));
+            if !service.pods.is_empty() {
+                zone.add_pods(&service.namespace, service.pods.iter().map(|pod| pod.address));
+            }
         }
-        for (address, namespace) in pods {
-            zone.add_pod(namespace, address);
-        }
+        zone.pods.values_mut().for_each(|addresses| addresses.sort_unstable());
         // Many charts configure nginx with this name as its resolver, and nginx does not start
         // without it.
         let [name, namespace] = KUBE_DNS;
         if !sources.services.iter().any(|service| *service.name == *name && *service.namespace == *namespace) {
-            zone.add(
-                zone.cluster_name(&[name, namespace, "svc"]),
-                RData::A(settings.server.into()),
-                SERVICE_TTL,
-                false,
-            );
+            zone.add(zone.cluster_name(&[name, namespace, "svc"]), server, SERVICE_TTL, false);
         }
         zone
     }
@@ -137,12 +146,27 @@ impl Zone {
     }
 
     /// Returns the records of a name, or `None` if the name does not exist.
-    pub(crate) fn find(&self, name: &LowerName) -> Option<&[DnsRecord]> {
+    pub(crate) fn find(&self, name: &LowerName) -> Option<Cow<'_, [DnsRecord]>> {
         // At most one table has records for a name. The other may have it as an ancestor.
-        match self.cluster_ips.1.get(name) {
+        let stored = match self.cluster_ips.1.get(name) {
             Some(records) if !records.is_empty() => Some(records),
-            ancestor => self.names.get(name).or(ancestor).map(Vec::as_slice),
+            ancestor => self.names.get(name).or(ancestor).or_else(|| self.node_names.1.get(name)),
+        };
+        stored.map(Cow::from).or_else(|| Some(vec![self.pod_record(name)?].into()))
+    }
+
+    /// Returns the record of a name such as `10-214-1-5.NAMESPACE.pod.ZONE`, if that pod exists.
+    fn pod_record(&self, name: &Name) -> Option<DnsRecord> {
+        let Settings { origin, dual_stack, .. } = &*self.settings;
+        let mut labels = name.iter().map(|label| str::from_utf8(label).ok());
+        let (label, namespace, kind) = (labels.next()??, labels.next()??, labels.next()??);
+        if kind != "pod" || labels.len() != origin.iter().len() || !origin.zone_of(name) {
+            return None;
         }
+        let address: IpAddr =
+            [".", ":"].into_iter().find_map(|separator| label.replace('-', separator).parse().ok())?;
+        self.pods.get(namespace)?.binary_search(&dual_stack.to_ipv4(address)?).ok()?;
+        (dashed(address) == label).then(|| DnsRecord { data: address.into(), ttl: POD_TTL, is_local: false })
     }
 
     /// Returns the host name of the zones' name server.
@@ -241,9 +265,13 @@ impl Zone {
         }
     }
 
-    fn add_pod(&mut self, namespace: &str, address: Ipv4Addr) {
-        for address in self.settings.dual_stack.addresses(address) {
-            self.add(self.cluster_name(&[&dashed(address), namespace, "pod"]), address.into(), POD_TTL, false);
+    fn add_pods(&mut self, namespace: &str, addresses: impl Iterator<Item = Ipv4Addr>) {
+        let known = self.pods.len();
+        self.pods.entry(namespace.to_ascii_lowercase()).or_default().extend(addresses);
+        if self.pods.len() > known {
+            for ancestor in [self.cluster_name(&["pod"]), self.cluster_name(&[namespace, "pod"])].iter().flatten() {
+                self.names.entry(LowerName::new(ancestor)).or_default();
+            }
         }
     }
 

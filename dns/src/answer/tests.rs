@@ -81,8 +81,8 @@ fn zone() -> Zone {
         service("loop", name("loop.shop.svc.cluster.local"), &[]),
         service("pending", ServiceAddress::Pending, &[]),
     ];
-    let nodes = [("n1".to_owned(), [192, 168, 7, 1].into()), ("n2.rack".to_owned(), [192, 168, 7, 2].into())];
-    let pods = [("other".to_owned(), [10, 214, 1, 99].into())];
+    let nodes = [("n1", [192, 168, 7, 1].into()), ("n2.rack", [192, 168, 7, 2].into())];
+    let pods = [("other", [10, 214, 1, 99].into())];
     Zone::build(&settings(), &Sources { services: &services.map(Arc::new), pods: &pods, nodes: &nodes }, 42)
 }
 
@@ -374,4 +374,19 @@ fn invalid_settings_are_rejected() {
     assert_eq!(refused("a..b", 16), "the cluster zone \"a..b\" is not a domain name");
     assert_eq!(refused(".", 16), "the cluster zone must not be empty or the root zone");
     assert_eq!(refused("cluster.local", 4), "range 10.0.0.0/4 is too large: the prefix length must be at least 8");
+}
+
+#[test]
+fn pod_names_exist_only_in_their_canonical_form() {
+    let pods = [("b", [10, 214, 1, 9].into()), ("a", [10, 214, 1, 7].into()), ("b", [10, 214, 1, 5].into())];
+    let zone = Zone::build(&settings(), &Sources { pods: &pods, ..Sources::default() }, 1);
+    let count = |name: &str| {
+        let name = Name::from_ascii(format!("{name}.cluster.local.")).unwrap();
+        zone.find(&LowerName::new(&name)).map(|records| records.len())
+    };
+    assert_eq!(["10-214-1-5.b.pod", "10-214-1-9.B.POD", "10-214-1-7.a.pod"].map(count), [Some(1); 3]);
+    assert_eq!(["pod", "a.pod"].map(count), [Some(0); 2]);
+    for name in ["c.pod", "10-214-1-7.b.pod", "10-214-1-05.b.pod", "10-214-1-5.b.svc", "10-214-1-5.b.pod.x"] {
+        assert_eq!(count(name), None, "{name}");
+    }
 }

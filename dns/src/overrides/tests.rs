@@ -61,7 +61,7 @@ fn with_stub_domains(domains: &[(&str, SocketAddr)]) -> NetworkSettings {
 #[tokio::test]
 async fn static_hosts_precede_node_names_and_the_hosts_file() {
     let (responder, _guard) = start_with_zone(&[]);
-    let nodes = ["n1", "n2", "localhost"].map(|name| (name.to_owned(), Ipv4Addr::new(10, 0, 0, 2).into()));
+    let nodes = ["n1", "n2", "localhost"].map(|name| (name, Ipv4Addr::new(10, 0, 0, 2).into()));
     responder.publish(Arc::new(Zone::build(&settings(), &Sources { nodes: &nodes, ..Sources::default() }, 1)));
     let dns_hosts = parse_hosts_file("10.0.0.1 n1 nas nas\nfd00::1 nas");
     responder.configure(&NetworkSettings { dns_hosts, ..NetworkSettings::default() });

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_dns::{Responder, Settings, Sources, Zone};
-use quorate_network::{DataPlane, Desired};
+use quorate_network::{DataPlane, Desired, NodeInfo};
 use quorate_objects::{
     endpoints::{self, Endpoints},
     kinds::{NODES, PODS},
@@ -128,12 +128,12 @@ impl ServiceSync {
     }
 
     fn publish_zone(&self, derived: &mut DerivedState) {
-        let pods: Vec<_> = derived.pods.values().cloned().collect();
+        let pods: Vec<_> = derived.pods.values().map(|(namespace, ip)| (namespace.as_str(), *ip)).collect();
         let nodes: Vec<_> = derived
             .desired
             .nodes
             .iter()
-            .flat_map(|node| node.addresses.iter().map(|ip| (node.name.clone(), *ip)))
+            .flat_map(|node| node.addresses.iter().map(|ip| (node.name.as_str(), *ip)))
             .collect();
         let sources = Sources { services: &derived.desired.services, pods: &pods, nodes: &nodes };
         let revision = derived.snapshot.revision().0;
@@ -158,6 +158,17 @@ fn replace<T: PartialEq>(slot: &mut T, value: T) -> bool {
     mem::replace(slot, value) != *slot
 }
 
+/// Updates one of the nodes, which are sorted by name. Returns whether it has changed.
+fn update_node(nodes: &mut Vec<NodeInfo>, name: &str, info: Option<NodeInfo>) -> bool {
+    match (nodes.binary_search_by(|node| node.name.as_str().cmp(name)), info) {
+        (Ok(index), Some(info)) => return replace(&mut nodes[index], info),
+        (Ok(index), None) => drop(nodes.remove(index)),
+        (Err(index), Some(info)) => nodes.insert(index, info),
+        (Err(_), None) => return false,
+    }
+    true
+}
+
 impl DerivedState {
     /// Updates to a newer snapshot, and returns whether anything that is published has changed.
     fn update(&mut self, snapshot: Arc<Snapshot>, node: &str, dns: Ipv4Addr) -> bool {
@@ -167,6 +178,11 @@ impl DerivedState {
         let services = self.endpoints.apply_changes(&snapshot);
         let mut changed = !Arc::ptr_eq(&services, &self.desired.services);
         for Difference { key, after, .. } in snapshot.changes_since(&self.snapshot) {
+            if NODES.matches_key(key) {
+                let info = after.and_then(|node| node_info(&node.object));
+                changed |= update_node(&mut self.desired.nodes, key.name(), info);
+                continue;
+            }
             let pod = after.map(|pod| &pod.object).filter(|pod| PODS.matches_key(key) && !pod.as_pod().is_finished());
             changed |= match pod.and_then(|pod| Some((pod.namespace()?.to_owned(), pod.as_pod().ip()?))) {
                 Some(entry) => self.pods.insert(key.clone(), entry.clone()) != Some(entry),
@@ -179,8 +195,6 @@ impl DerivedState {
         changed |= self.update_policies(&snapshot, node, dns);
         let desired = &mut self.desired;
         changed |= replace(&mut desired.local_pods, self.local_pods.values().copied().collect());
-        changed |=
-            replace(&mut desired.nodes, snapshot.list(&NODES).filter_map(|stored| node_info(&stored.object)).collect());
         changed |= replace(&mut desired.host_ports, endpoints::host_ports(&snapshot, node));
         changed |= replace(&mut desired.cluster_address, NetworkSettings::read(&snapshot).cluster_address);
         (desired.services, self.snapshot) = (services, snapshot);
