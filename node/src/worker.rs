@@ -84,8 +84,16 @@ impl Worker {
         let reports = NodeReports::new(metrics.clone(), None, Arc::clone(&deps.clock));
         let (local, cluster, simulated) = (deps.local.clone(), deps.settings.cluster_id, deps.simulated);
         let (overlay, routes) = host.start(deps, member_state.clone(), (Arc::clone(&client) as _, client), None)?;
-        let subscription =
-            Subscription { own, seeds, links: Arc::clone(&links), copy, views, member, routes: routes.clone() };
+        let subscription = Subscription {
+            own,
+            seeds,
+            links: Arc::clone(&links),
+            copy,
+            views,
+            member,
+            routes: routes.clone(),
+            saved_at: tokio::time::Instant::now(),
+        };
         task::spawn(tasks, "subscription", subscription.run(shutdown.clone()));
         let limited = crate::server::limited_api::LimitedApi {
             local,

@@ -9,6 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     sync::Arc,
+    time::Duration,
 };
 
 use quorate_objects::snapshot::{Snapshot, SnapshotError};
@@ -29,6 +30,8 @@ use crate::{
 
 const PRIVATE_FILE: &str = "private";
 const SHARED_FILE: &str = "shared";
+
+const SAVE_INTERVAL_PER_ENTRY: Duration = Duration::from_millis(30);
 
 /// Largest update that is applied on the runtime's worker.
 const MAX_INLINE_ENTRIES: usize = 64;
@@ -121,11 +124,18 @@ impl LocalCopy {
         Ok(())
     }
 
-    /// Stores the shared part if it has changed.
-    pub(super) fn save_shared(&mut self) {
-        if std::mem::take(&mut self.has_unsaved_shared) {
+    /// Stores the shared part if it has changed, and returns whether it had.
+    pub(super) fn save_shared(&mut self) -> bool {
+        if self.has_unsaved_shared {
             self.save(SHARED_FILE, false);
         }
+        std::mem::take(&mut self.has_unsaved_shared)
+    }
+
+    /// Returns the minimum time between two writes of the shared part. It grows with the view, so that
+    /// the write rate does not.
+    pub(super) fn save_interval(&self) -> Duration {
+        SAVE_INTERVAL_PER_ENTRY * u32::try_from(self.entries.len()).unwrap_or(u32::MAX)
     }
 
     /// Releases parsed objects. Returns whether there were any.

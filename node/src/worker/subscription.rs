@@ -65,6 +65,8 @@ pub(super) struct Subscription {
     /// Publishes the member from which the view is current.
     pub member: watch::Sender<Option<NodeId>>,
     pub routes: RouteProgress,
+    /// The time at which the shared part of the copy was last saved.
+    pub saved_at: Instant,
 }
 
 impl Subscription {
@@ -141,7 +143,9 @@ impl Subscription {
                     }
                     peer::send(&mut writer, &WorkerMessage::Heartbeat, MAX_FRAME).await?;
                     self.links.stay_reachable_through(member);
-                    self.copy.save_shared();
+                    if self.saved_at.elapsed() >= self.copy.save_interval() && self.copy.save_shared() {
+                        self.saved_at = Instant::now();
+                    }
                     next_heartbeat = Instant::now() + self.heartbeat_interval();
                     deadline.get_or_insert(Instant::now() + HEARTBEAT_TIMEOUT);
                 }
