@@ -22,17 +22,18 @@ impl LoopbackCluster {
         self.wait_until_ready(member, name);
     }
 
-    /// Joins a witness without a container runtime through `member`, and waits until it is Ready.
+    /// Joins a witness through `member`, and waits until it is Ready.
     ///
     /// # Panics
     /// If that does not happen in time.
     pub fn join_witness(&mut self, member: &str, name: &str) {
         let token = self.token(member);
-        self.start_without_engine(name, &["join", &token, "--witness"]);
+        self.start_with(name, &["join", &token, "--witness"]);
         self.wait_until_ready(member, name);
     }
 
-    /// Starts a daemon that does not simulate pods, and whose Docker socket does not exist.
+    /// Starts a daemon that does not simulate pods, and whose Docker socket does not exist. It serves
+    /// the machine's socket in `/run`, so the test must run in a sandbox.
     ///
     /// # Panics
     /// If it cannot be started.

@@ -122,3 +122,13 @@ fn worker_pods_keep_serving_through_role_changes_and_rotation() {
     assert_pods_are_reachable(&cluster);
     assert_eq!(pods::containers(&cluster), containers, "the rotation restarted a container");
 }
+
+#[test]
+fn witness_votes_without_a_docker_engine() {
+    let mut machines = quorate_tests::loopback::LoopbackCluster::new();
+    machines.start("n1", None);
+    machines.start("n2", Some(&machines.token("n1")));
+    machines.start_without_engine("witness", &["join", &machines.token("n1"), "--witness"]);
+    machines.wait_until_ready("n1", "witness");
+    machines.wait_for_output("n1", "status", |status| status.contains("voter,witness"));
+}

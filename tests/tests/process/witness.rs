@@ -30,10 +30,8 @@ fn two_members_and_a_witness_survive_any_single_loss() {
         machines.wait_for_health(survivor, |health| health.leader.filter(|leader| leader != "witness"));
         machines.run_pod(survivor, &name, survivor, &SECRET);
 
-        if lost == "witness" {
-            machines.start_without_engine(lost, &["up"]);
-        } else {
-            machines.start(lost, None);
+        machines.start(lost, None);
+        if lost != "witness" {
             machines.wait_for_output(lost, &format!("get configmap {name}"), |_| true);
         }
         machines.wait_for_health(survivor, |health| {
