@@ -7,6 +7,7 @@ use std::{env, fs, path::Path, sync::LazyLock};
 use libfuzzer_sys::fuzz_target;
 use quorate_apiserver::fuzz as api;
 use quorate_compose::fuzz as compose;
+use quorate_node::fuzz as node;
 use quorate_objects::{
     fuzz as readers, ingress,
     network_settings::{NetworkSettings, parse_hosts_file},
@@ -15,14 +16,16 @@ use quorate_objects::{
 use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
-/// The targets for the files that users write.
-static READER_TARGETS: [Target; 6] = [
+/// The targets outside the store.
+static READER_TARGETS: [Target; 8] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "compose", run: compose::convert_project, seeds: compose::seeds },
     Target { name: "cel", run: api::run_expression, seeds: api::expression_seeds },
     Target { name: "schemas", run: api::check_schema, seeds: api::schema_seeds },
     Target { name: "network", run: parse_network_settings, seeds: network_seeds },
+    Target { name: "agekeys", run: node::parse_age_keys, seeds: node::age_key_seeds },
+    Target { name: "localcopy", run: node::decode_local_copy, seeds: node::local_copy_seeds },
 ];
 
 /// Parses `KEY=VALUE` entries, separated by `;`, as network settings and as Ingress annotations. Also

@@ -12,6 +12,8 @@ pub mod clock;
 pub mod cluster_config;
 pub mod daemon;
 mod data_dir;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod keys;
 pub mod leader;
 pub mod local;

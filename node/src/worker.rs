@@ -3,7 +3,7 @@
 //! Its snapshots come from a member's filtered view instead of the log, so the agent, DNS and the
 //! data plane above them are those of a member.
 
-mod local_copy;
+pub(crate) mod local_copy;
 mod member_client;
 mod subscription;
 mod view_store;

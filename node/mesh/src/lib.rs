@@ -27,7 +27,7 @@ pub use close_reason::superseded::NewerIncarnation;
 pub use error::{HttpsError, MeshError, PortError};
 pub use listener::allow_list::Membership;
 pub use listener::https::{Https, HttpsUser};
-pub use listener::{Caller, Handler, Handlers, PacketSink, PortInUse};
+pub use listener::{Caller, Handler, Handlers, PacketSink};
 pub use mesh::duplicate_check::find_duplicate;
 pub use mesh::{Config, Mesh, PeerState, Peers, WeakMesh};
 pub use pki::ca::{ClusterAuthority, MAX_BRIDGES, TokenSigner, check_serving_name, request_fingerprint};

@@ -9,7 +9,7 @@
 use std::{
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -168,36 +168,10 @@ pub(crate) struct ListenerConfig {
     pub(crate) random: Arc<dyn Random>,
 }
 
-/// Handle for waiting until the UDP port is released. quinn's tasks hold the socket briefly after
-/// all other owners have dropped it.
-#[derive(Clone)]
-pub struct PortInUse(Arc<Mutex<Weak<dyn AsyncUdpSocket>>>);
-
-impl PortInUse {
-    fn new(socket: &Arc<dyn AsyncUdpSocket>) -> Self {
-        Self(Arc::new(Mutex::new(Arc::downgrade(socket))))
-    }
-
-    fn set_socket(&self, socket: &Arc<dyn AsyncUdpSocket>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(socket);
-    }
-
-    /// Waits until the port can be bound again. Completes only after the mesh and all its clones
-    /// have been dropped.
-    pub async fn released(&self) {
-        while self.0.lock().unwrap_or_else(PoisonError::into_inner).strong_count() > 0 {
-            sleep(RELEASE_POLL_INTERVAL).await;
-        }
-    }
-}
-
-/// Interval for polling whether the port is released. quinn provides no notification.
-const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
 /// The bound QUIC endpoint.
 pub(crate) struct QuicListener {
     endpoint: Endpoint,
-    in_use: PortInUse,
+    socket: ArcSwap<QuicUdpSocket>,
     tls_state: Arc<ArcSwap<TlsState>>,
     config: ListenerConfig,
     clock: Arc<dyn Clock>,
@@ -213,13 +187,12 @@ impl QuicListener {
         let tls_state = build_tls_state(&config, identity, &clock)?;
         let listen = config.listen;
         let failed = |source| PortError::Bind { listen, source };
-        let socket: Arc<dyn AsyncUdpSocket> = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
-        let in_use = PortInUse::new(&socket);
-        let endpoint = tls_state.endpoint_on(socket).map_err(failed)?;
+        let socket = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
+        let endpoint = tls_state.endpoint_on(Arc::clone(&socket) as _).map_err(failed)?;
         let packet_runtime =
             config.alpns.contains(&Alpn::Packet).then(PacketRuntime::start).transpose().map_err(failed)?;
-        let tls_state = Arc::new(ArcSwap::from_pointee(tls_state));
-        Ok(Self { endpoint, in_use, tls_state, config, clock, packet_runtime, replace_lock: Mutex::new(()) })
+        let (socket, tls_state) = (ArcSwap::new(socket), Arc::new(ArcSwap::from_pointee(tls_state)));
+        Ok(Self { endpoint, socket, tls_state, config, clock, packet_runtime, replace_lock: Mutex::new(()) })
     }
 
     /// Creates another endpoint with this listener's identity.
@@ -229,10 +202,6 @@ impl QuicListener {
 
     pub(crate) fn packet_runtime(&self) -> Option<&Handle> {
         self.packet_runtime.as_ref().map(|runtime| &runtime.handle)
-    }
-
-    pub(crate) fn in_use(&self) -> PortInUse {
-        self.in_use.clone()
     }
 
     /// Returns a new acceptor for HTTPS connections that shares this listener's identity.
@@ -247,9 +216,9 @@ impl QuicListener {
     /// Rebinds to another local address. Dialled connections migrate, but accepted ones do not.
     pub(crate) fn rebind(&self, listen: SocketAddr) -> Result<(), PortError> {
         let failed = |source| PortError::Bind { listen, source };
-        let socket: Arc<dyn AsyncUdpSocket> = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
-        self.endpoint.rebind_abstract(Arc::clone(&socket)).map_err(failed)?;
-        self.in_use.set_socket(&socket);
+        let socket = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
+        self.endpoint.rebind_abstract(Arc::clone(&socket) as _).map_err(failed)?;
+        self.socket.store(socket);
         Ok(())
     }
 
@@ -327,8 +296,8 @@ impl QuicListener {
         outbound::identify(address, &trust.identity.credentials, &self.clock).await
     }
 
-    /// Accepts connections until shutdown, then closes them all and waits up to one second for
-    /// peers to receive the close.
+    /// Accepts connections until shutdown, then closes them all, waits up to one second for peers
+    /// to receive the close, and releases the port.
     pub(crate) async fn accept(self: Arc<Self>, dispatcher: Arc<Dispatcher>, shutdown: CancellationToken) {
         loop {
             let incoming = tokio::select! {
@@ -363,6 +332,7 @@ impl QuicListener {
         self.endpoint.close(CloseReason::Stopping.code(), CloseReason::Stopping.reason().as_bytes());
         // A peer that misses the close detects it by idle timeout.
         timeout(Duration::from_secs(1), self.endpoint.wait_idle()).await.unwrap_or_default();
+        self.socket.load().close();
     }
 
     /// Completes the handshake of an inbound connection.

@@ -42,7 +42,7 @@ use crate::{
     error::{FailedAttempt, MeshError, PortError},
     join::server::Acceptor,
     listener::{
-        Dispatcher, Handlers, ListenerConfig, PortInUse, QuicListener,
+        Dispatcher, Handlers, ListenerConfig, QuicListener,
         allow_list::{AllowList, Membership},
         https::Https,
     },
@@ -203,7 +203,7 @@ impl Slot {
 
 impl Mesh {
     /// Binds the port and starts accepting connections. Requires a tokio runtime. The mesh stops
-    /// and its `tasks` finish when `shutdown` is cancelled.
+    /// when `shutdown` is cancelled, and the port is free once its `tasks` have finished.
     ///
     /// # Errors
     /// Fails if the port cannot be bound or the identity is invalid.
@@ -280,12 +280,6 @@ impl Mesh {
     #[must_use]
     pub fn https(&self) -> Https {
         self.0.port.https()
-    }
-
-    /// Returns a handle for waiting until the port is released after the mesh is dropped.
-    #[must_use]
-    pub fn port(&self) -> PortInUse {
-        self.0.port.in_use()
     }
 
     /// This node's id.

@@ -251,7 +251,7 @@ async fn run_once(
         Err(LaunchError::Failed(api_error)) => Err(api_error),
     };
     daemon.shutdown_target.send_replace(None);
-    handles.wait(shutdown).await;
+    handles.wait().await;
     result
 }
 

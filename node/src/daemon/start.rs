@@ -411,7 +411,7 @@ fn start_mesh(
     (responder, packets): (Responder, Option<Arc<dyn PacketSink>>),
     handles: &ShutdownHandles,
 ) -> Result<Mesh, ApiError> {
-    let ShutdownHandles { tasks, stop, port, .. } = handles;
+    let ShutdownHandles { tasks, stop, .. } = handles;
     let acceptor = Arc::new(StreamAcceptor::new(Arc::clone(&deferred.services)));
     let is_member = identity.role == NodeRole::Member;
     let handlers = Handlers {
@@ -444,7 +444,7 @@ fn start_mesh(
     for peer in &record.peers {
         mesh.set_recorded_addresses(peer.node, peer.addresses.clone());
     }
-    if port.set(mesh.port()).is_err() || deferred.mesh.set(mesh.downgrade()).is_err() {
+    if deferred.mesh.set(mesh.downgrade()).is_err() {
         return Err(fatal_error("the mesh was started twice"));
     }
     Ok(mesh)

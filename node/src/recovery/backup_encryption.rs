@@ -112,7 +112,7 @@ impl DecryptError {
             Self::WrongPassphrase => "use the passphrase with which the backup was saved",
             Self::WrongIdentity => "use the identity file of a recipient for which the backup was saved",
             Self::NotEncrypted => "omit --identity and --passphrase-file",
-            Self::Armored => "decrypt the file with `age --decrypt` first",
+            Self::Armored => "decrypt the file with `age -d` first",
             Self::Header(_) => "use another copy, or an older backup",
             Self::Io(_) => "check the file and its disk",
         };

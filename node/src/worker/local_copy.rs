@@ -160,7 +160,7 @@ impl LocalCopy {
 }
 
 /// Encodes a file: one frame with the revision, and one for each entry.
-fn encode(revision: Revision, entries: impl Iterator<Item = Entry>) -> io::Result<Vec<u8>> {
+pub(crate) fn encode(revision: Revision, entries: impl Iterator<Item = Entry>) -> io::Result<Vec<u8>> {
     let mut file = codec::frame(&revision, MAX_FRAME).map_err(io::Error::other)?.to_vec();
     for entry in entries {
         file.extend_from_slice(&codec::frame(&entry, MAX_FRAME).map_err(io::Error::other)?);
@@ -168,7 +168,8 @@ fn encode(revision: Revision, entries: impl Iterator<Item = Entry>) -> io::Resul
     Ok(file)
 }
 
-fn decode(mut file: &[u8]) -> io::Result<Update> {
+/// Decodes a file that [`encode`] wrote.
+pub(crate) fn decode(mut file: &[u8]) -> io::Result<Update> {
     let (mut update, mut is_first) = (Update::default(), true);
     while !file.is_empty() {
         let (header, rest) = file.split_first_chunk().ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -186,24 +187,17 @@ fn decode(mut file: &[u8]) -> io::Result<Update> {
 #[cfg(test)]
 mod tests {
     use quorate_objects::kinds::NODES;
-    use quorate_proto::{random::Random as _, testing::SeededRandom};
 
     use super::*;
     use crate::keys::testing::KeyedCluster;
 
     #[test]
-    fn file_round_trips_and_damaged_files_do_not_panic() {
+    fn file_round_trips_and_truncation_is_detected() {
         let mut cluster = KeyedCluster::new();
         cluster.patch_node("w1", &serde_json::json!({}));
         let entries = vec![Entry::whole(cluster.snapshot.find(&NODES, None, "w1").unwrap(), true); 3];
         let file = encode(Revision(7), entries.iter().cloned()).unwrap();
         assert_eq!(decode(&file).unwrap(), Update { revision: Revision(7), entries, ..Update::default() });
         assert!(decode(&file[..file.len() - 1]).is_err());
-        let random = SeededRandom::new(1);
-        for _ in 0..2000 {
-            let mut damaged = file.clone();
-            damaged[random.number() as usize % file.len()] = random.number() as u8;
-            assert!(decode(&damaged).map_or(0, |update| update.entries.len()) <= 3);
-        }
     }
 }

@@ -98,3 +98,41 @@ pub(crate) struct TokenRequest {
     pub audiences: Vec<String>,
     pub expiration_seconds: u64,
 }
+
+#[cfg(test)]
+mod tests {
+    use data_encoding::HEXLOWER;
+    use quorate_proto::{codec, kv::txn::Document};
+
+    use super::*;
+    use crate::peer::StreamHeader;
+
+    fn hex(message: &impl Serialize) -> String {
+        HEXLOWER.encode(&codec::encode(message, MAX_FRAME).unwrap())
+    }
+
+    #[test]
+    fn encoding_is_stable_across_releases() {
+        use StreamHeader::{HttpsClient, PodToken, QuicClient, WorkerHeartbeats, WorkerSync};
+        let headers = [WorkerSync, WorkerHeartbeats, PodToken, QuicClient, HttpsClient];
+        assert_eq!(headers.each_ref().map(hex), ["0108", "0109", "010a", "010b", "010c"]);
+
+        let sent = [WorkerMessage::Subscribe(vec![7]), WorkerMessage::Heartbeat, WorkerMessage::Routed(Revision(9))];
+        assert_eq!(sent.each_ref().map(hex), ["01000107", "0101", "010209"]);
+
+        let key = quorate_objects::kinds::NODES.key(None, "w").unwrap();
+        let encoded_key = format!("{:02x}{}", key.as_str().len(), HEXLOWER.encode(key.as_str().as_bytes()));
+        let value = Versioned { document: Document("{}".into()), created: Revision(2), modified: Revision(3) };
+        let entries = vec![Entry { key: key.clone(), value, is_private: true, digest: 4 }];
+        let encoded_entries = format!("01{encoded_key}027b7d02030104");
+        assert_eq!(hex(&MemberMessage::Entries(entries.clone())), format!("0100{encoded_entries}"));
+        let update =
+            Update { revision: Revision(5), outdated: vec![6], removed: vec![key], entries, moves_endpoints: true };
+        assert_eq!(hex(&MemberMessage::Update(update)), format!("010105010601{encoded_key}{encoded_entries}01"));
+        assert_eq!(hex(&MemberMessage::Heartbeat), "0102");
+
+        let [namespace, pod, uid, audience] = ["a", "b", "c", "d"].map(str::to_owned);
+        let request = TokenRequest { namespace, pod, uid, audiences: vec![audience], expiration_seconds: 9 };
+        assert_eq!(hex(&request), "0101610162016301016409");
+    }
+}

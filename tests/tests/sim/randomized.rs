@@ -44,7 +44,7 @@ fn cluster_converges_after_random_faults() {
 
 #[test]
 fn cluster_with_workers_converges_after_random_faults() {
-    check_seeds(1..=12, 3, &["a worker was cut off", "a worker was restarted"]);
+    check_seeds(1..=20, 3, &["a worker was cut off", "a worker was restarted"]);
 }
 
 /// Runs the generated scenarios. The `default` seeds must reach all `expected` coverage points.

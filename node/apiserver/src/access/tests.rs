@@ -165,7 +165,7 @@ async fn every_quic_request_needs_the_listed_role() {
         ("any", "Endpoints Status Certify"),
         ("view", "Get List Watch WatchFrom Logs LogsSince Overview Usage Reasons Image"),
         ("edit", "Apply Create Replace Patch Delete Evict Scale Connect"),
-        ("cluster-admin", "CreateToken ListTokens RevokeToken Leave Backup Store Write User"),
+        ("cluster-admin", "CreateToken ListTokens RevokeToken Leave Backup Store Write User Cluster"),
         ("node", "Heartbeat Report"),
     ];
     let fixture = Fixture::new();

@@ -151,7 +151,8 @@ fn every_request_is_authorized_for_users_and_nodes() {
     assert_eq!(
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints Apply Create Replace Patch Delete Evict Scale Logs LogsSince Status \
-         CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify Write User"
+         CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify Write User \
+         Cluster"
     );
     assert_eq!(
         allowed(&caller(1)),

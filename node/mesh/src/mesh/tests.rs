@@ -272,14 +272,13 @@ async fn crash_restart_on_same_port_is_not_a_duplicate() {
         let _inside = machine.enter();
         TestNodeBuilder::new(identity(&ca, 2)).run()
     };
-    let (id, address, port) = (killed.id(), killed.address(), killed.mesh.port());
+    let (id, address) = (killed.id(), killed.address());
     n1.mesh.set_recorded_addresses(id, vec![address]);
     for alpn in [Alpn::Peer, Alpn::Data] {
         round_trip(&n1, id, alpn).await;
     }
-    machine.shutdown_background();
+    tokio::task::spawn_blocking(move || drop(machine)).await.unwrap();
     drop(killed);
-    with_timeout(port.released()).await;
     // `n1` still sees the old connections as open, and they lead to this same port.
     let restarted = TestNodeBuilder { incarnation: 2, listen: address, ..TestNodeBuilder::new(identity(&ca, 2)) }.run();
     restarted.mesh.set_recorded_addresses(n1.id(), vec![n1.address()]);
@@ -608,14 +607,14 @@ async fn epoch_mismatch_is_rejected_and_older_side_is_stale() {
 }
 
 #[tokio::test]
-async fn port_is_released_on_shutdown_while_peers_run() {
+async fn port_is_released_on_shutdown_although_the_endpoint_is_still_held() {
     let (n1, n2) = pair();
     n1.mesh.set_recorded_addresses(n2.id(), vec![n2.address()]);
     round_trip(&n1, n2.id(), Alpn::Peer).await;
-    let (address, port, weak) = (n1.address(), n1.mesh.port(), n1.mesh.downgrade());
+    let (address, held, weak) = (n1.address(), n1.mesh.clone(), n1.mesh.downgrade());
     assert!(crate::quic::bind::bind(address).is_err());
     n1.stop().await;
-    with_timeout(port.released()).await;
-    assert!(weak.upgrade().is_none());
     crate::quic::bind::bind(address).unwrap();
+    drop(held);
+    assert!(weak.upgrade().is_none());
 }

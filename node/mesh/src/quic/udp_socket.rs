@@ -16,7 +16,7 @@ use std::{
     net::{SocketAddr, UdpSocket},
     pin::Pin,
     sync::{
-        Arc, Weak,
+        Arc, PoisonError, RwLock, RwLockReadGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, ready},
@@ -36,7 +36,8 @@ use super::send_batch::SendBatch;
 /// A UDP socket for QUIC.
 #[derive(Debug)]
 pub(crate) struct QuicUdpSocket {
-    socket: AsyncFd<UdpSocket>,
+    /// `None` once the socket is closed.
+    socket: RwLock<Option<AsyncFd<UdpSocket>>>,
     state: UdpSocketState,
     /// Whether a send failed because the send buffer was full.
     full: AtomicBool,
@@ -47,12 +48,25 @@ impl QuicUdpSocket {
     /// Takes over a socket. Needs a tokio runtime.
     pub(crate) fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
-        let socket = register(socket, Interest::READABLE)?;
+        let socket = RwLock::new(Some(register(socket, Interest::READABLE)?));
         Ok(Arc::new_cyclic(|this| Self { socket, state, full: AtomicBool::new(false), this: Weak::clone(this) }))
     }
 
+    /// Releases the port. From then on, sends are discarded and nothing is received.
+    ///
+    /// quinn keeps its reference until every connection has drained and every stream has been
+    /// dropped, which has no time limit.
+    pub(crate) fn close(&self) {
+        self.socket.write().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    fn socket(&self) -> RwLockReadGuard<'_, Option<AsyncFd<UdpSocket>>> {
+        self.socket.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self.state.send(self.socket.get_ref().into(), transmit);
+        let Some(socket) = &*self.socket() else { return Ok(()) };
+        let sent = self.state.send(socket.get_ref().into(), transmit);
         if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
             self.full.store(true, Ordering::Relaxed);
         }
@@ -107,9 +121,10 @@ impl AsyncUdpSocket for QuicUdpSocket {
         buffers: &mut [IoSliceMut<'_>],
         found: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let Some(socket) = &*self.socket() else { return Poll::Pending };
         loop {
-            let mut readable = ready!(self.socket.poll_read_ready(context))?;
-            match self.state.recv(self.socket.get_ref().into(), buffers, found) {
+            let mut readable = ready!(socket.poll_read_ready(context))?;
+            match self.state.recv(socket.get_ref().into(), buffers, found) {
                 Ok(count) => {
                     // One system call returns at most `BATCH_SIZE` datagrams, regardless of the
                     // number of buffers.
@@ -126,7 +141,7 @@ impl AsyncUdpSocket for QuicUdpSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.get_ref().local_addr()
+        self.socket().as_ref().ok_or(ErrorKind::NotConnected)?.get_ref().local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
@@ -169,11 +184,12 @@ impl UdpPoller for WriteReadiness {
 /// Waits until the socket is writable again.
 async fn wait_writable(datagrams: Arc<QuicUdpSocket>) {
     // Register a duplicate descriptor, which is closed as soon as the socket is writable.
-    let duplicate = datagrams.socket.get_ref().try_clone().and_then(|socket| register(socket, Interest::WRITABLE));
+    let duplicate =
+        datagrams.socket().as_ref().map(|socket| register(socket.get_ref().try_clone()?, Interest::WRITABLE));
     match duplicate {
-        Ok(duplicate) => drop(duplicate.writable().await),
-        // The process is out of file descriptors. Yield and let the sender retry.
-        Err(_) => yield_now().await,
+        Some(Ok(duplicate)) => drop(duplicate.writable().await),
+        // The socket is closed, or the process is out of file descriptors. Let the sender retry.
+        Some(Err(_)) | None => yield_now().await,
     }
     datagrams.full.store(false, Ordering::Relaxed);
 }
@@ -234,7 +250,7 @@ mod tests {
                 received += receive(&ours).await;
             }
         }
-        assert!(ours.socket.readable().now_or_never().is_none());
+        assert!(ours.socket().as_ref().unwrap().readable().now_or_never().is_none());
     }
 
     #[tokio::test]

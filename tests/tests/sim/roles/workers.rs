@@ -123,6 +123,8 @@ fn pods_of_a_dead_worker_are_replaced() {
         assert!(!lost.is_empty());
         sim.kill("w1").await;
         wait_until_replaced(sim, "web", REPLICAS, "w1").await;
+        // A node that returns within five minutes keeps its pods.
+        sim.advance(Duration::from_secs(360)).await;
         sim.start("w1").await;
         sim.converge(TIMEOUT).await;
         assert!(sim.host("w1").running_pods().is_disjoint(&lost), "w1 still runs pods from its local copy");
