@@ -204,6 +204,9 @@ async fn rewrite_changes_the_backup_but_not_the_store() {
     restore(Backup::open(file.as_slice()).unwrap(), &new, NEW_CLUSTER, NodeId(9)).unwrap();
     let store = open_alone(&new, NEW_CLUSTER, 9).await.unwrap();
     assert_eq!(store.rows("/").unwrap().1, expected);
+    // The key count is persisted with the first applied entry.
+    store.status().wait_for(|status| status.leading).await.unwrap();
+    store.propose(RequestId(500), Txn::new().put(key("3"), document("again"))).await.unwrap();
     assert_eq!(verified_key_count(&store), Some(expected.len() as u64));
     store.shutdown().await;
 }

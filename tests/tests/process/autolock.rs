@@ -144,7 +144,7 @@ fn peer_unlocks_a_worker_until_it_is_removed() {
     wait_for_log(&machines, "n2", "unlocked the node");
 
     machines.kill("n2");
-    let _ = machines.run_on("n1", "delete node n2 --timeout 3m").expect_success();
+    let _ = machines.run_on("n1", "delete node n2 --force --timeout 3m").expect_success();
     machines.start("n2", None);
     wait_for_log(&machines, "n2", "it was removed from its cluster");
     wait_until_locked(&machines, "n2");

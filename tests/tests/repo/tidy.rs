@@ -442,7 +442,12 @@ fn is_command(words: &str) -> bool {
     let no_server: quorate::RequestHandler = Box::new(|_| stream::empty().boxed());
     let (clock, random) = (Arc::new(SystemClock::start()), Arc::new(SystemRandom));
     let output = quorate::run_in_process(&format!("{words} --help"), b"", no_server, clock, random).now_or_never();
-    output.is_some_and(|output| !output.starts_with("error:"))
+    // A placeholder need not be a valid value for its flag.
+    let is_placeholder = |word: &&str| word.chars().all(|letter| letter.is_ascii_uppercase());
+    let rejects_placeholder = |output: &str| {
+        words.split(' ').filter(is_placeholder).any(|word| output.contains(&format!("invalid value '{word}'")))
+    };
+    output.is_some_and(|output| !output.starts_with("error:") || rejects_placeholder(&output))
 }
 
 #[test]
@@ -464,7 +469,8 @@ fn referenced_commands_and_flags_exist() {
         let sentences = strip_comment(line).split('"').skip(1).step_by(2).filter(|text| text.contains(' '));
         let words = sentences
             .flat_map(|text| text.split(|letter: char| letter != '-' && !matches!(letter, 'a'..='z' | '0'..='9')));
-        let flags = words.filter_map(|word| word.strip_prefix("--")).filter(|flag| !flag.is_empty() && !is_flag(flag));
+        let flags = words.filter_map(|word| word.strip_prefix("--"));
+        let flags = flags.filter(|flag| flag.starts_with(char::is_alphanumeric) && !is_flag(flag));
         violations.extend(flags.map(|flag| format!("{path}:{number}: --{flag}")));
     }
     assert_no_violations("a referenced command or flag does not exist", &violations);
