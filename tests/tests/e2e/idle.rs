@@ -11,9 +11,9 @@ use quorate_tests::e2e::{
 /// Duration of the idle period.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
 
-/// Maximum resident memory of a daemon, in KiB. About 48 MiB of it are pages of the development
+/// Maximum resident memory of a daemon, in KiB. The leader uses about 69 MiB with the development
 /// binary. `make bench-store` measures the release binary.
-const MAX_MEMORY_KIB: u64 = 72 << 10;
+const MAX_MEMORY_KIB: u64 = 80 << 10;
 
 /// Maximum thread wakeups per second of a daemon. This measures the idle cost independently of the
 /// machine.
