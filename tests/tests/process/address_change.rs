@@ -12,6 +12,11 @@ use quorate_tests::{
 fn moved_nodes_reconnect_through_peer_flag() {
     let mut cluster = LoopbackCluster::new();
     cluster.bootstrap();
+    // The status also lists voters of a joint configuration, which still needs n1. Writes through
+    // both other nodes follow its completion.
+    for name in ["n2", "n3"] {
+        cluster.apply(name, name, &config_map(name));
+    }
     // The well-known node n1 misses a committed write and so cannot become the leader. The leader
     // must therefore learn the third node's address from n1.
     cluster.stop("n1");
