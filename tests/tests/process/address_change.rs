@@ -12,8 +12,8 @@ use quorate_tests::{
 fn moved_nodes_reconnect_through_peer_flag() {
     let mut cluster = LoopbackCluster::new();
     cluster.bootstrap();
-    // The status also lists voters of a joint configuration, which still needs n1. Writes through
-    // both other nodes follow its completion.
+    // A joint configuration still needs n1 for its quorum. These writes give the membership change
+    // time to commit before n1 stops.
     for name in ["n2", "n3"] {
         cluster.apply(name, name, &config_map(name));
     }
