@@ -347,9 +347,13 @@ impl Store {
         self.inner.timing()
     }
 
-    /// Shuts down gracefully: transfers leadership if possible, drains proposals in flight, stops
-    /// openraft and closes all files. Other clones of the store then return `Stopped`.
+    /// Shuts down gracefully: completes a voter change and transfers leadership if possible, drains
+    /// proposals in flight, stops openraft and closes all files. Other clones of the store then return
+    /// `Stopped`.
     pub async fn shutdown(&self) {
+        if let Err(error) = self.finish_voter_change().await {
+            tracing::warn!(%error, "stopping during a voter change; the cluster may need this node to elect a leader");
+        }
         if let Some(target) = self.transfer_target().await
             && let Err(error) = self.transfer(target).await
         {

@@ -98,12 +98,32 @@ impl Store {
         }
     }
 
+    /// Completes a voter change in progress, if this node is the leader. A joint configuration also
+    /// needs a quorum of the old voters, which may be impossible once this node has stopped.
+    pub(super) async fn finish_voter_change(&self) -> Result<(), StepError> {
+        let Some(view) = self.current_view() else { return Ok(()) };
+        let entry = self.inner.metrics.borrow_watched().membership_config.log_id().map(|id| id.index);
+        let finish = async {
+            let mut progress = self.inner.feed.progress();
+            let applied = progress.wait_for(|progress| progress.applied.map(|id| id.index) >= entry);
+            applied.await.map(drop).map_err(|_| StepError::Stopped)?;
+            if view.voters.len() > 1 { self.step(&view, Step::Finish).await } else { Ok(()) }
+        };
+        let timed_out = |_| StepError::Rejected("no quorum confirmed the voter change in time".to_owned());
+        timeout(self.inner.timing().election_max, finish).await.map_err(timed_out)?
+    }
+
+    /// Returns the view with the nodes that were last passed to [`Self::view`].
+    fn current_view(&self) -> Option<MembershipView> {
+        let registered = self.inner.registered.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.view(registered, Policy::default())
+    }
+
     /// Picks a voter to transfer leadership to at shutdown, if this node is the leader. The voter
     /// must respond to a probe, because a dead node still counts as healthy for a while and a
     /// transfer to it would leave the cluster without a leader.
     pub(super) async fn transfer_target(&self) -> Option<NodeId> {
-        let registered = self.inner.registered.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut view = self.view(registered, Policy::default())?;
+        let mut view = self.current_view()?;
         loop {
             let candidate = membership::best_successor(&view)?;
             if self.inner.is_live_follower(candidate).await {

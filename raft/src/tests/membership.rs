@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::select_all;
+use futures_util::{FutureExt as _, future::select_all};
 use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::txn::Txn,
@@ -101,9 +101,30 @@ async fn new_leader_completes_interrupted_voter_change() {
         (1..=5).all(|node| cluster.store(node).status().borrow().changing).then_some(())
     })
     .await;
+    cluster.isolate(leader);
     cluster.stop(leader).await;
     cluster.converge_voters(3).await;
     cluster.put(4, "web").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_leader_completes_its_voter_change() {
+    let mut cluster = Cluster::single_node(StorageKind::Memory, crate::LogLimits::default()).await;
+    cluster.leader().await;
+    let view = |cluster: &Cluster| cluster.store(1).view([].into(), Policy::default()).unwrap();
+    for node in [2, 3] {
+        cluster.start(node).await;
+        cluster.store(1).step(&view(&cluster), Step::AddLearner(NodeId::from(node))).await.unwrap();
+    }
+    // Dropping the step abandons the change in the joint configuration, which needs node 1.
+    let (begun, voters) = (view(&cluster), (1..=3_u64).map(NodeId::from).collect());
+    assert!(cluster.store(1).step(&begun, Step::SetVoters(voters)).now_or_never().is_none());
+    cluster.store(1).status().wait_for(|status| status.changing).await.unwrap();
+
+    cluster.stop(1).await;
+
+    cluster.leader().await;
+    cluster.put(2, "web").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

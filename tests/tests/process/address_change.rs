@@ -12,11 +12,6 @@ use quorate_tests::{
 fn moved_nodes_reconnect_through_peer_flag() {
     let mut cluster = LoopbackCluster::new();
     cluster.bootstrap();
-    // A joint configuration still needs n1 for its quorum. These writes give the membership change
-    // time to commit before n1 stops.
-    for name in ["n2", "n3"] {
-        cluster.apply(name, name, &config_map(name));
-    }
     // The well-known node n1 misses a committed write and so cannot become the leader. The leader
     // must therefore learn the third node's address from n1.
     cluster.stop("n1");
