@@ -24,8 +24,8 @@ use bollard::{
     errors::Error as ClientError,
     models::{ContainerCreateBody, ContainerInspectResponse},
     query_parameters::{
-        CreateContainerOptionsBuilder, ListContainersOptionsBuilder, LogsOptionsBuilder, RemoveContainerOptionsBuilder,
-        StopContainerOptionsBuilder, WaitContainerOptionsBuilder,
+        CreateContainerOptionsBuilder, InspectImageOptions, ListContainersOptionsBuilder, LogsOptionsBuilder,
+        RemoveContainerOptionsBuilder, StopContainerOptionsBuilder, WaitContainerOptionsBuilder,
     },
 };
 use bytes::Bytes;
@@ -388,8 +388,11 @@ impl Runtime for Docker {
     }
 
     async fn image_user(&self, image: &str) -> Result<String, RuntimeError> {
-        let found =
-            self.call("inspecting an image", QUERY_TIMEOUT, async |client| client.inspect_image(image).await).await?;
+        let found = self
+            .call("inspecting an image", QUERY_TIMEOUT, async |client| {
+                client.inspect_image(image, None::<InspectImageOptions>).await
+            })
+            .await?;
         Ok(found.config.and_then(|config| config.user).unwrap_or_default())
     }
 
@@ -514,7 +517,7 @@ impl Runtime for Docker {
             })
             .await;
         lock(&self.cache).invalidate(id);
-        ignore_not_found(stopped)
+        ignore_not_found(stopped.map(drop))
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {

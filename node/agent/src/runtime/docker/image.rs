@@ -11,8 +11,8 @@ use std::{collections::BTreeSet, io, path::Path, time::Duration};
 use bollard::{
     models::{ImageInspect, SystemInfo},
     query_parameters::{
-        CreateImageOptionsBuilder, ImportImageOptionsBuilder, ListContainersOptionsBuilder, ListImagesOptionsBuilder,
-        RemoveImageOptions, TagImageOptionsBuilder,
+        CreateImageOptionsBuilder, ExportImageOptions, ImportImageOptionsBuilder, InspectImageOptions,
+        ListContainersOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -45,7 +45,9 @@ impl Docker {
         let alias = reference.starts_with("sha256:").then(|| ownership_tag::alias(self.config.cluster, reference));
         for reference in [reference].into_iter().chain(alias.as_deref()) {
             let result = self
-                .call("inspecting an image", QUERY_TIMEOUT, async |client| client.inspect_image(reference).await)
+                .call("inspecting an image", QUERY_TIMEOUT, async |client| {
+                    client.inspect_image(reference, None::<InspectImageOptions>).await
+                })
                 .await;
             match result {
                 Err(RuntimeError::NotFound(_)) => {}
@@ -127,7 +129,7 @@ impl Docker {
         let client = self.client().await?.with_timeout(OPERATION_TIMEOUT);
         let (cluster, name) = (self.config.cluster, name.to_owned());
         let tagging = TaskTracker::new().spawn(async move {
-            let id = client.inspect_image(&name).await?.id.unwrap_or_default();
+            let id = client.inspect_image(&name, None::<InspectImageOptions>).await?.id.unwrap_or_default();
             let Some(tag) = ownership_tag::tag_to_add(&before, cluster, &name, &id) else { return Ok(()) };
             client
                 .tag_image(&id, Some(TagImageOptionsBuilder::new().repo(OWNERSHIP_TAG_REPOSITORY).tag(&tag).build()))
@@ -151,7 +153,8 @@ impl Docker {
         if own.is_empty() || !is_verifiable {
             return Err(RuntimeError::NotFound(format!("image {id} not found")));
         }
-        let archive = self.client().await?.with_timeout(TRANSFER_TIMEOUT).export_image(&own);
+        let archive =
+            self.client().await?.with_timeout(TRANSFER_TIMEOUT).export_image(&own, None::<ExportImageOptions>);
         Ok(archive.map(|piece| piece.map_err(|error| RuntimeError::Rejected(error::chain(&error)))).boxed())
     }
 

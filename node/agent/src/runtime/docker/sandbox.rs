@@ -357,7 +357,7 @@ impl Docker {
         {
             lock(&self.cache).store_out_of_band(id, self.cache_entry(&inspected));
         }
-        started
+        started.map(drop)
     }
 
     /// Returns whether the container is a sandbox that this process has just started and whose

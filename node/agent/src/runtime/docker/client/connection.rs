@@ -13,7 +13,7 @@ use hyper::{
     Request, Response,
     body::Incoming,
     client::conn::http1,
-    header::{HOST, HeaderValue, InvalidHeaderValue},
+    header::{HOST, HeaderValue},
 };
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -28,22 +28,20 @@ use crate::runtime::docker::OPERATION_TIMEOUT;
 /// also ends at this size, and the watcher then reconnects.
 const MAX_RESPONSE_BYTES: u64 = 16 << 20;
 
-/// The request header that carries registry credentials.
-const REGISTRY_AUTH: &str = "x-registry-auth";
-
 /// Returns a client for this API version. Without a version, it can call only unversioned
 /// endpoints.
 pub(crate) fn client(socket: &Path, version: Option<&ClientVersion>) -> Result<Client, ClientError> {
     let socket = socket.to_owned();
-    let version_path = version.map_or_else(String::new, |version| format!("/v{version}"));
-    let transport = move |request: BollardRequest| send_request(socket.clone(), version_path.clone(), request);
+    // The client library always sends a version, and an engine rejects one that it does not support.
+    let omitted_prefix = if version.is_none() { format!("/v{API_DEFAULT_VERSION}") } else { String::new() };
+    let transport = move |request: BollardRequest| send_request(socket.clone(), omitted_prefix.clone(), request);
     let version = version.unwrap_or(API_DEFAULT_VERSION);
     Client::connect_with_custom_transport(transport, Some("http://docker"), OPERATION_TIMEOUT.as_secs(), version)
 }
 
 async fn send_request(
     socket: PathBuf,
-    version_path: String,
+    omitted_prefix: String,
     request: BollardRequest,
 ) -> Result<Response<Incoming>, ClientError> {
     let limit = if is_streamed(request.uri().path()) { u64::MAX } else { MAX_RESPONSE_BYTES };
@@ -53,25 +51,9 @@ async fn send_request(
     TaskTracker::new().spawn(connection.with_upgrades());
     let (mut head, body) = request.into_parts();
     let path = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
-    // The client library omits the version prefix, which would select the engine's newest API.
-    let versioned = if path.starts_with(&version_path) { path } else { version_path + &path };
-    head.uri = versioned.parse()?;
+    head.uri = path.strip_prefix(&omitted_prefix).unwrap_or(&path).parse()?;
     head.headers.insert(HOST, HeaderValue::from_static("docker"));
-    if let Some(credentials) = head.headers.get_mut(REGISTRY_AUTH) {
-        *credentials = to_url_safe_base64(credentials).map_err(hyper::http::Error::from)?;
-    }
     Ok(sender.send_request(Request::from_parts(head, body)).await?)
-}
-
-/// Converts standard base64 to the URL-safe alphabet. bollard 0.21 encodes credentials in the
-/// former, and the engine silently ignores credentials that are not valid in the latter.
-fn to_url_safe_base64(value: &HeaderValue) -> Result<HeaderValue, InvalidHeaderValue> {
-    let convert = |byte: &u8| match byte {
-        b'+' => b'-',
-        b'/' => b'_',
-        other => *other,
-    };
-    HeaderValue::from_bytes(&value.as_bytes().iter().map(convert).collect::<Vec<_>>())
 }
 
 /// Returns whether an endpoint streams its response: logs, files, images, pull progress or exec
