@@ -17,7 +17,7 @@ use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static READER_TARGETS: [Target; 8] = [
+static NON_STORE_TARGETS: [Target; 8] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "compose", run: compose::convert_project, seeds: compose::seeds },
@@ -60,7 +60,7 @@ fn network_seeds() -> Vec<Vec<u8>> {
 
 static SELECTED_TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = env::var("TARGET").unwrap_or_default();
-    let target = TARGETS.iter().chain(&READER_TARGETS).find(|target| target.name == name);
+    let target = TARGETS.iter().chain(&NON_STORE_TARGETS).find(|target| target.name == name);
     target.expect("TARGET must name a target in raft/src/testing/fuzz.rs or fuzz/main.rs")
 });
 
