@@ -7,7 +7,7 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, HashMap},
-    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash as _, Hasher as _},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     mem,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
@@ -22,7 +22,10 @@ use quorate_objects::{
     endpoints::{Endpoint, Protocol, ServiceAddress, ServiceEndpoints},
 };
 
-use crate::{config::Settings, hosts::HostTable};
+use crate::{
+    config::Settings,
+    hosts::{HostTable, host_name},
+};
 
 /// TTL of service records, in seconds.
 pub const SERVICE_TTL: u32 = 30;
@@ -51,11 +54,10 @@ pub struct Zone {
     settings: Arc<Settings>,
     serial: u32,
     names: Names,
-    /// The records of cluster IPs and of nodes, each with a hash of its inputs. Successive zones share
-    /// them, because they do not change with the pods.
+    /// The records of cluster IPs, with a hash of their inputs. Successive zones share them, because
+    /// they do not change with the pods.
     cluster_ips: (u64, Arc<Names>),
-    node_names: (u64, Arc<Names>),
-    /// The nodes by their bare names, which are outside the cluster domain.
+    /// The nodes by their bare names. Their records are derived from the queried name.
     pub(crate) nodes: Arc<HostTable>,
     /// The sorted pod addresses of each namespace. Their records are derived from the queried name.
     pods: BTreeMap<String, Vec<Ipv4Addr>>,
@@ -91,21 +93,13 @@ impl Zone {
     }
 
     fn build_after(previous: Option<&Self>, settings: &Arc<Settings>, sources: &Sources<'_>, revision: u64) -> Self {
-        let (names, cluster_ips, node_names, nodes, pods) = Default::default();
-        let (settings, serial) = (Arc::clone(settings), revision as u32);
-        let mut zone = Self { settings, serial, names, cluster_ips, node_names, nodes, pods };
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(sources.nodes);
-        (zone.node_names, zone.nodes) = match previous.filter(|previous| previous.node_names.0 == hash) {
-            Some(previous) => (previous.node_names.clone(), Arc::clone(&previous.nodes)),
-            None => {
-                for (node, address) in sources.nodes {
-                    let labels: Vec<&str> = node.split('.').chain(["node"]).collect();
-                    zone.add(zone.cluster_name(&labels), (*address).into(), SERVICE_TTL, false);
-                }
-                let nodes = HostTable::new(sources.nodes.iter().copied());
-                ((hash, Arc::new(mem::take(&mut zone.names))), Arc::new(nodes))
-            }
+        let nodes = match previous.filter(|previous| previous.nodes.equals(sources.nodes)) {
+            Some(previous) => Arc::clone(&previous.nodes),
+            None => Arc::new(HostTable::new(sources.nodes.iter().copied())),
         };
+        let (names, cluster_ips, pods) = Default::default();
+        let (settings, serial) = (Arc::clone(settings), revision as u32);
+        let mut zone = Self { settings, serial, names, cluster_ips, nodes, pods };
         let hash = hash_cluster_ips(sources.services);
         zone.cluster_ips = match previous.filter(|previous| previous.cluster_ips.0 == hash) {
             Some(previous) => previous.cluster_ips.clone(),
@@ -150,9 +144,23 @@ impl Zone {
         // At most one table has records for a name. The other may have it as an ancestor.
         let stored = match self.cluster_ips.1.get(name) {
             Some(records) if !records.is_empty() => Some(records),
-            ancestor => self.names.get(name).or(ancestor).or_else(|| self.node_names.1.get(name)),
+            ancestor => self.names.get(name).or(ancestor),
         };
-        stored.map(Cow::from).or_else(|| Some(vec![self.pod_record(name)?].into()))
+        let derived = || self.pod_record(name).map(|record| vec![record]).or_else(|| self.node_records(name));
+        stored.map(Cow::from).or_else(|| derived().map(Cow::from))
+    }
+
+    /// Returns the records of `NODE.node.ZONE`, or none for an ancestor of such a name.
+    fn node_records(&self, name: &Name) -> Option<Vec<DnsRecord>> {
+        let origin = &self.settings.origin;
+        let host_labels = name.iter().len().checked_sub(origin.iter().len() + 1)?;
+        if name.iter().nth(host_labels)? != b"node" || !origin.zone_of(name) || self.nodes.is_empty() {
+            return None;
+        }
+        let host = host_name(name.iter().take(host_labels))?;
+        let record = |address: IpAddr| DnsRecord { data: address.into(), ttl: SERVICE_TTL, is_local: false };
+        let records: Vec<_> = self.nodes.addresses(&host).into_iter().map(record).collect();
+        (!records.is_empty() || host.is_empty() || self.nodes.has_host_below(&host)).then_some(records)
     }
 
     /// Returns the record of a name such as `10-214-1-5.NAMESPACE.pod.ZONE`, if that pod exists.

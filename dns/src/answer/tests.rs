@@ -166,6 +166,9 @@ fn serves_all_records_of_the_kubernetes_dns_spec() {
         ("10-214-1-98.other.pod.cluster.local.", A),
         ("n1.node.cluster.local.", A),
         ("n2.rack.node.cluster.local.", A),
+        ("rack.node.cluster.local.", A),
+        ("ack.node.cluster.local.", A),
+        ("node.cluster.local.", A),
         ("dns-version.cluster.local.", TXT),
         ("cluster.local.", SOA),
         ("cluster.local.", NS),
@@ -201,6 +204,9 @@ fn serves_all_records_of_the_kubernetes_dns_spec() {
     10-214-1-98.other.pod.cluster.local. A: NXDomain / cluster.local. SOA
     n1.node.cluster.local. A: NoError 192.168.7.1(30)
     n2.rack.node.cluster.local. A: NoError 192.168.7.2(30)
+    rack.node.cluster.local. A: NoError / cluster.local. SOA
+    ack.node.cluster.local. A: NXDomain / cluster.local. SOA
+    node.cluster.local. A: NoError / cluster.local. SOA
     dns-version.cluster.local. TXT: NoError 1.1.0(30)
     cluster.local. SOA: NoError ns.dns.cluster.local. hostmaster.cluster.local. 42 7200 1800 86400 5(5)
     cluster.local. NS: NoError ns.dns.cluster.local.(30) + 10.213.0.10(30)
