@@ -10,6 +10,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use quorate_objects::{
+    accessors::NODE_PREFIX,
     dual_stack::{DualStack, EXTRA_BITS, Ipv6Ranges},
     kinds::CLUSTERS,
     network_settings::is_routable,
@@ -26,9 +27,6 @@ pub const CLUSTER: &str = "cluster";
 
 /// Default maximum number of voters, which tolerates two failures.
 pub const MAX_VOTERS: usize = 5;
-
-/// Prefix length of each node's share of the pod range.
-pub const NODE_PREFIX: u8 = 24;
 
 /// The cluster's settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

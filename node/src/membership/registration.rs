@@ -9,6 +9,7 @@ use std::{net::SocketAddr, sync::Arc};
 use ipnet::Ipv4Net;
 use quorate_mesh::join::errors;
 use quorate_objects::{
+    accessors::NODE_PREFIX,
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, Kind, NAMESPACES, NODES, PRIORITYCLASSES, STORAGECLASSES},
     meta::NAMESPACE_NAME_LABEL,
     node_role,
@@ -26,10 +27,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    cluster_config::{ClusterSettings, NODE_PREFIX},
-    membership::roles::Privileges,
-};
+use crate::{cluster_config::ClusterSettings, membership::roles::Privileges};
 
 /// Annotation that records the join token's ID and the hash of the join request.
 const JOINED_WITH: &str = "quorate.dev/joined-with";

@@ -91,7 +91,9 @@ fn concerns_node(Difference { key, before, after }: Difference<'_>, node: &str) 
     if PODS.matches_key(key) {
         return before.into_iter().chain(after).any(|pod| pod.object.as_pod().node_name() == Some(node));
     }
-    NODES.matches_key(key) || PERSISTENTVOLUMES.matches_key(key)
+    // Another node matters only by its existence, because it may share the container engine.
+    let is_relevant_node = || key.name() == node || before.is_some() != after.is_some();
+    NODES.matches_key(key) && is_relevant_node() || PERSISTENTVOLUMES.matches_key(key)
 }
 
 #[cfg(test)]

@@ -12,6 +12,9 @@ use crate::object::Object;
 /// separated by commas. The node removes all others that are not its devices.
 pub const EXTENDED_RESOURCES: &str = "quorate.dev/extended-resources";
 
+/// Prefix length of each node's share of the pod range.
+pub const NODE_PREFIX: u8 = 24;
+
 /// A view of an [`Object`] as a node.
 #[derive(Debug, Clone, Copy)]
 pub struct Node<'a>(&'a Object);

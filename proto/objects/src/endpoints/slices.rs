@@ -3,15 +3,14 @@
 //! Invariant: only a node's pod CIDR assigns an endpoint to that node. The `nodeName` in a slice is
 //! ignored, so a slice cannot make a node dial addresses on behalf of the others.
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::collections::BTreeSet;
 
-use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use super::{Endpoint, PodPort, ServiceEndpoints, number, protocol};
 use crate::{
     dual_stack::DualStack,
-    kinds::{ENDPOINTSLICES, NODES},
+    kinds::ENDPOINTSLICES,
     meta::selector::Selector,
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -55,8 +54,7 @@ pub(super) fn add_endpoints(
 
 fn parse(entry: &Value, snapshot: &Snapshot, dual_stack: &DualStack) -> Option<Endpoint> {
     let address = dual_stack.to_ipv4(entry["addresses"][0].as_str()?.parse().ok()?)?;
-    let mut nodes = snapshot.list(&NODES).map(|node| &node.object);
-    let node = nodes.find(|node| node.as_node().spec().pod_cidr().is_some_and(|cidr| contains(cidr, address)));
+    let node = snapshot.node_by_pod_address(address).map(|node| &node.object);
     let terminating = entry["conditions"]["terminating"] == true;
     Some(Endpoint {
         pod: String::new(),
@@ -68,8 +66,4 @@ fn parse(entry: &Value, snapshot: &Snapshot, dual_stack: &DualStack) -> Option<E
         serving: entry["conditions"]["serving"].as_bool().unwrap_or(entry["conditions"]["ready"] != false),
         hostname: entry["hostname"].as_str().map(str::to_owned),
     })
-}
-
-fn contains(cidr: &str, address: Ipv4Addr) -> bool {
-    cidr.parse().is_ok_and(|network: Ipv4Net| network.contains(&address))
 }

@@ -4,15 +4,16 @@
 //! the index untouched. Each lookup checks the objects that it finds, so a hash collision costs
 //! time but never changes a result.
 
-use std::sync::Arc;
+use std::{net::Ipv4Addr, sync::Arc};
 
 use imbl::OrdSet;
+use ipnet::Ipv4Net;
 use quorate_proto::{ids::NodeId, kv::key::Key};
 use serde_json::Value;
 
 use super::{Snapshot, Stored, term::Term};
 use crate::{
-    accessors::HOST_PORT_CONFLICT,
+    accessors::{HOST_PORT_CONFLICT, NODE_PREFIX},
     kinds::{Kind, NODES, PODS, SERVICES},
     meta::selector::Selector,
     node_role::{self, NodeRole},
@@ -59,6 +60,10 @@ fn owner_uids(object: &Object) -> impl Iterator<Item = &str> {
     references.filter_map(|reference| reference.get("uid").and_then(Value::as_str))
 }
 
+fn pod_range(node: &Object) -> Option<Ipv4Net> {
+    node.as_node().spec().pod_cidr()?.parse().ok()
+}
+
 /// Returns the index terms of an object.
 pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
     let namespace = key.namespace().unwrap_or_default();
@@ -71,6 +76,7 @@ pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
         terms.extend(object.as_pod().claims().map(|claim| Term::claim(namespace, claim)));
     } else if NODES.matches_key(key) {
         terms.extend(object.as_node().id().map(Term::node_id));
+        terms.extend(pod_range(object).map(|range| Term::pod_range(range.network())));
     }
     terms
 }
@@ -145,6 +151,14 @@ impl Snapshot {
     pub fn node_by_id(&self, id: NodeId) -> Option<&Arc<Stored>> {
         let mut nodes = self.lookup(Term::node_id(id)).filter(|stored| NODES.matches_key(&stored.key));
         nodes.find(|node| node.object.as_node().id() == Some(id))
+    }
+
+    /// Returns the Node whose pod range contains an address.
+    #[must_use]
+    pub fn node_by_pod_address(&self, address: Ipv4Addr) -> Option<&Arc<Stored>> {
+        let range = Ipv4Net::new(address, NODE_PREFIX).ok()?.trunc();
+        let mut nodes = self.lookup(Term::pod_range(range.network())).filter(|stored| NODES.matches_key(&stored.key));
+        nodes.find(|node| pod_range(&node.object) == Some(range))
     }
 
     /// Iterates over the Nodes that are members, by name.

@@ -3,7 +3,10 @@
 //! Terms key the secondary indexes, and record what a computation has read. They exist only in
 //! memory.
 
-use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::{
+    hash::{DefaultHasher, Hash, Hasher as _},
+    net::Ipv4Addr,
+};
 
 use quorate_proto::{ids::NodeId, kv::key::Key};
 
@@ -46,6 +49,11 @@ impl Term {
     /// The Node with an ID.
     pub(super) fn node_id(id: NodeId) -> Self {
         Self::new(("node-id", id))
+    }
+
+    /// The Node whose pod range starts at an address.
+    pub(super) fn pod_range(network: Ipv4Addr) -> Self {
+        Self::new(("pod-range", network))
     }
 
     /// The pods that mount a claim.
