@@ -179,7 +179,7 @@ impl DerivedState {
         let mut changed = !Arc::ptr_eq(&services, &self.desired.services);
         for Difference { key, after, .. } in snapshot.changes_since(&self.snapshot) {
             if NODES.matches_key(key) {
-                let info = after.and_then(|node| node_info(&node.object));
+                let info = after.and_then(|node| node_info(&node.object.unparsed()));
                 changed |= update_node(&mut self.desired.nodes, key.name(), info);
                 continue;
             }

@@ -352,8 +352,6 @@ fn endpoint(service: &str, pod: &Object, dual_stack: &DualStack) -> Option<Endpo
     if pod.as_pod().is_finished() {
         return None;
     }
-    let spec = pod.as_pod().spec();
-    let hostname = spec.hostname().filter(|_| spec.subdomain() == Some(service));
     let terminating = pod.is_terminating();
     Some(Endpoint {
         pod: pod.name().to_owned(),
@@ -363,7 +361,7 @@ fn endpoint(service: &str, pod: &Object, dual_stack: &DualStack) -> Option<Endpo
         ready: pod.as_pod().is_ready() && !terminating,
         terminating,
         serving: pod.as_pod().is_ready(),
-        hostname: hostname.map(str::to_owned),
+        hostname: pod.as_pod().hostname_in(service).map(str::to_owned),
     })
 }
 
@@ -406,14 +404,12 @@ fn resolve_target_port(port: &ServicePort, pod: &Object) -> Option<u16> {
 /// Resolves a named container port of a pod.
 #[must_use]
 pub fn named_port(pod: &Object, name: &str) -> Option<u16> {
-    number(pod_ports(pod).find(|port| port.name() == Some(name))?.container_port())
+    number(pod.as_pod().named_port(name))
 }
 
 /// Iterates over the ports of a pod's containers and sidecars (restartable init containers).
 pub(crate) fn pod_ports(pod: &Object) -> impl Iterator<Item = ContainerPort<'_>> {
-    let spec = pod.as_pod().spec();
-    let sidecars = spec.init_containers().filter(|init| init.restart_policy().is_some());
-    spec.containers().chain(sidecars).flat_map(Container::ports)
+    pod.as_pod().spec().long_running_containers().flat_map(Container::ports)
 }
 
 /// Parses a non-zero port number.

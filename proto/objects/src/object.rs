@@ -13,14 +13,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_proto::{
-    clock::Timestamp,
-    kv::txn::{Document, MAX_TXN, Revision},
-};
+use quorate_proto::kv::txn::{Document, MAX_TXN, Revision};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
+pub use self::field_cache::EventTimes;
 pub use self::packed_schemas::unpack_schema;
 use self::{
     encoded::Encoded,
@@ -423,10 +421,10 @@ impl Object {
         self.cached().terminating
     }
 
-    /// Returns the time of an event's last occurrence, or `None` for other kinds.
+    /// Returns the times of an event, or `None` for other kinds.
     #[must_use]
-    pub fn last_event_time(&self) -> Option<Timestamp> {
-        self.cached().last_event_time
+    pub fn event_times(&self) -> Option<EventTimes> {
+        self.cached().event.as_deref().copied()
     }
 
     /// `metadata.creationTimestamp`.

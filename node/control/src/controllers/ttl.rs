@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::snapshot::Stored;
+use quorate_objects::{object::EventTimes, snapshot::Stored};
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use crate::{
@@ -33,10 +33,10 @@ pub(crate) fn reconcile_event(
     event: &Stored,
     decision: &mut Decision,
 ) {
-    let Some(seen) = event.object.last_event_time() else { return };
+    let Some(EventTimes { created, last_seen: seen }) = event.object.event_times() else { return };
     // Clients write the timestamps. One that lies before the creation or far in the future says
     // nothing about the event's age.
-    let created = time(&event.object, &["metadata", "creationTimestamp"]).unwrap_or(seen);
+    let created = created.unwrap_or(seen);
     let horizon = context.wall.checked_add(MAX_CLOCK_SKEW).unwrap_or(Timestamp::MAX);
     let seen = if seen > horizon { created } else { seen.max(created) };
     // After a cold start, events may come from clocks that were not set yet. Age them from the

@@ -79,7 +79,7 @@ impl ReadinessTracker {
 
 /// Returns the node-reported time at which a pod became ready, or `None` if it is not ready.
 fn ready_since(pod: &Object) -> Option<Timestamp> {
-    pod.as_pod().status().ready_transition_time().filter(|_| pod.as_pod().is_ready())?.parse().ok()
+    pod.as_pod().is_ready().then(|| pod.as_pod().status().ready_transition_time())??.parse().ok()
 }
 
 #[cfg(test)]

@@ -50,6 +50,19 @@ impl<'a> Pod<'a> {
         self.0.cached().address
     }
 
+    /// Returns `spec.hostname` if `spec.subdomain` is `subdomain`.
+    #[must_use]
+    pub fn hostname_in(self, subdomain: &str) -> Option<&'a str> {
+        let names = self.0.cached().names.as_deref()?;
+        names.hostname.as_deref().filter(|_| names.subdomain.as_deref() == Some(subdomain))
+    }
+
+    /// Returns the number of a named port of a container or sidecar.
+    #[must_use]
+    pub fn named_port(self, name: &str) -> Option<u64> {
+        self.0.cached().names.as_deref()?.ports.iter().find(|(known, _)| **known == *name)?.1
+    }
+
     /// Returns whether the `Ready` condition is `True`.
     #[must_use]
     pub fn is_ready(self) -> bool {

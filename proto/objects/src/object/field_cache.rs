@@ -15,7 +15,7 @@ use quorate_proto::clock::Timestamp;
 use serde_json::Value;
 
 use super::Object;
-use crate::kinds::EVENTS;
+use crate::kinds::{EVENTS, PODS};
 
 /// The `status.reason` of a pod whose node is unreachable.
 pub const LOST: &str = "NodeLost";
@@ -43,8 +43,28 @@ pub(crate) struct FieldCache {
     pub(crate) lost: bool,
     /// Whether a pod has the annotation [`DISPLACED_UNTIL`].
     pub(crate) displaced: bool,
-    /// The time of an event's last occurrence.
-    pub(crate) last_event_time: Option<Timestamp>,
+    /// The names of a pod. `None` for the many objects that have none.
+    pub(crate) names: Option<Box<PodNames>>,
+    /// The times of an event.
+    pub(crate) event: Option<Box<EventTimes>>,
+}
+
+/// The names by which Services refer to a pod. Every node reads them for every endpoint.
+#[derive(Debug)]
+pub(crate) struct PodNames {
+    pub(crate) hostname: Option<Box<str>>,
+    pub(crate) subdomain: Option<Box<str>>,
+    /// The named ports of its containers and sidecars.
+    pub(crate) ports: Box<[(Box<str>, Option<u64>)]>,
+}
+
+/// The timestamps from which an event's expiry is derived.
+#[derive(Debug, Clone, Copy)]
+pub struct EventTimes {
+    /// The creation of the object.
+    pub created: Option<Timestamp>,
+    /// The last occurrence, from the first timestamp field that is set.
+    pub last_seen: Timestamp,
 }
 
 impl FieldCache {
@@ -65,13 +85,21 @@ impl FieldCache {
             ready: object.is_true("Ready"),
             lost: object.text(&["status", "reason"]) == Some(LOST),
             displaced: object.annotation(DISPLACED_UNTIL).is_some(),
-            last_event_time: if object.kind() == EVENTS.kind { last_event_time(object) } else { None },
+            names: if object.kind() == PODS.kind { pod_names(object).map(Box::new) } else { None },
+            event: if object.kind() == EVENTS.kind { event_times(object).map(Box::new) } else { None },
         }
     }
 }
 
-/// Returns the time of an event's last occurrence from the first timestamp field that is set.
-fn last_event_time(event: &Object) -> Option<Timestamp> {
+fn pod_names(pod: &Object) -> Option<PodNames> {
+    let spec = pod.as_pod().spec();
+    let ports = spec.long_running_containers().flat_map(|container| container.ports());
+    let ports: Box<[_]> = ports.filter_map(|port| Some((port.name()?.into(), port.container_port()))).collect();
+    let (hostname, subdomain) = (spec.hostname().map(Box::from), spec.subdomain().map(Box::from));
+    (hostname.is_some() || !ports.is_empty()).then_some(PodNames { hostname, subdomain, ports })
+}
+
+fn event_times(event: &Object) -> Option<EventTimes> {
     let fields: [&[&str]; 5] = [
         &["series", "lastObservedTime"],
         &["lastTimestamp"],
@@ -79,7 +107,8 @@ fn last_event_time(event: &Object) -> Option<Timestamp> {
         &["firstTimestamp"],
         &["metadata", "creationTimestamp"],
     ];
-    fields.iter().find_map(|path| event.text(path)?.parse().ok())
+    let last_seen = fields.iter().find_map(|path| event.text(path)?.parse().ok())?;
+    Some(EventTimes { created: event.creation_timestamp().and_then(|text| text.parse().ok()), last_seen })
 }
 
 /// Returns the string if it is present and not empty.
