@@ -18,8 +18,9 @@ use quorate_objects::{
     image::template_owner,
     ingress::builtin_ingresses,
     kinds::{
-        CLUSTERS, CONFIGMAPS, ENDPOINTSLICES, IMAGES, INGRESSCLASSES, Kind, NAMESPACES, NETWORKPOLICIES, NODES,
-        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, RUNTIMECLASSES, SECRETS, SERVICES,
+        CLUSTERS, CONFIGMAPS, CONTROLLERREVISIONS, ENDPOINTSLICES, IMAGES, INGRESSCLASSES, JOBS, Kind, NAMESPACES,
+        NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, RUNTIMECLASSES, SECRETS,
+        SERVICES,
     },
     meta::selector::Selector,
     network_settings,
@@ -63,6 +64,9 @@ pub(super) struct ViewBuilder {
     tracker: DependencyTracker<NodeId>,
     /// The private entries of unchanged objects.
     cache: BTreeMap<Key, Arc<PrivateEntry>>,
+    /// The workers that have each owner of a pod template. The tracker would outdate them with every
+    /// change of the owner's status, which no view contains.
+    owner_readers: BTreeMap<Key, BTreeSet<NodeId>>,
 }
 
 /// An entry of a private view, with the keys that it refers to.
@@ -73,14 +77,23 @@ impl ViewBuilder {
     pub(super) fn advance(&mut self, snapshot: &Arc<Snapshot>) -> BTreeSet<NodeId> {
         let previous = std::mem::replace(&mut self.snapshot, Arc::clone(snapshot));
         let mut dirty = BTreeSet::new();
-        let (mut services, cache) = (Vec::new(), &mut self.cache);
-        let workers = self.tracker.advance(snapshot, |change| {
-            cache.remove(change.key);
+        let (mut services, mut workers) = (Vec::new(), BTreeSet::new());
+        let outdated = self.tracker.advance(snapshot, |change| {
+            let is_unchanged_owner = is_template_owner(change.key)
+                && change
+                    .after
+                    .zip(self.cache.get(change.key))
+                    .is_some_and(|(owner, cached)| private_entry(owner, snapshot).0 == cached.0);
+            if !is_unchanged_owner {
+                self.cache.remove(change.key);
+                workers.extend(self.owner_readers.remove(change.key).into_iter().flatten());
+            }
             dirty.insert(change.key.clone());
             if SERVICES.matches_key(change.key) {
                 services.push((change.before.cloned(), change.after.cloned()));
             }
         });
+        workers.extend(outdated);
         for (before, after) in services {
             if before.as_deref().map(selector_of) != after.as_deref().map(selector_of) {
                 before.iter().for_each(|service| self.index_service(service, false, &mut dirty));
@@ -141,7 +154,7 @@ impl ViewBuilder {
     }
 
     fn shared_entry(&self, stored: &Stored, shares_all_pods: bool) -> Option<Entry> {
-        let (key, object) = (&stored.key, &stored.object);
+        let (key, object) = (&stored.key, &stored.object.unparsed());
         let is = |kind: &Kind| kind.matches_key(key);
         if is(&PODS) {
             let is_needed = object.as_pod().ip().is_some() && (shares_all_pods || self.is_selected(object));
@@ -166,7 +179,7 @@ impl ViewBuilder {
 
     /// Derives a worker's private view. Returns `None` if the node is not a worker.
     pub(super) fn private_view(&mut self, worker: NodeId) -> Option<PrivateView> {
-        let cache = &mut self.cache;
+        let (cache, owner_readers, untracked) = (&mut self.cache, &mut self.owner_readers, &*self.snapshot);
         self.tracker.run(&worker, |snapshot| {
             let node = snapshot.node_by_id(worker).filter(|node| node_role::role(&node.object) == NodeRole::Worker)?;
             let mut entries = Entries::new();
@@ -176,14 +189,18 @@ impl ViewBuilder {
             if node_role::serves_ingress(&node.object) {
                 add_ingresses(snapshot, &mut entries);
             }
+            let mut seen = BTreeSet::new();
             while let Some(stored) = pending.pop() {
                 let (entry, references) =
-                    &**cache.entry(stored.key.clone()).or_insert_with(|| Arc::new(private_entry(stored, snapshot)));
-                if entries
-                    .insert(stored.key.clone(), Arc::clone(entry))
-                    .is_none_or(|known| known.digest != entry.digest)
-                {
-                    pending.extend(references.iter().filter_map(|key| snapshot.get(key)).map(AsRef::as_ref));
+                    &**cache.entry(stored.key.clone()).or_insert_with(|| Arc::new(private_entry(stored, untracked)));
+                entries.insert(stored.key.clone(), Arc::clone(entry));
+                for key in references.iter().filter(|key| seen.insert((*key).clone())) {
+                    let is_owner = is_template_owner(key);
+                    let Some(referenced) = if is_owner { untracked } else { snapshot }.get(key) else { continue };
+                    if is_owner {
+                        owner_readers.entry(key.clone()).or_default().insert(worker);
+                    }
+                    pending.push(referenced);
                 }
             }
             Some(PrivateView { entries, is_metered: node_role::is_metered(&node.object) })
@@ -196,6 +213,10 @@ impl ViewBuilder {
     }
 }
 
+fn is_template_owner(key: &Key) -> bool {
+    [&REPLICASETS, &JOBS, &CONTROLLERREVISIONS].iter().any(|kind| kind.matches_key(key))
+}
+
 fn selector_of(service: &Stored) -> BTreeMap<&str, &str> {
     service.object.strings(&["spec", "selector"])
 }
@@ -203,7 +224,7 @@ fn selector_of(service: &Stored) -> BTreeMap<&str, &str> {
 /// Returns the entry of an object that a worker's pods need, and the keys of the objects that it needs
 /// in turn.
 fn private_entry(stored: &Stored, snapshot: &Snapshot) -> (Arc<Entry>, Vec<Key>) {
-    let (object, is) = (&stored.object, |kind: &Kind| kind.matches_key(&stored.key));
+    let (object, is) = (&stored.object.unparsed(), |kind: &Kind| kind.matches_key(&stored.key));
     let references = if is(&PODS) {
         let owner = template_owner(object, snapshot).map(|owner| owner.key.clone());
         references::of_pod(object).into_iter().chain(owner).collect()
@@ -216,7 +237,7 @@ fn private_entry(stored: &Stored, snapshot: &Snapshot) -> (Arc<Entry>, Vec<Key>)
     } else {
         Vec::new()
     };
-    let entry = match ["ReplicaSet", "Job", "ControllerRevision"].contains(&object.kind()) {
+    let entry = match is_template_owner(&stored.key) {
         true => Entry::part(stored, &projection::template_owner(object), true),
         false => Entry::whole(stored, true),
     };

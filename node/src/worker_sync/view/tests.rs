@@ -97,3 +97,20 @@ fn incremental_view_equals_a_fresh_one_and_yields_the_same_endpoints() {
         }
     }
 }
+
+#[test]
+fn owner_outdates_views_only_when_their_part_of_it_changes() {
+    let (mut cluster, mut builder) = (with_workers(), ViewBuilder::default());
+    cluster.patch(&REPLICASETS, "web", &json!({"metadata": {"uid": "rs"}}));
+    let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "rs", "controller": true});
+    cluster.patch(&PODS, "a", &json!({"metadata": {"ownerReferences": [owner]}, "spec": {"nodeName": "w1"}}));
+    builder.advance(&Arc::new(cluster.snapshot.clone()));
+    assert!([1, 2].iter().all(|worker| builder.private_view(NodeId(*worker)).is_some()));
+
+    cluster.patch(&REPLICASETS, "web", &json!({"status": {"readyReplicas": 1}}));
+    assert_eq!(builder.advance(&Arc::new(cluster.snapshot.clone())), BTreeSet::new());
+
+    cluster.patch(&REPLICASETS, "web", &json!({"metadata": {"annotations": {"pin": "new-digest"}}}));
+    assert_eq!(builder.advance(&Arc::new(cluster.snapshot.clone())), BTreeSet::from([NodeId(1)]));
+    assert!(text_of(&builder.private_view(NodeId(1)).unwrap().entries).contains("new-digest"));
+}
