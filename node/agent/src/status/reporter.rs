@@ -1,6 +1,8 @@
 //! Batched reporting of pod status and events to the cluster.
 //!
-//! Only the latest status of each pod is sent, and only if it differs from the stored one.
+//! Only the latest status of each pod is sent, and only if it differs from the stored one. Events and
+//! the steps of a starting pod wait longer the slower the cluster responds, so a busy cluster gets
+//! fewer writes.
 //!
 //! Invariant: reporting never blocks the sync loop. After a failure, the then-current status is
 //! sent. An acknowledged status is resent only if another writer changed the pod and the status
@@ -21,7 +23,7 @@ use quorate_proto::{
 };
 use serde_json::Value;
 use thiserror::Error;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{pod::BoundPod, runtime::PodRef};
@@ -35,6 +37,9 @@ const MAX_EVENTS: usize = 1024;
 /// Initial retry delay, which doubles up to [`MAX_RETRY_DELAY`].
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Updates that are not urgent wait this many times as long as the last report took, up to the maximum.
+const BATCH_DELAY_FACTOR: u32 = 4;
+const MAX_BATCH_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for one report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -85,6 +90,12 @@ struct Entry {
 enum PodReport {
     Status(Arc<Value>),
     Gone,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    CanWait,
+    Immediate,
 }
 
 impl Entry {
@@ -169,6 +180,26 @@ impl Outbox {
         self.state().pods.retain(|uid, _| known(uid));
     }
 
+    /// Returns the urgency of the most urgent pending update, or `None` if there is none.
+    fn urgency(&self) -> Option<Urgency> {
+        let state = self.state();
+        let pods = state.pods.values().filter_map(Entry::pending).map(|report| match report {
+            PodReport::Status(status) if status["phase"] == "Pending" => Urgency::CanWait,
+            PodReport::Status(_) | PodReport::Gone => Urgency::Immediate,
+        });
+        let events = state.events.iter().take(MAX_UPDATES).enumerate().map(|(index, update)| match update {
+            StatusUpdate::Event { .. } | StatusUpdate::Image { .. } if index + 1 < MAX_UPDATES => Urgency::CanWait,
+            _ => Urgency::Immediate,
+        });
+        pods.chain(events).max()
+    }
+
+    async fn wait_for(&self, urgency: Urgency) {
+        while self.urgency() < Some(urgency) {
+            self.changed.notified().await;
+        }
+    }
+
     /// Builds the next report within the size limits: pending pod updates, then events from oldest
     /// to newest.
     fn next_batch(&self) -> Batch {
@@ -220,13 +251,18 @@ impl Outbox {
     /// Sends pending updates until shutdown.
     pub(crate) async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>, shutdown: CancellationToken) {
         let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut batch_delay = Duration::ZERO;
         loop {
-            let batch = self.next_batch();
+            let due = async {
+                self.wait_for(Urgency::CanWait).await;
+                tokio::time::timeout(batch_delay, self.wait_for(Urgency::Immediate)).await.unwrap_or_default();
+            };
+            if shutdown.run_until_cancelled(due).await.is_none() {
+                return;
+            }
+            let (batch, sent_at) = (self.next_batch(), Instant::now());
             if batch.updates.is_empty() {
-                tokio::select! {
-                    () = shutdown.cancelled() => return,
-                    () = self.changed.notified() => continue,
-                }
+                continue;
             }
             let result = tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -236,6 +272,7 @@ impl Outbox {
                 Ok(Ok(())) => {
                     self.mark_acknowledged(batch);
                     backoff.reset();
+                    batch_delay = MAX_BATCH_DELAY.min(sent_at.elapsed() * BATCH_DELAY_FACTOR);
                     continue;
                 }
                 Ok(Err(ReportError(because))) => because,
@@ -277,5 +314,53 @@ fn size(update: &StatusUpdate) -> usize {
         | StatusUpdate::Event { event: document }
         | StatusUpdate::Node { status: document } => document.0.len(),
         StatusUpdate::PodTerminated { .. } | StatusUpdate::VolumeRemoved { .. } | StatusUpdate::Image { .. } => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_objects::kinds::PODS;
+    use serde_json::json;
+    use tokio::{sync::mpsc, time::sleep};
+
+    use super::*;
+    use crate::testing::FakeStore;
+
+    const LATENCY: Duration = Duration::from_millis(100);
+
+    /// Responds after [`LATENCY`], and passes on the size of each report.
+    struct SlowReporter(mpsc::UnboundedSender<usize>);
+
+    #[async_trait]
+    impl Reporter for SlowReporter {
+        async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
+            self.0.send(updates.len()).unwrap();
+            sleep(LATENCY).await;
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn startup_steps_wait_for_a_slow_cluster_but_a_running_pod_does_not() {
+        let store = FakeStore::new();
+        store.pod("web", json!({"containers": [{"name": "c", "image": "web"}]}));
+        let pod = BoundPod::from_stored(store.watch().borrow().list(&PODS).next().unwrap(), "n1").unwrap();
+        let (outbox, (sender, mut reports)) = (Arc::new(Outbox::default()), mpsc::unbounded_channel());
+        tokio::spawn(Arc::clone(&outbox).run(Arc::new(SlowReporter(sender)), CancellationToken::new()));
+        let set_status = |status| outbox.set_status(&pod, Arc::new(status));
+        set_status(json!({"phase": "Pending"}));
+        assert_eq!(reports.recv().await, Some(1));
+        sleep(2 * LATENCY).await;
+
+        let start = Instant::now();
+        set_status(json!({"phase": "Pending", "podIP": "10.214.1.2"}));
+        assert_eq!((reports.recv().await, start.elapsed()), (Some(1), LATENCY * BATCH_DELAY_FACTOR));
+        sleep(2 * LATENCY).await;
+
+        let start = Instant::now();
+        outbox.push_event(StatusUpdate::Event { event: Document("{}".into()) });
+        sleep(LATENCY).await;
+        set_status(json!({"phase": "Running"}));
+        assert_eq!((reports.recv().await, start.elapsed()), (Some(2), LATENCY));
     }
 }
