@@ -33,7 +33,7 @@ pub use self::admission_holds::{HeldProposal, Ticket};
 use crate::{
     controllers::{CONTROLLERS, Controller},
     decision::{Decision, Reasons, ReconcileContext},
-    state::{ClusterState, Settings},
+    state::ClusterState,
     work_queue::WorkQueue,
     workload::events,
 };
@@ -57,7 +57,7 @@ struct Task {
 /// The inputs that any task may use without the tracker's knowledge. They rarely change.
 #[derive(Debug, Clone, Copy)]
 struct Premises {
-    settings: Settings,
+    event_lifetime: Duration,
     is_cold_start: bool,
     leading_since: Instant,
     /// [`Self::leading_since`] on the wall clock. It moves when that clock is stepped.
@@ -72,6 +72,8 @@ pub struct ControllerManager {
     /// Whether the [`Controller::Observer`] tasks must run. They bypass the queue.
     are_observers_due: bool,
     premises: Option<Premises>,
+    /// The heartbeat timeout of the last pass. It follows the load, and only observers read it.
+    unknown_after: Duration,
     explanations: Explanations,
     holds: AdmissionHolds,
 }
@@ -94,6 +96,8 @@ impl ControllerManager {
             self.premises = Some(premises);
             tasks.extend(all_tasks(state.objects));
         }
+        let unknown_after = state.settings.unknown_after;
+        self.are_observers_due |= mem::replace(&mut self.unknown_after, unknown_after) != unknown_after;
         tasks.extend(outdated);
         tasks.extend(std::iter::from_fn(|| self.queue.pop_due(context.now)));
         tasks.into_iter().for_each(|task| self.push(task));
@@ -244,7 +248,7 @@ fn all_tasks(objects: &Snapshot) -> impl Iterator<Item = Task> {
 impl Premises {
     fn from_state(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Self {
         Self {
-            settings: *state.settings,
+            event_lifetime: state.settings.event_lifetime,
             is_cold_start: state.previous_leader.is_none(),
             leading_since: state.leading_since,
             leader_start_time: state.leader_start_time(context),
@@ -252,7 +256,7 @@ impl Premises {
     }
 
     fn still_hold(&self, now: &Self) -> bool {
-        let exact = |premises: &Self| (premises.settings, premises.is_cold_start, premises.leading_since);
+        let exact = |premises: &Self| (premises.event_lifetime, premises.is_cold_start, premises.leading_since);
         let step = now.leader_start_time.duration_since(self.leader_start_time).unsigned_abs();
         exact(self) == exact(now) && step <= MAX_CLOCK_STEP
     }

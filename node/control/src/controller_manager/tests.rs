@@ -4,7 +4,10 @@ use quorate_objects::kinds::{EVENTS, PODS};
 use serde_json::json;
 
 use super::*;
-use crate::testing::{Cluster, deployment};
+use crate::{
+    state::Settings,
+    testing::{Cluster, deployment},
+};
 
 /// Returns a cluster with converged Deployments `d0`, `d1`, …, and a manager that has seen it.
 fn converged(deployments: usize) -> (Cluster, ControllerManager) {
@@ -49,6 +52,14 @@ fn wall_clock_step_queues_everything() {
     let stepped = ReconcileContext { wall: cluster.context().wall + Duration::from_secs(3600), ..cluster.context() };
     let queued = queued(&cluster, &mut manager, &stepped);
     assert_eq!(queued.iter().filter(|resource| *resource == "deployments").count(), 2);
+}
+
+#[test]
+fn new_heartbeat_timeout_runs_only_the_observers() {
+    let (cluster, mut manager) = converged(2);
+    let settings = Settings { unknown_after: Duration::from_secs(60), ..*cluster.state().settings };
+    assert!(manager.enqueue(&ClusterState { settings: &settings, ..cluster.state() }, &cluster.context()));
+    assert!(manager.queue.is_empty());
 }
 
 #[test]
