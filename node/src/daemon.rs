@@ -137,6 +137,8 @@ pub struct Settings {
     pub socket: PathBuf,
     /// The web application to serve on the HTTPS port.
     pub frontend: Option<Arc<dyn Frontend>>,
+    /// Limits a worker's view, which is then not stored. No flag sets it.
+    pub view_filter: Option<crate::worker::ViewFilter>,
 }
 
 /// Returns whether a data directory contains a node or part of one. No cluster is bootstrapped over

@@ -11,7 +11,11 @@ mod view_store;
 use std::sync::Arc;
 
 use quorate_agent::Agent;
-use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState};
+use quorate_proto::{
+    ids::NodeId,
+    kv::{key::Key, txn::Document},
+    rpc::cluster_status::MemberState,
+};
 use tokio::sync::{OnceCell, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -33,7 +37,13 @@ pub struct WorkerDeps {
     pub seeds: Vec<NodeId>,
     /// Holds the local copy. Without it, the worker runs no pod until it has reached a member.
     pub storage: Option<Arc<dyn LocalStorage>>,
+    /// Selects the shared objects to keep. `None` keeps all.
+    pub filter: Option<ViewFilter>,
 }
+
+/// Decides whether a worker keeps an object that its own pods do not need. Load generators use it to
+/// run many workers on one machine.
+pub type ViewFilter = fn(&Key, &Document) -> bool;
 
 /// A running worker. Cheap to clone.
 #[derive(Clone)]
@@ -62,7 +72,7 @@ impl Worker {
     /// Fails if the proxy cannot listen.
     pub fn start(
         deps: NodeDeps,
-        WorkerDeps { seeds, storage }: WorkerDeps,
+        WorkerDeps { seeds, storage, filter }: WorkerDeps,
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> Result<Self, StartError> {
@@ -89,6 +99,7 @@ impl Worker {
             seeds,
             links: Arc::clone(&links),
             copy,
+            filter,
             views,
             member,
             routes: routes.clone(),

@@ -146,6 +146,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         passphrase: None,
         socket,
         frontend: Some(super::dashboard::frontend()),
+        view_filter: None,
     })
 }
 

@@ -53,6 +53,7 @@ pub(super) fn settings(data: &Path) -> Settings {
         max_voters: MAX_VOTERS,
         socket: data.join("api.sock"),
         frontend: None,
+        view_filter: None,
         witness: false,
         autolock: false,
         passphrase: None,

@@ -115,7 +115,7 @@ pub(crate) async fn sync_addresses(mesh: Mesh, mut snapshots: Snapshots, shutdow
     let newest = snapshots.clone();
     mesh.set_revision_source(move || newest.borrow().revision());
     let record = |stored: Option<&Arc<Stored>>| {
-        let node: &Object = &stored?.object;
+        let node: &Object = &stored?.object.unparsed();
         Some((registration::node_id(node)?, registration::addresses(node)))
     };
     let mut seen = Arc::<Snapshot>::default();

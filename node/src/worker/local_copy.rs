@@ -31,7 +31,7 @@ use crate::{
 const PRIVATE_FILE: &str = "private";
 const SHARED_FILE: &str = "shared";
 
-const SAVE_INTERVAL_PER_ENTRY: Duration = Duration::from_millis(30);
+const SAVE_INTERVAL_PER_ENTRY: Duration = Duration::from_millis(120);
 
 /// Largest update that is applied on the runtime's worker.
 const MAX_INLINE_ENTRIES: usize = 64;

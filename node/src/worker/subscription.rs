@@ -25,7 +25,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::local_copy::LocalCopy;
+use super::{ViewFilter, local_copy::LocalCopy};
 use crate::{
     cache::sweeper::Sweeper,
     local::endpoint_drain::RouteProgress,
@@ -61,6 +61,7 @@ pub(super) struct Subscription {
     pub seeds: Vec<NodeId>,
     pub links: Arc<dyn PeerTransport>,
     pub copy: LocalCopy,
+    pub filter: Option<ViewFilter>,
     pub views: watch::Sender<Arc<Snapshot>>,
     /// Publishes the member from which the view is current.
     pub member: watch::Sender<Option<NodeId>>,
@@ -178,7 +179,10 @@ impl Subscription {
         }
     }
 
-    fn apply(&mut self, member: NodeId, update: Update) -> Result<(), SnapshotError> {
+    fn apply(&mut self, member: NodeId, mut update: Update) -> Result<(), SnapshotError> {
+        if let Some(keeps) = self.filter {
+            update.entries.retain(|entry| entry.is_private || keeps(&entry.key, &entry.value.document));
+        }
         self.copy.apply(update)?;
         self.publish();
         if self.member.send_if_modified(|current| current.replace(member).is_none()) {

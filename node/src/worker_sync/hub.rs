@@ -61,6 +61,8 @@ struct Shared {
     /// Wakes the task that forwards heartbeats.
     heard: Notify,
     shared_changed: watch::Sender<()>,
+    /// See [`WorkerHub::wait_for_turn`].
+    turn: tokio::sync::Mutex<()>,
     /// Changes with everything that [`WorkerHub::wait_until_routed`] reads.
     progressed: watch::Sender<()>,
 }
@@ -189,6 +191,7 @@ impl Subscription<'_> {
                 }
             }
             drop(batched);
+            self.hub.wait_for_turn().await;
             shared_changed.mark_unchanged();
             let (revision, view, next_delay) = {
                 let mut state = self.hub.state();
@@ -247,6 +250,13 @@ async fn send_update(writer: &mut Writer, mut update: Update) -> Result<(), Link
 impl WorkerHub {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Lets one subscription proceed in each round of the runtime's scheduler. A change can wake hundreds
+    /// at once, and Raft's tasks would otherwise wait for all of them.
+    async fn wait_for_turn(&self) {
+        let _turn = self.0.turn.lock().await;
+        tokio::task::yield_now().await;
     }
 
     fn record_heartbeat(&self, worker: NodeId) {

@@ -22,7 +22,7 @@ use super::{protocol::TokenRequest, references::select};
 pub(crate) fn authorize(snapshot: &Snapshot, worker: NodeId, request: &TokenRequest) -> Result<Claims, ApiError> {
     let claims = || {
         let node = &snapshot.node_by_id(worker)?.object;
-        let pod = &snapshot.find(&PODS, Some(&request.namespace), &request.pod)?.object;
+        let pod = &snapshot.find(&PODS, Some(&request.namespace), &request.pod)?.object.unparsed();
         let pod = Some(pod).filter(|pod| pod.uid() == request.uid && pod.as_pod().node_name() == Some(node.name()))?;
         let account = pod_service_account(pod.text(&["spec", "serviceAccountName"]));
         let account = &snapshot.find(&SERVICEACCOUNTS, pod.namespace(), account)?.object;

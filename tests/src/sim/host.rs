@@ -285,7 +285,8 @@ impl Host {
         let node = match role {
             NodeRole::Worker => {
                 let storage = Some(Arc::clone(&self.local_storage) as _);
-                let worker = Worker::start(deps, WorkerDeps { seeds: self.seeds.clone(), storage }, &tasks, &stop);
+                let worker =
+                    Worker::start(deps, WorkerDeps { seeds: self.seeds.clone(), storage, filter: None }, &tasks, &stop);
                 RunningNode::Worker(Box::new(worker.expect("failed to start the worker")))
             }
             NodeRole::Member | NodeRole::Witness => Box::pin(self.start_replica(deps, *has_keys, &tasks, &stop)).await,

@@ -31,12 +31,9 @@ pub(super) fn start(
     let keys = daemon.data_dir.cluster_keys().map_err(failed)?;
     let files = Arc::new(SealedFiles::new(Arc::clone(&daemon.data_dir), keys, Arc::clone(&daemon.random)));
     let seeds = record.peers.iter().map(|peer| peer.node).collect();
-    let worker = Worker::start(
-        deps,
-        WorkerDeps { seeds, storage: Some(Arc::clone(&files) as _) },
-        &handles.tasks,
-        &handles.stop,
-    );
+    let filter = daemon.settings.view_filter;
+    let storage = filter.is_none().then(|| Arc::clone(&files) as _);
+    let worker = Worker::start(deps, WorkerDeps { seeds, storage, filter }, &handles.tasks, &handles.stop);
     let Worker { services, snapshots, upstream, member_state, rejected, agent, .. } =
         worker.map_err(|error| startup_error(&error))?;
     Ok(Running {

@@ -126,7 +126,7 @@ impl Fleet {
             let log = File::create(directory.join(format!("pool-{first}.log")))?;
             let mut command = Command::new(DIE_WITH_PARENT[0]);
             // Real workers have their own cores, so the pools yield to the members.
-            command.args(&DIE_WITH_PARENT[1..]).args(["nice", "-n", "10"]);
+            command.args(&DIE_WITH_PARENT[1..]).args(["nice", "-n", "5"]);
             command.arg(std::env::current_exe()?).arg(pool::SUBCOMMAND).arg(&directory);
             command.args([token, first.to_string(), end.to_string()]).stdout(log.try_clone()?).stderr(log);
             self.workers.push(Process::start(&mut command)?);

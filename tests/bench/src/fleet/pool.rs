@@ -2,13 +2,18 @@
 //!
 //! Each worker has its own identity, port, data directory and connections.
 
-use std::{path::Path, process::ExitCode, time::Duration};
+use std::{path::Path, process::ExitCode, sync::LazyLock, time::Duration};
 
 use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
 use quorate_node::{
     cluster_config::MAX_VOTERS,
     daemon::{self, Engine, PodNetworkMode, Settings, rlimit, tokio_runtime},
 };
+use quorate_objects::{
+    kinds::{NODES, PODS, SERVICES},
+    node_role::{NodeRole, ROLE_LABEL},
+};
+use quorate_proto::kv::{key::Key, txn::Document};
 use quorate_tests::{error::BoxError, progress::print_progress, seeds};
 use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -92,5 +97,14 @@ fn settings(directory: &Path, index: usize) -> Result<Settings, BoxError> {
         autolock: false,
         passphrase: None,
         frontend: None,
+        view_filter: Some(is_needed_without_routing),
     })
+}
+
+/// Drops the objects from which a worker derives its routes and DNS records. Real workers do that on
+/// their own cores, and a thousand of them would starve the members here.
+fn is_needed_without_routing(key: &Key, document: &Document) -> bool {
+    static WORKER_LABEL: LazyLock<String> = LazyLock::new(|| format!(r#""{ROLE_LABEL}":"{}""#, NodeRole::Worker));
+    let is_worker = || str::from_utf8(&document.0).is_ok_and(|text| text.contains(&*WORKER_LABEL));
+    !(PODS.matches_key(key) || SERVICES.matches_key(key) || NODES.matches_key(key) && is_worker())
 }
