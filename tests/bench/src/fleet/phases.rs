@@ -243,7 +243,7 @@ mod tests {
     fn workloads_have_the_requested_pods_and_services() {
         for (percent, services) in [(0, 0), (10, 10), (25, 25), (100, 100)] {
             let objects: Vec<_> =
-                workloads(2990, percent).iter().map(|object| Object::from_document(object).unwrap()).collect();
+                workloads(2990, percent).iter().map(|(_, object)| Object::from_document(object).unwrap()).collect();
             let pods: u64 = objects.iter().filter_map(|object| object.at(&["spec", "replicas"])?.as_u64()).sum();
             assert_eq!((pods, objects.iter().filter(|object| object.kind() == "Service").count()), (2990, services));
         }
