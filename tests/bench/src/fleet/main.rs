@@ -25,7 +25,6 @@ usage: bench-fleet [OPTIONS]
 
   --workers N,...        fleet sizes, each from 2 to 4,000 (default: 100,1000)
   --pods-per-worker N    pods for each worker, at most 100 (default: 30)
-  --max-pending N        pods that are requested but not ready at any time (default: 3000)
   --service-percent N    share of the pods that a Service selects (default: 10)
   --idle-seconds N       length of the idle window (default: 40)
   --directory DIR        data directory of the members (default: /var/tmp)";
@@ -34,7 +33,6 @@ usage: bench-fleet [OPTIONS]
 struct Options {
     sizes: Vec<usize>,
     pods_per_worker: usize,
-    max_pending: usize,
     service_percent: usize,
     idle_window: Duration,
     directory: PathBuf,
@@ -44,7 +42,6 @@ fn parse_options(mut words: impl Iterator<Item = String>) -> Result<Options, Str
     let mut options = Options {
         sizes: vec![100, 1000],
         pods_per_worker: 30,
-        max_pending: 3000,
         service_percent: 10,
         idle_window: Duration::from_secs(40),
         directory: PathBuf::from("/var/tmp"),
@@ -60,7 +57,6 @@ fn parse_options(mut words: impl Iterator<Item = String>) -> Result<Options, Str
                 options.sizes = value()?.split(',').map(|size| number(size, 2, 4000)).collect::<Result<_, _>>()?;
             }
             "--pods-per-worker" => options.pods_per_worker = number(&value()?, 0, 100)?,
-            "--max-pending" => options.max_pending = number(&value()?, DEPLOYMENT_SIZE, 400_000)?,
             "--service-percent" => options.service_percent = number(&value()?, 0, 100)?,
             "--idle-seconds" => options.idle_window = Duration::from_secs(number(&value()?, 1, 86_400)? as u64),
             "--directory" => options.directory = value()?.into(),
@@ -96,7 +92,7 @@ async fn run(options: &Options, workers: usize) -> Result<bool, BoxError> {
     let measured = async {
         fleet.start_members().await?;
         phases::join(&mut fleet, workers).await?;
-        phases::start_pods(&fleet, pods, options.max_pending, percent).await?;
+        phases::start_pods(&fleet, pods, percent).await?;
         phases::idle(&fleet, options.idle_window).await?;
         phases::kill_leader(&mut fleet).await
     };

@@ -19,10 +19,7 @@ use quorate_proto::{
 };
 use quorate_tests::error::BoxError;
 use serde_json::json;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     client::{MemberClient, retry},
@@ -91,12 +88,7 @@ async fn ready_workers(client: &MemberClient) -> Result<BTreeMap<String, String>
 }
 
 /// Creates the workloads, and measures read latency until all pods are ready.
-pub(crate) async fn start_pods(
-    fleet: &Fleet,
-    pods: usize,
-    max_pending: usize,
-    service_percent: usize,
-) -> Result<(), BoxError> {
+pub(crate) async fn start_pods(fleet: &Fleet, pods: usize, service_percent: usize) -> Result<(), BoxError> {
     const MEASUREMENT: &str = "All pods bound and Running";
     let leader = fleet.leader().await?;
     let (writer, reader, follower) = (fleet.client(leader)?, fleet.client(leader)?, fleet.follower_client(leader)?);
@@ -105,19 +97,11 @@ pub(crate) async fn start_pods(
     apply(manifests::config_map(PROBE, 0)).await?;
     retry(REQUEST_TIMEOUT, POLL_INTERVAL, async || reader.read_config_map(PROBE).await).await?;
     let (cpu, started) = (fleet.sample_cpu()?, Instant::now());
-    let ready_pods = watch::Sender::new(0);
-    let creating = stream::iter(workloads(pods, service_percent)).map(Ok).try_for_each_concurrent(
-        WRITERS,
-        async |(requested, object)| {
-            ready_pods.subscribe().wait_for(|ready| requested <= ready + max_pending).await.map(drop)?;
-            apply(object).await
-        },
-    );
+    let creating = stream::iter(workloads(pods, service_percent)).map(Ok).try_for_each_concurrent(WRITERS, &apply);
     let waiting = retry(PODS_TIMEOUT, POLL_INTERVAL, async || {
         let counts = follower.list("deployments", |deployment| deployment.at(&["status", "readyReplicas"])?.as_u64());
-        let ready = usize::try_from(counts.await?.into_iter().sum::<u64>())?;
-        ready_pods.send_replace(ready);
-        if ready == pods { Ok(()) } else { Err(format!("{ready} of {pods} pods are ready").into()) }
+        let ready: u64 = counts.await?.into_iter().sum();
+        if ready == pods as u64 { Ok(()) } else { Err(format!("{ready} of {pods} pods are ready").into()) }
     });
     let (mut latencies, mut failures) = (Vec::new(), 0_usize);
     let reading = async {
@@ -144,17 +128,15 @@ pub(crate) async fn start_pods(
     fleet.print_cpu("starting pods", &cpu)
 }
 
-/// Returns the Deployments, with their Services spread evenly among them. Each comes with the number
-/// of pods that have been requested once it exists.
-fn workloads(pods: usize, service_percent: usize) -> Vec<(usize, Document)> {
+/// Returns the Deployments, with their Services spread evenly among them.
+fn workloads(pods: usize, service_percent: usize) -> Vec<Document> {
     let mut objects = Vec::new();
     for number in 0..pods.div_ceil(DEPLOYMENT_SIZE) {
-        let (name, earlier) = (format!("d{number}"), number * DEPLOYMENT_SIZE);
+        let name = format!("d{number}");
         if number * service_percent % 100 < service_percent {
-            objects.push((earlier, manifests::service(&name)));
+            objects.push(manifests::service(&name));
         }
-        let replicas = DEPLOYMENT_SIZE.min(pods - earlier);
-        objects.push((earlier + replicas, manifests::worker_deployment(&name, replicas)));
+        objects.push(manifests::worker_deployment(&name, DEPLOYMENT_SIZE.min(pods - number * DEPLOYMENT_SIZE)));
     }
     objects
 }
@@ -243,7 +225,7 @@ mod tests {
     fn workloads_have_the_requested_pods_and_services() {
         for (percent, services) in [(0, 0), (10, 10), (25, 25), (100, 100)] {
             let objects: Vec<_> =
-                workloads(2990, percent).iter().map(|(_, object)| Object::from_document(object).unwrap()).collect();
+                workloads(2990, percent).iter().map(|object| Object::from_document(object).unwrap()).collect();
             let pods: u64 = objects.iter().filter_map(|object| object.at(&["spec", "replicas"])?.as_u64()).sum();
             assert_eq!((pods, objects.iter().filter(|object| object.kind() == "Service").count()), (2990, services));
         }
