@@ -322,6 +322,7 @@ mod tests {
     use quorate_objects::kinds::PODS;
     use serde_json::json;
     use tokio::{sync::mpsc, time::sleep};
+    use tokio_util::task::TaskTracker;
 
     use super::*;
     use crate::testing::FakeStore;
@@ -346,7 +347,7 @@ mod tests {
         store.pod("web", json!({"containers": [{"name": "c", "image": "web"}]}));
         let pod = BoundPod::from_stored(store.watch().borrow().list(&PODS).next().unwrap(), "n1").unwrap();
         let (outbox, (sender, mut reports)) = (Arc::new(Outbox::default()), mpsc::unbounded_channel());
-        tokio::spawn(Arc::clone(&outbox).run(Arc::new(SlowReporter(sender)), CancellationToken::new()));
+        TaskTracker::new().spawn(Arc::clone(&outbox).run(Arc::new(SlowReporter(sender)), CancellationToken::new()));
         let set_status = |status| outbox.set_status(&pod, Arc::new(status));
         set_status(json!({"phase": "Pending"}));
         assert_eq!(reports.recv().await, Some(1));
