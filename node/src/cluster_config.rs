@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use quorate_objects::{
-    accessors::NODE_PREFIX,
+    accessors::POD_CIDR_PREFIX_LEN,
     dual_stack::{DualStack, EXTRA_BITS, Ipv6Ranges},
     kinds::CLUSTERS,
     network_settings::is_routable,
@@ -101,7 +101,9 @@ impl ClusterSettings {
         check_voters(self.max_voters)?;
         let (service, pods) = (self.service_range, self.pod_range);
         check_disjoint(service.into(), pods.into())?;
-        for (name, range, smallest, largest) in [("service", service, 24, 12), ("pod", pods, NODE_PREFIX - 2, 8)] {
+        for (name, range, smallest, largest) in
+            [("service", service, 24, 12), ("pod", pods, POD_CIDR_PREFIX_LEN - 2, 8)]
+        {
             if range.prefix_len() > smallest || range.prefix_len() < largest {
                 return Err(SettingsError::Size { name, range, smallest, largest });
             }
@@ -131,7 +133,7 @@ impl ClusterSettings {
     /// Returns the per-node pod ranges in ascending order. The first subnet is skipped so that a
     /// node's number matches its subnet's.
     pub fn node_ranges(&self) -> impl Iterator<Item = Ipv4Net> + use<> {
-        self.pod_range.subnets(NODE_PREFIX).into_iter().flatten().skip(1)
+        self.pod_range.subnets(POD_CIDR_PREFIX_LEN).into_iter().flatten().skip(1)
     }
 
     /// Builds the `Cluster` object, with `rest` merged into its spec.

@@ -53,23 +53,9 @@ pub fn local_copy_seeds() -> Vec<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::{random::Random as _, testing::SeededRandom};
+    use quorate_proto::testing::run_mutations;
 
     use super::*;
-
-    fn run_mutations(target: fn(&[u8]), seeds: Vec<Vec<u8>>) {
-        assert!(!seeds.is_empty());
-        let random = SeededRandom::new(1);
-        for seed in seeds {
-            target(&seed);
-            for _ in 0..1000 {
-                let (mut mutated, at) = (seed.clone(), random.number() as usize % seed.len());
-                mutated[at] = random.number() as u8;
-                target(&mutated);
-                target(&seed[..at]);
-            }
-        }
-    }
 
     #[test]
     fn targets_survive_seeds_and_mutations() {

@@ -1,4 +1,4 @@
-//! Deterministic implementations of [`Clock`] and [`Random`] for tests.
+//! Deterministic implementations of [`Clock`] and [`Random`] for tests, and seeded mutation.
 //!
 //! Other crates enable the `testing` feature in their dev-dependencies. The random sources are
 //! predictable and must never be used outside tests.
@@ -108,6 +108,24 @@ pub struct ConstantRandom(pub u8);
 impl Random for ConstantRandom {
     fn fill(&self, buffer: &mut [u8]) {
         buffer.fill(self.0);
+    }
+}
+
+/// Runs a fuzz target on its seeds, and on seeded mutations and truncations of them.
+///
+/// # Panics
+/// If there are no seeds.
+pub fn run_mutations(target: fn(&[u8]), seeds: Vec<Vec<u8>>) {
+    assert!(!seeds.is_empty());
+    let random = SeededRandom::new(1);
+    for seed in seeds {
+        target(&seed);
+        for _ in 0..1000 {
+            let (mut mutated, at) = (seed.clone(), random.number() as usize % seed.len());
+            mutated[at] = random.number() as u8;
+            target(&mutated);
+            target(&seed[..at]);
+        }
     }
 }
 

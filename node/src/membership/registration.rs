@@ -9,7 +9,7 @@ use std::{net::SocketAddr, sync::Arc};
 use ipnet::Ipv4Net;
 use quorate_mesh::join::errors;
 use quorate_objects::{
-    accessors::NODE_PREFIX,
+    accessors::POD_CIDR_PREFIX_LEN,
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, Kind, NAMESPACES, NODES, PRIORITYCLASSES, STORAGECLASSES},
     meta::NAMESPACE_NAME_LABEL,
     node_role,
@@ -237,7 +237,8 @@ pub(crate) fn allocate_node(
 fn free_range(snapshot: &Snapshot, settings: &ClusterSettings) -> Result<Ipv4Net, ApiError> {
     let taken = |range: &Ipv4Net| snapshot.find(&ADDRESSES, None, &range_name(*range)).is_some();
     settings.node_ranges().find(|range| !taken(range)).ok_or_else(|| {
-        let because = format!("the pod range {} has no free /{NODE_PREFIX} for another node", settings.pod_range);
+        let because =
+            format!("the pod range {} has no free /{POD_CIDR_PREFIX_LEN} for another node", settings.pod_range);
         ApiError::new(Reason::TooLarge, JOIN_FAILED, because)
             .hint("remove nodes that no longer exist: quorate delete node NAME")
     })

@@ -32,7 +32,7 @@ pub use self::{
         EnvVar, VolumeMount,
     },
     field::Items,
-    node::{ContainerImage, EXTENDED_RESOURCES, NODE_PREFIX, Node, NodeAddress, NodeSpec, NodeStatus, Taint},
+    node::{ContainerImage, EXTENDED_RESOURCES, Node, NodeAddress, NodeSpec, NodeStatus, POD_CIDR_PREFIX_LEN, Taint},
     pod::{HOST_PORT_CONFLICT, Pod, PodSpec, PodStatus, Toleration, Volume},
 };
 

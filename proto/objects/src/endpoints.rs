@@ -185,7 +185,7 @@ pub struct HostPort {
 pub fn host_ports(snapshot: &Snapshot, node: &str) -> Vec<HostPort> {
     let (mut ports, dual_stack) = (Vec::new(), DualStack::read(snapshot));
     for pod in snapshot.pods_on_node(node).map(|stored| &stored.object) {
-        if pod.is_terminating() || pod.as_pod().spec().host_network() {
+        if pod.is_terminating() || !pod.cached().has_host_port || pod.cached().host_network {
             continue;
         }
         for port in pod_ports(pod) {
@@ -227,7 +227,8 @@ pub fn has_node_ports(service: &Object) -> bool {
 pub struct Endpoints {
     tracker: DependencyTracker<Key>,
     services: BTreeMap<Key, Arc<ServiceEndpoints>>,
-    all: Arc<[Arc<ServiceEndpoints>]>,
+    /// The values of `services`, or `None` since their last change.
+    all: Option<Arc<[Arc<ServiceEndpoints>]>>,
 }
 
 /// Computes the endpoints of all Services in one snapshot.
@@ -238,25 +239,52 @@ pub fn derive(snapshot: &Snapshot) -> Vec<ServiceEndpoints> {
     endpoints.services.into_values().map(Arc::unwrap_or_clone).collect()
 }
 
+/// Returns the Services that only `before` has, and those that only `after` has, in their order. It
+/// compares pointers, so a changed Service is in both.
+#[must_use]
+pub fn difference<'a>(
+    mut before: &'a [Arc<ServiceEndpoints>],
+    mut after: &'a [Arc<ServiceEndpoints>],
+) -> [Vec<&'a Arc<ServiceEndpoints>>; 2] {
+    while let ([one, older @ ..], [other, newer @ ..]) = (before, after)
+        && Arc::ptr_eq(one, other)
+    {
+        (before, after) = (older, newer);
+    }
+    while let ([older @ .., one], [newer @ .., other]) = (before, after)
+        && Arc::ptr_eq(one, other)
+    {
+        (before, after) = (older, newer);
+    }
+    [(before, after), (after, before)].map(|(own, other)| {
+        let shared: BTreeSet<_> = other.iter().map(Arc::as_ptr).collect();
+        own.iter().filter(|service| !shared.contains(&Arc::as_ptr(service))).collect()
+    })
+}
+
 impl Endpoints {
+    /// Returns the endpoints of a Service, as of the last update.
+    #[must_use]
+    pub fn get(&self, namespace: &str, name: &str) -> Option<&ServiceEndpoints> {
+        self.services.get(&SERVICES.key(Some(namespace), name).ok()?).map(Arc::as_ref)
+    }
+
     /// Updates to a newer snapshot and returns all endpoints. Returns the same `Arc` if nothing
     /// changed, and otherwise the same `Arc` for each Service that has not.
     pub fn apply_changes(&mut self, snapshot: &Snapshot) -> Arc<[Arc<ServiceEndpoints>]> {
-        if self.update(snapshot) {
-            self.all = self.services.values().cloned().collect();
-        }
-        Arc::clone(&self.all)
+        self.update(snapshot);
+        Arc::clone(self.all.get_or_insert_with(|| self.services.values().cloned().collect()))
     }
 
     /// Recomputes the outdated Services and returns whether any of them changed.
-    fn update(&mut self, snapshot: &Snapshot) -> bool {
+    pub fn update(&mut self, snapshot: &Snapshot) -> bool {
         let mut changed = false;
         for key in self.advance(snapshot) {
             let next = self.tracker.run(&key, |objects| derive_service(snapshot.get(&key)?, objects));
             if self.services.get(&key).map(Arc::as_ref) == next.as_ref() {
                 continue;
             }
-            changed = true;
+            (changed, self.all) = (true, None);
             match next {
                 Some(next) => self.services.insert(key, Arc::new(next)),
                 None => self.services.remove(&key),

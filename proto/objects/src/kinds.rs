@@ -141,7 +141,7 @@ impl Kind {
     /// Returns whether `key` belongs to this kind.
     #[must_use]
     pub fn matches_key(&self, key: &Key) -> bool {
-        self.plural == key.resource() && self.storage_group() == key.group()
+        key.has_resource(self.storage_group(), &self.plural)
     }
 }
 

@@ -194,8 +194,7 @@ pub fn selecting_policies<'a>(snapshot: &'a Snapshot, pod: &'a Object) -> impl I
 
 /// Returns the addresses of a pod that is in the pod network and has not finished.
 fn pod_addresses(pod: &Object, dual_stack: DualStack) -> impl Iterator<Item = IpAddr> + use<> {
-    let pod = pod.as_pod();
-    let address = pod.ip().filter(|_| !pod.is_finished() && !pod.spec().host_network());
+    let address = pod.as_pod().ip().filter(|_| !pod.as_pod().is_finished() && !pod.cached().host_network);
     address.into_iter().flat_map(move |address| dual_stack.addresses(address))
 }
 

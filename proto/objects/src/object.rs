@@ -29,6 +29,7 @@ use crate::kinds::{CLEANUP_FINALIZER, CUSTOMRESOURCEDEFINITIONS, is_custom_api_v
 mod encoded;
 pub(crate) mod field_cache;
 mod packed_schemas;
+mod summary;
 
 /// Maximum size of a user-written object in bytes of canonical JSON. It is below the transaction
 /// limit so that an accepted object can still be bound, receive status updates and be deleted.
@@ -172,10 +173,8 @@ impl Object {
     /// The string at a path.
     #[must_use]
     pub fn text(&self, path: &[&str]) -> Option<&str> {
-        match &self.encoded {
-            Some(encoded) if Encoded::covers(path) => encoded.text(path),
-            _ => self.at(path)?.as_str(),
-        }
+        let known = self.encoded.as_ref().and_then(|encoded| encoded.text(path));
+        known.unwrap_or_else(|| self.at(path)?.as_str())
     }
 
     /// The items of a list at a path; none if there is no list.
@@ -316,28 +315,13 @@ impl Object {
     /// Returns whether the object has any owner reference.
     #[must_use]
     pub fn is_owned(&self) -> bool {
-        self.cached().owned
+        !self.cached().owners.is_empty()
     }
 
     /// `metadata.ownerReferences`.
     #[must_use]
     pub fn owners(&self) -> Vec<Owner> {
-        if self.encoded.is_some() && !self.is_owned() {
-            return Vec::new();
-        }
-        self.items(&["metadata", "ownerReferences"])
-            .iter()
-            .map(|reference| {
-                let text = |field: &str| reference.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
-                Owner {
-                    api_version: text("apiVersion"),
-                    kind: text("kind"),
-                    name: text("name"),
-                    uid: text("uid"),
-                    controller: reference.get("controller").and_then(Value::as_bool).unwrap_or_default(),
-                }
-            })
-            .collect()
+        self.cached().owners.to_vec()
     }
 
     /// The owner that manages this object.
@@ -349,7 +333,8 @@ impl Object {
     /// The uid of the owner that manages this object.
     #[must_use]
     pub fn controller_uid(&self) -> Option<&str> {
-        self.cached().controller.as_deref()
+        let controller = self.cached().owners.iter().find(|owner| owner.controller)?;
+        Some(controller.uid.as_str()).filter(|uid| !uid.is_empty())
     }
 
     /// Whether `owner` manages this object.

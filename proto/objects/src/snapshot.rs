@@ -88,8 +88,16 @@ impl Stored {
     /// Fails if the document is not a valid object.
     pub fn new(key: Key, versioned: &Versioned) -> Result<Self, SnapshotError> {
         let Versioned { document, created, modified } = versioned;
-        let object = Object::from_document(document).map_err(|source| SnapshotError { key: key.clone(), source })?;
+        let object = Object::summary_of(document).map_err(|source| SnapshotError { key: key.clone(), source })?;
         let parsed = Self::from_object(key, object, *created, *modified);
+        debug_assert!(
+            Object::from_document(document)
+                .ok()
+                .is_none_or(|whole| whole.cached() == parsed.object.cached()
+                    && index::terms(&parsed.key, &whole) == *parsed.terms),
+            "the summary of {} lacks a field",
+            parsed.key
+        );
         Ok(Self { object: parsed.object.into_encoded(document), ..parsed })
     }
 

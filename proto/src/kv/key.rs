@@ -83,6 +83,18 @@ impl Key {
         self.part(1)
     }
 
+    /// Returns whether [`Self::group`] and [`Self::resource`] have these values, without splitting the key.
+    #[must_use]
+    #[inline]
+    pub fn has_resource(&self, group: &str, resource: &str) -> bool {
+        let (bytes, group) = (self.0.as_bytes(), if group.is_empty() { "core" } else { group });
+        let (middle, end) = (1 + group.len(), 2 + group.len() + resource.len());
+        bytes.get(end) == Some(&b'/')
+            && bytes[middle] == b'/'
+            && bytes[middle + 1..end] == *resource.as_bytes()
+            && bytes[1..middle] == *group.as_bytes()
+    }
+
     /// The namespace, or `None` for a cluster-scoped object.
     #[must_use]
     pub fn namespace(&self) -> Option<&str> {

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::ids::NodeId;
+use quorate_proto::{clock::Timestamp, ids::NodeId};
 use serde_json::Value;
 
 use super::{Condition, Items, field::Field};
-use crate::object::Object;
+use crate::object::{Object, field_cache::NodeFields};
 
 /// The annotation that lists the extended resources that users have added to a node's capacity,
 /// separated by commas. The node removes all others that are not its devices.
 pub const EXTENDED_RESOURCES: &str = "quorate.dev/extended-resources";
 
 /// Prefix length of each node's share of the pod range.
-pub const NODE_PREFIX: u8 = 24;
+pub const POD_CIDR_PREFIX_LEN: u8 = 24;
 
 /// A view of an [`Object`] as a node.
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +37,34 @@ impl<'a> Node<'a> {
     /// Returns the node ID in `spec.providerID`.
     #[must_use]
     pub fn id(self) -> Option<NodeId> {
-        self.spec().provider_id()?.rsplit('/').next()?.parse().ok()
+        self.cached()?.id
+    }
+
+    /// Returns the time at which the node joined.
+    #[must_use]
+    pub fn created(self) -> Option<Timestamp> {
+        self.cached()?.created
+    }
+
+    /// Returns the CPU architecture, once the node has reported it.
+    #[must_use]
+    pub fn architecture(self) -> Option<&'a str> {
+        self.cached()?.architecture.as_deref()
+    }
+
+    /// Returns `spec.taints`, without parsing a node that has none.
+    pub fn taints(self) -> Items<'a, Taint<'a>> {
+        if self.cached().is_some_and(|node| !node.has_taints) { Field::read(None) } else { self.spec().taints() }
+    }
+
+    /// Returns whether the node reports `DiskPressure` or `MemoryPressure`.
+    #[must_use]
+    pub fn has_pressure(self) -> bool {
+        self.cached().is_some_and(|node| node.has_pressure)
+    }
+
+    fn cached(self) -> Option<&'a NodeFields> {
+        self.0.cached().node_fields.as_deref()
     }
 
     /// Returns `status`.
@@ -61,7 +88,7 @@ impl<'a> Node<'a> {
     /// Returns the status of the `Ready` condition: `True`, `False` or `Unknown`.
     #[must_use]
     pub fn ready_status(self) -> Option<&'a str> {
-        self.status().condition("Ready")?.status()
+        if self.is_ready() { Some("True") } else { self.status().condition("Ready")?.status() }
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
+use quorate_proto::clock::Timestamp;
 use serde_json::Value;
 
 use super::{Condition, Container, ContainerStatus, Items, field::Field};
@@ -67,6 +68,12 @@ impl<'a> Pod<'a> {
     #[must_use]
     pub fn is_ready(self) -> bool {
         self.0.cached().ready
+    }
+
+    /// Returns the time, on its node's clock, at which a ready pod became ready.
+    #[must_use]
+    pub fn ready_since(self) -> Option<Timestamp> {
+        self.0.cached().ready_since
     }
 
     /// Returns whether the pod's state is unknown because its node is unreachable.

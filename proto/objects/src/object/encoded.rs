@@ -14,18 +14,17 @@ use serde_json::{Map, Value};
 
 use super::Object;
 
-/// The fields that can be read without parsing, apart from the labels.
-const IDENTITY: [&[&str]; 5] =
-    [&["apiVersion"], &["kind"], &["metadata", "name"], &["metadata", "namespace"], &["metadata", "uid"]];
-
 /// The canonical JSON of an object, and a summary of its metadata.
 #[derive(Debug)]
 pub(super) struct Encoded {
     pub(super) document: Bytes,
     /// The offset in `document` at which `resourceVersion` belongs, if it is known.
     version_offset: Option<usize>,
-    /// The values of [`IDENTITY`].
-    identity: [Option<Box<str>>; 5],
+    api_version: Box<str>,
+    kind: Box<str>,
+    name: Box<str>,
+    namespace: Option<Box<str>>,
+    uid: Option<Box<str>>,
     /// Sorted by name.
     labels: Box<[(Box<str>, Box<str>)]>,
     pub(super) has_finalizers: bool,
@@ -37,23 +36,28 @@ impl Encoded {
             // The original may be a slice that keeps a large buffer alive.
             document: Bytes::copy_from_slice(&document.0),
             version_offset: version_offset(object, document),
-            identity: IDENTITY.map(|path| object.text(path).map(Box::from)),
+            api_version: object.api_version().into(),
+            kind: object.kind().into(),
+            name: object.name().into(),
+            namespace: object.namespace().map(Box::from),
+            uid: object.text(&["metadata", "uid"]).map(Box::from),
             labels: object.labels().into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
             has_finalizers: !object.finalizers().is_empty(),
         }
     }
 
-    /// Returns whether [`Self::text`] knows the string at a path.
-    pub(super) fn covers(path: &[&str]) -> bool {
-        matches!(path, ["metadata", "labels", _]) || IDENTITY.contains(&path)
-    }
-
-    /// Returns the string at a path that the summary [covers](Self::covers).
-    pub(super) fn text(&self, path: &[&str]) -> Option<&str> {
-        match path {
+    /// Returns the string at a path, or the outer `None` if that requires parsing.
+    #[inline]
+    pub(super) fn text(&self, path: &[&str]) -> Option<Option<&str>> {
+        Some(match path {
+            ["apiVersion"] => Some(&self.api_version),
+            ["kind"] => Some(&self.kind),
+            ["metadata", "name"] => Some(&self.name),
+            ["metadata", "namespace"] => self.namespace.as_deref(),
+            ["metadata", "uid"] => self.uid.as_deref(),
             ["metadata", "labels", label] => self.labels().find(|(name, _)| name == label).map(|(_, value)| value),
-            _ => self.identity[IDENTITY.iter().position(|known| *known == path)?].as_deref(),
-        }
+            _ => return None,
+        })
     }
 
     pub(super) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -62,7 +66,7 @@ impl Encoded {
 
     pub(super) fn parse(&self) -> Arc<Map<String, Value>> {
         // The text was parsed before it was accepted, so this cannot fail.
-        let fields = serde_json::from_slice(&self.document).unwrap_or_default();
+        let fields = serde_json::from_str(str::from_utf8(&self.document).unwrap_or_default()).unwrap_or_default();
         Object::from_fields(fields).with_packed_schemas().fields.into_inner().unwrap_or_default()
     }
 }
@@ -74,14 +78,14 @@ fn version_offset(object: &Object, document: &Document) -> Option<usize> {
     if last != "uid" || previous.as_str() >= "resourceVersion" {
         return None;
     }
-    let field = format!(r#","uid":{uid}}}"#);
+    let field = format!(r#","uid":{uid}"#);
     let mut occurrences = str::from_utf8(&document.0).ok()?.match_indices(&field);
     // Another part of a custom resource can contain the same text.
     occurrences.next().filter(|_| occurrences.next().is_none()).map(|(offset, _)| offset)
 }
 
 impl Object {
-    /// Replaces the parsed form with `document`, from which the object was read.
+    /// Replaces the parsed form with `document`, from which the object or its summary was read.
     pub(crate) fn into_encoded(self, document: &Document) -> Self {
         self.cached();
         Self { encoded: Some(Arc::new(Encoded::new(&self, document))), fields: OnceLock::new(), cache: self.cache }
@@ -125,7 +129,7 @@ mod tests {
         let mut parsed =
             Object::from_value(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}})).unwrap();
         parsed.merge(fields);
-        let encoded = parsed.clone().into_encoded(&parsed.to_document());
+        let encoded = Object::summary_of(&parsed.to_document()).unwrap().into_encoded(&parsed.to_document());
         (parsed, encoded)
     }
 

@@ -11,11 +11,11 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use quorate_proto::clock::Timestamp;
+use quorate_proto::{clock::Timestamp, ids::NodeId};
 use serde_json::Value;
 
-use super::Object;
-use crate::kinds::{EVENTS, PODS};
+use super::{Object, Owner};
+use crate::kinds::{EVENTS, NODES, PODS};
 
 /// The `status.reason` of a pod whose node is unreachable.
 pub const LOST: &str = "NodeLost";
@@ -25,14 +25,11 @@ pub const LOST: &str = "NodeLost";
 pub const DISPLACED_UNTIL: &str = "quorate.dev/displaced-until";
 
 /// The frequently read fields of an object.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct FieldCache {
     /// Whether deletion has been requested.
     pub(crate) terminating: bool,
-    /// Whether the object has owner references.
-    pub(crate) owned: bool,
-    /// The UID of the controlling owner.
-    pub(crate) controller: Option<Box<str>>,
+    pub(crate) owners: Box<[Owner]>,
     /// The node a pod is bound to.
     pub(crate) node: Option<Box<str>>,
     /// A pod's IP address.
@@ -41,16 +38,33 @@ pub(crate) struct FieldCache {
     pub(crate) finished: bool,
     pub(crate) ready: bool,
     pub(crate) lost: bool,
+    /// The last transition of the `Ready` condition, if that is `True`.
+    pub(crate) ready_since: Option<Timestamp>,
     /// Whether a pod has the annotation [`DISPLACED_UNTIL`].
     pub(crate) displaced: bool,
+    /// Whether a pod uses the host's network, and whether a container has a `hostPort`.
+    pub(crate) host_network: bool,
+    pub(crate) has_host_port: bool,
     /// The names of a pod. `None` for the many objects that have none.
     pub(crate) names: Option<Box<PodNames>>,
     /// The times of an event.
     pub(crate) event: Option<Box<EventTimes>>,
+    /// The fields of a Node.
+    pub(crate) node_fields: Option<Box<NodeFields>>,
+}
+
+/// The fields of a Node that are read for each heartbeat, and in each scan for failed nodes.
+#[derive(Debug, PartialEq)]
+pub(crate) struct NodeFields {
+    pub(crate) id: Option<NodeId>,
+    pub(crate) created: Option<Timestamp>,
+    pub(crate) architecture: Option<Box<str>>,
+    pub(crate) has_taints: bool,
+    pub(crate) has_pressure: bool,
 }
 
 /// The names by which Services refer to a pod. Every node reads them for every endpoint.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub(crate) struct PodNames {
     pub(crate) hostname: Option<Box<str>>,
     pub(crate) subdomain: Option<Box<str>>,
@@ -59,7 +73,7 @@ pub(crate) struct PodNames {
 }
 
 /// The timestamps from which an event's expiry is derived.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventTimes {
     /// The creation of the object.
     pub created: Option<Timestamp>,
@@ -69,25 +83,47 @@ pub struct EventTimes {
 
 impl FieldCache {
     fn new(object: &Object) -> Self {
+        let spec = object.as_pod().spec();
         let terminating = object.deletion_timestamp().is_some();
         let grace = object.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64);
         let ended = matches!(object.text(&["status", "phase"]), Some("Succeeded" | "Failed"));
-        let manages = |owner: &&Value| owner.get("controller").and_then(Value::as_bool) == Some(true);
-        let owners = object.items(&["metadata", "ownerReferences"]);
-        let controller = owners.iter().find(manages);
+        let ready = object.as_pod().status().condition("Ready").filter(|ready| ready.status() == Some("True"));
         Self {
             terminating,
-            owned: !owners.is_empty(),
-            controller: non_empty(controller.and_then(|owner| owner.get("uid")?.as_str())),
+            owners: object.items(&["metadata", "ownerReferences"]).iter().map(owner).collect(),
             node: non_empty(object.text(&["spec", "nodeName"])),
             address: object.text(&["status", "podIP"]).and_then(|address| address.parse().ok()),
             finished: ended || terminating && grace == Some(0),
-            ready: object.is_true("Ready"),
+            ready: ready.is_some(),
+            ready_since: ready.and_then(|ready| ready.last_transition_time()?.parse().ok()),
             lost: object.text(&["status", "reason"]) == Some(LOST),
             displaced: object.annotation(DISPLACED_UNTIL).is_some(),
+            host_network: spec.host_network(),
+            has_host_port: spec
+                .all_containers()
+                .flat_map(|container| container.ports())
+                .any(|port| port.host_port().is_some()),
             names: if object.kind() == PODS.kind { pod_names(object).map(Box::new) } else { None },
+            node_fields: (object.kind() == NODES.kind).then(|| Box::new(node_fields(object))),
             event: if object.kind() == EVENTS.kind { event_times(object).map(Box::new) } else { None },
         }
+    }
+}
+
+fn owner(reference: &Value) -> Owner {
+    let text = |field: &str| reference[field].as_str().unwrap_or_default().to_owned();
+    let [api_version, kind, name, uid] = ["apiVersion", "kind", "name", "uid"].map(text);
+    Owner { api_version, kind, name, uid, controller: reference["controller"] == true }
+}
+
+fn node_fields(node: &Object) -> NodeFields {
+    let spec = node.as_node().spec();
+    NodeFields {
+        id: spec.provider_id().and_then(|provider| provider.rsplit('/').next()?.parse().ok()),
+        created: node.creation_timestamp().and_then(|text| text.parse().ok()),
+        architecture: non_empty(node.as_node().status().architecture()),
+        has_taints: spec.taints().next().is_some(),
+        has_pressure: node.is_true("DiskPressure") || node.is_true("MemoryPressure"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Secondary indexes of a snapshot: by owner, node, label, claim and a few flags.
+//! Secondary indexes of a snapshot: by owner, node, label, claim, pod CIDR and a few flags.
 //!
 //! An index entry holds only the hash of its term and the object's key, so a status update leaves
 //! the index untouched. Each lookup checks the objects that it finds, so a hash collision costs
@@ -9,11 +9,10 @@ use std::{net::Ipv4Addr, sync::Arc};
 use imbl::OrdSet;
 use ipnet::Ipv4Net;
 use quorate_proto::{ids::NodeId, kv::key::Key};
-use serde_json::Value;
 
 use super::{Snapshot, Stored, term::Term};
 use crate::{
-    accessors::{HOST_PORT_CONFLICT, NODE_PREFIX},
+    accessors::{HOST_PORT_CONFLICT, POD_CIDR_PREFIX_LEN},
     kinds::{Kind, NODES, PODS, SERVICES},
     meta::selector::Selector,
     node_role::{self, NodeRole},
@@ -42,22 +41,17 @@ impl Flag {
                 PODS.matches_key(key)
                     && matches!(object.as_pod().status().reason(), Some("Evicted" | HOST_PORT_CONFLICT))
             }
-            Self::HostPortPod => PODS.matches_key(key) && uses_host_ports(object),
+            Self::HostPortPod => {
+                PODS.matches_key(key) && (object.cached().host_network || object.cached().has_host_port)
+            }
             Self::LoadBalancer => SERVICES.matches_key(key) && object.text(&["spec", "type"]) == Some("LoadBalancer"),
             Self::Replica => NODES.matches_key(key) && node_role::role(object) != NodeRole::Worker,
         }
     }
 }
 
-fn uses_host_ports(pod: &Object) -> bool {
-    let containers = ["initContainers", "containers"].into_iter().flat_map(|list| pod.items(&["spec", list]));
-    let mut ports = containers.filter_map(|container| container.get("ports")?.as_array()).flatten();
-    pod.as_pod().spec().host_network() || ports.any(|port| port.get("hostPort").is_some())
-}
-
 fn owner_uids(object: &Object) -> impl Iterator<Item = &str> {
-    let references = object.items(&["metadata", "ownerReferences"]).iter();
-    references.filter_map(|reference| reference.get("uid").and_then(Value::as_str))
+    object.cached().owners.iter().map(|owner| owner.uid.as_str())
 }
 
 fn pod_range(node: &Object) -> Option<Ipv4Net> {
@@ -156,7 +150,7 @@ impl Snapshot {
     /// Returns the Node whose pod range contains an address.
     #[must_use]
     pub fn node_by_pod_address(&self, address: Ipv4Addr) -> Option<&Arc<Stored>> {
-        let range = Ipv4Net::new(address, NODE_PREFIX).ok()?.trunc();
+        let range = Ipv4Net::new(address, POD_CIDR_PREFIX_LEN).ok()?.trunc();
         let mut nodes = self.lookup(Term::pod_range(range.network())).filter(|stored| NODES.matches_key(&stored.key));
         nodes.find(|node| pod_range(&node.object) == Some(range))
     }
