@@ -29,6 +29,8 @@ pub use listener::allow_list::Membership;
 pub use listener::https::{Https, HttpsUser};
 pub use listener::{Caller, Handler, Handlers, PacketSink};
 pub use mesh::duplicate_check::find_duplicate;
+#[cfg(any(test, feature = "fuzz"))]
+pub use mesh::packets::fuzz;
 pub use mesh::{Config, Mesh, PeerState, Peers, WeakMesh};
 pub use pki::ca::{ClusterAuthority, MAX_BRIDGES, TokenSigner, check_serving_name, request_fingerprint};
 pub use pki::certificate::{ANY_NODE, Subject, fingerprint, public_key};

@@ -94,6 +94,10 @@ pub trait Handler: Send + Sync + 'static {
 pub trait PacketSink: Send + Sync + 'static {
     /// Processes a packet. It runs on the packet runtime and must not block.
     fn deliver(&self, from: NodeId, packet: &[u8]);
+
+    /// Processes the `bytes` at `offset` of a packet that starts with `head`, and whose other parts were
+    /// lost or reordered.
+    fn deliver_part(&self, from: NodeId, head: &[u8], offset: usize, bytes: &[u8]);
 }
 
 /// The handlers for incoming streams. An ALPN without a handler is not offered.
@@ -172,6 +176,8 @@ pub(crate) struct ListenerConfig {
 pub(crate) struct QuicListener {
     endpoint: Endpoint,
     socket: ArcSwap<QuicUdpSocket>,
+    /// The port's socket for sealed datagrams, on the packet runtime.
+    pub(crate) sealed_socket: Option<Arc<QuicUdpSocket>>,
     tls_state: Arc<ArcSwap<TlsState>>,
     config: ListenerConfig,
     clock: Arc<dyn Clock>,
@@ -187,12 +193,24 @@ impl QuicListener {
         let tls_state = build_tls_state(&config, identity, &clock)?;
         let listen = config.listen;
         let failed = |source| PortError::Bind { listen, source };
-        let socket = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
-        let endpoint = tls_state.endpoint_on(Arc::clone(&socket) as _).map_err(failed)?;
         let packet_runtime =
             config.alpns.contains(&Alpn::Packet).then(PacketRuntime::start).transpose().map_err(failed)?;
+        let (socket, sealed_socket) = match &packet_runtime {
+            Some(runtime) => QuicUdpSocket::with_sealed_socket(bind::bind(listen)?, &runtime.handle).map_err(failed)?,
+            None => (QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?, None),
+        };
+        let endpoint = tls_state.endpoint_on(Arc::clone(&socket) as _).map_err(failed)?;
         let (socket, tls_state) = (ArcSwap::new(socket), Arc::new(ArcSwap::from_pointee(tls_state)));
-        Ok(Self { endpoint, socket, tls_state, config, clock, packet_runtime, replace_lock: Mutex::new(()) })
+        Ok(Self {
+            endpoint,
+            socket,
+            sealed_socket,
+            tls_state,
+            config,
+            clock,
+            packet_runtime,
+            replace_lock: Mutex::new(()),
+        })
     }
 
     /// Creates another endpoint with this listener's identity.
@@ -214,11 +232,13 @@ impl QuicListener {
     }
 
     /// Rebinds to another local address. Dialled connections migrate, but accepted ones do not.
+    /// Packets use only QUIC from then on.
     pub(crate) fn rebind(&self, listen: SocketAddr) -> Result<(), PortError> {
         let failed = |source| PortError::Bind { listen, source };
         let socket = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;
         self.endpoint.rebind_abstract(Arc::clone(&socket) as _).map_err(failed)?;
         self.socket.store(socket);
+        self.sealed_socket.iter().for_each(|socket| socket.close());
         Ok(())
     }
 
@@ -332,6 +352,7 @@ impl QuicListener {
         self.endpoint.close(CloseReason::Stopping.code(), CloseReason::Stopping.reason().as_bytes());
         // A peer that misses the close detects it by idle timeout.
         timeout(Duration::from_secs(1), self.endpoint.wait_idle()).await.unwrap_or_default();
+        self.sealed_socket.iter().for_each(|socket| socket.close());
         self.socket.load().close();
     }
 

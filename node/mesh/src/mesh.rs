@@ -35,6 +35,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::{
     address_book::{AddressBook, AddressSource},
     connection::Link,
+    packets::FastPath,
 };
 use crate::{
     alpn::Alpn,
@@ -60,7 +61,7 @@ mod connection;
 mod dial;
 pub(crate) mod duplicate_check;
 mod on_demand;
-mod packets;
+pub(crate) mod packets;
 mod relay;
 mod tie_break;
 
@@ -136,6 +137,7 @@ struct Inner {
     epoch: Epoch,
     build: String,
     port: Arc<QuicListener>,
+    fast_path: Option<Arc<FastPath>>,
     handlers: Handlers,
     /// Weak, because the dispatcher owns this mesh.
     dispatcher: OnceLock<Weak<Dispatcher>>,
@@ -238,6 +240,7 @@ impl Mesh {
             epoch: config.epoch,
             build: config.build,
             port: Arc::clone(&port),
+            fast_path: port.sealed_socket.clone().map(|socket| FastPath::new(socket, config.segmentation_offload)),
             handlers: handlers.clone(),
             dispatcher: OnceLock::new(),
             members: Arc::clone(&members),
@@ -266,6 +269,9 @@ impl Mesh {
         });
         inner.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
         inner.tasks.spawn(port.accept(dispatcher, shutdown));
+        if let Some((path, sink)) = inner.fast_path.clone().zip(inner.handlers.packets.clone()) {
+            inner.spawn_on_packet_runtime(path.receive(sink));
+        }
         Ok(Self(inner))
     }
 

@@ -5,7 +5,7 @@ pub mod frame;
 pub(crate) mod outbound;
 pub(crate) mod packet_runtime;
 pub(crate) mod rate_limit;
-mod send_batch;
+pub(crate) mod steering;
 pub(crate) mod stream;
 pub(crate) mod stream_socket;
 pub(crate) mod transport_config;

@@ -97,6 +97,7 @@ pub(crate) struct TestNodeBuilder {
     pub(crate) members: Arc<dyn Membership>,
     pub(crate) admission: Option<Arc<dyn JoinAdmission>>,
     pub(crate) data: Arc<dyn Handler>,
+    pub(crate) packets: Option<Arc<dyn crate::PacketSink>>,
     pub(crate) clock: Arc<FakeClock>,
     pub(crate) listen: SocketAddr,
 }
@@ -110,6 +111,7 @@ impl TestNodeBuilder {
             members: Arc::new(|_| true),
             admission: None,
             data: Arc::new(Echo("data")),
+            packets: None,
             clock: Arc::default(),
             listen: ([127, 0, 0, 1], 0).into(),
         }
@@ -129,7 +131,7 @@ impl TestNodeBuilder {
             segmentation_offload: true,
         };
         let handlers = Handlers {
-            packets: None,
+            packets: self.packets,
             peer: Arc::new(Echo("peer")),
             data: self.data,
             client: Arc::new(Echo("client")),

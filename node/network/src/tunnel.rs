@@ -7,6 +7,8 @@
 //! Invariant: a packet from another node enters the kernel only if its source is in that node's pod
 //! CIDR, and its destination is in this node's.
 
+mod salvage;
+
 use std::{
     collections::BTreeMap,
     io,
@@ -94,6 +96,14 @@ impl Tunnel {
             tracing::debug!(%from, %error, "failed to write a packet to the TUN device");
         } else {
             RECEIVED.record(packet.len().saturating_sub(VIRTIO_NET_HDR_LEN));
+        }
+    }
+
+    /// Like [`Self::deliver`], for the `bytes` at `offset` of an incomplete packet that starts with `head`.
+    pub fn deliver_part(&self, from: NodeId, head: &[u8], offset: usize, bytes: &[u8]) {
+        match salvage::tcp_packet(head, offset, bytes) {
+            Some(packet) => self.deliver(from, &packet),
+            None => _ = RECEIVED.dropped.inc(),
         }
     }
 

@@ -164,4 +164,10 @@ impl PacketSink for TunnelSink {
             tunnel.deliver(from, packet);
         }
     }
+
+    fn deliver_part(&self, from: NodeId, head: &[u8], offset: usize, bytes: &[u8]) {
+        if let Some(tunnel) = &self.0 {
+            tunnel.deliver_part(from, head, offset, bytes);
+        }
+    }
 }

@@ -96,11 +96,15 @@ fn pods_reach_each_other_without_translation() {
         assert_eq!(Netns::host(host).tcp(pods[2].port(PORT)).unwrap().server, "web-2", "from {host}");
     }
 
-    // A path that is narrower than the hosts' interfaces, and that reports nothing.
+    // A lossy path, and then one that is narrower than the hosts' interfaces, and that reports nothing.
     let (_, stream) = pods[0].connect_within(pods[2].port(PORT), RESPONSE_TIMEOUT).unwrap();
     assert_echoes(&stream, 32 << 20);
-    // As on a real link, the rule must see single datagrams.
+    // As on a real link, the rules must see single datagrams.
     shell(&cluster, "n1", "ip link set eth0 gso_max_segs 1");
+    let lossy = "type filter hook prerouting priority 0; iif eth0 udp dport 7443 numgen random mod 100 == 0 drop;";
+    shell(&cluster, "n2", &format!("nft 'add table ip lossy {{ chain in {{ {lossy} }}; }}'"));
+    assert_echoes(&stream, 16 << 20);
+    shell(&cluster, "n2", "nft delete table ip lossy");
     shell(
         &cluster,
         "n2",

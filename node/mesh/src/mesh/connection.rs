@@ -5,7 +5,10 @@
 
 use std::{
     net::SocketAddr,
-    sync::atomic::{AtomicBool, AtomicU32, Ordering},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use crate::{
     alpn::Alpn,
     close_reason::CloseReason,
-    mesh::tie_break::Rank,
+    mesh::{packets::Outbound, tie_break::Rank},
     quic::{bind::canonical, stream::Stream, stream_socket::RELAYED},
 };
 
@@ -33,6 +36,8 @@ pub(crate) struct Link {
     pub(crate) streams: TaskTracker,
     /// The sequence number of the next fragment of a packet.
     pub(crate) next_fragment: AtomicU32,
+    /// Set on a direct packet connection.
+    pub(crate) fast_path: OnceLock<Arc<Outbound>>,
     /// Whether a stream was opened since the last check for idleness.
     pub(crate) used: AtomicBool,
 }

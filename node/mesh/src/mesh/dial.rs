@@ -401,6 +401,7 @@ impl Inner {
             connection: connection.clone(),
             streams: TaskTracker::new(),
             next_fragment: 0.into(),
+            fast_path: Default::default(),
             used: true.into(),
         })
     }
@@ -475,8 +476,7 @@ impl Inner {
         let may_close = link.is_outbound() && self.is_on_demand(link.peer);
         let mut allowance = StreamLimit::new(link.alpn);
         if let Some(sink) = self.handlers.packets.clone().filter(|_| link.alpn == Alpn::Packet) {
-            let (connection, peer) = (link.connection.clone(), link.peer);
-            self.spawn_on_packet_runtime(async move { packets::receive(&connection, peer, &*sink).await });
+            self.serve_packets(link, sink);
         }
         let serving = async {
             while let Ok(streams) = link.connection.accept_bi().await {

@@ -26,11 +26,17 @@ pub(crate) fn bind(listen: SocketAddr) -> Result<UdpSocket, PortError> {
         io::ErrorKind::AddrNotAvailable => PortError::NotLocal { listen, source },
         _ => PortError::Bind { listen, source },
     };
-    let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP)).map_err(failed)?;
+    bind_with(listen, |_| Ok(())).map_err(failed)
+}
+
+/// Like [`bind`], but first lets `configure` set options.
+pub(super) fn bind_with(listen: SocketAddr, configure: fn(&Socket) -> io::Result<()>) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     if listen.is_ipv6() {
-        socket.set_only_v6(!listen.ip().is_unspecified()).map_err(failed)?;
+        socket.set_only_v6(!listen.ip().is_unspecified())?;
     }
-    socket.bind(&listen.into()).map_err(failed)?;
+    configure(&socket)?;
+    socket.bind(&listen.into())?;
     enlarge_buffers(&socket);
     Ok(socket.into())
 }

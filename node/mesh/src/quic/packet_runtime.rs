@@ -11,8 +11,6 @@ use quorate_proto::random::Random;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::udp_socket::flush_batch;
-
 /// The start of a packet connection's first connection ID. The rest is random.
 const MARK: [u8; 8] = *b"quorate\x01";
 
@@ -24,7 +22,7 @@ pub(crate) struct PacketRuntime {
 
 impl PacketRuntime {
     pub(crate) fn start() -> io::Result<Self> {
-        let runtime = Builder::new_current_thread().enable_all().on_thread_park(flush_batch).build()?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
         let stop = CancellationToken::new();
         let (handle, stopped) = (runtime.handle().clone(), stop.clone().cancelled_owned());
         thread::Builder::new().name("quorate-packets".to_owned()).spawn(move || runtime.block_on(stopped))?;

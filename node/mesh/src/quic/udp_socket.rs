@@ -10,13 +10,12 @@
 //! so data that arrives during it still counts.
 
 use std::{
-    cell::RefCell,
     fmt,
     io::{self, ErrorKind, IoSliceMut},
     net::{SocketAddr, UdpSocket},
     pin::Pin,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, Weak,
+        Arc, PoisonError, RwLock, RwLockReadGuard,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, ready},
@@ -28,10 +27,11 @@ use quinn::{
 };
 use tokio::{
     io::{Interest, unix::AsyncFd},
+    runtime::Handle,
     task::yield_now,
 };
 
-use super::send_batch::SendBatch;
+use super::steering::{self, Handoff};
 
 /// A UDP socket for QUIC.
 #[derive(Debug)]
@@ -41,15 +41,39 @@ pub(crate) struct QuicUdpSocket {
     state: UdpSocketState,
     /// Whether a send failed because the send buffer was full.
     full: AtomicBool,
-    this: Weak<Self>,
+    /// Present if another socket shares the port.
+    handoff: Option<Handoff>,
 }
 
 impl QuicUdpSocket {
     /// Takes over a socket. Needs a tokio runtime.
     pub(crate) fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
+        Self::with_handoff(socket, None)
+    }
+
+    /// Like [`Self::new`], and adds a socket on `runtime` for the port's sealed datagrams if the kernel
+    /// can steer them.
+    pub(crate) fn with_sealed_socket(
+        socket: UdpSocket,
+        runtime: &Handle,
+    ) -> io::Result<(Arc<Self>, Option<Arc<Self>>)> {
+        let sealed = match steering::bind_sealed_socket(&socket) {
+            Ok(sealed) => sealed,
+            Err(error) => {
+                tracing::warn!(%error, "failed to add a socket for pod traffic, which will be slower");
+                return Ok((Self::new(socket)?, None));
+            }
+        };
+        let (quic_end, sealed_end) = Handoff::pair();
+        let quic = Self::with_handoff(socket, Some(quic_end))?;
+        let _entered = runtime.enter();
+        Ok((quic, Some(Self::with_handoff(sealed, Some(sealed_end))?)))
+    }
+
+    fn with_handoff(socket: UdpSocket, handoff: Option<Handoff>) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         let socket = RwLock::new(Some(register(socket, Interest::READABLE)?));
-        Ok(Arc::new_cyclic(|this| Self { socket, state, full: AtomicBool::new(false), this: Weak::clone(this) }))
+        Ok(Arc::new(Self { socket, state, full: AtomicBool::new(false), handoff }))
     }
 
     /// Releases the port. From then on, sends are discarded and nothing is received.
@@ -63,31 +87,6 @@ impl QuicUdpSocket {
     fn socket(&self) -> RwLockReadGuard<'_, Option<AsyncFd<UdpSocket>>> {
         self.socket.read().unwrap_or_else(PoisonError::into_inner)
     }
-
-    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let Some(socket) = &*self.socket() else { return Ok(()) };
-        let sent = self.state.send(socket.get_ref().into(), transmit);
-        if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-            self.full.store(true, Ordering::Relaxed);
-        }
-        sent
-    }
-}
-
-thread_local! {
-    /// The datagrams that this thread holds, and their socket. `None` unless it calls [`flush_batch`].
-    static BATCH: RefCell<Option<(SendBatch, Weak<QuicUdpSocket>)>> = const { RefCell::new(None) };
-}
-
-/// Sends the datagrams that this thread holds. From its first call on, the thread merges its
-/// transmits, and must call this whenever it is about to sleep.
-pub(crate) fn flush_batch() {
-    BATCH.with_borrow_mut(|batch| {
-        let (batch, owner) = batch.get_or_insert_default();
-        if let Err(error) = batch.flush(|transmit| owner.upgrade().map_or(Ok(()), |socket| socket.send(transmit))) {
-            tracing::debug!(%error, "failed to send a batch of datagrams");
-        }
-    });
 }
 
 /// Registers a socket with the runtime for `interest` only.
@@ -106,13 +105,12 @@ impl AsyncUdpSocket for QuicUdpSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        BATCH.with_borrow_mut(|batch| match batch {
-            Some((batch, owner)) if batch.is_empty() || Weak::ptr_eq(owner, &self.this) => {
-                owner.clone_from(&self.this);
-                batch.push(transmit, |transmit| self.send(transmit))
-            }
-            _ => self.send(transmit),
-        })
+        let Some(socket) = &*self.socket() else { return Ok(()) };
+        let sent = self.state.send(socket.get_ref().into(), transmit);
+        if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            self.full.store(true, Ordering::Relaxed);
+        }
+        sent
     }
 
     fn poll_recv(
@@ -122,6 +120,10 @@ impl AsyncUdpSocket for QuicUdpSocket {
         found: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let Some(socket) = &*self.socket() else { return Poll::Pending };
+        if let Some(meta) = self.handoff.as_ref().and_then(|handoff| handoff.try_take(context, &mut buffers[0])) {
+            found[0] = meta;
+            return Poll::Ready(Ok(1));
+        }
         loop {
             let mut readable = ready!(socket.poll_read_ready(context))?;
             match self.state.recv(socket.get_ref().into(), buffers, found) {
@@ -130,6 +132,12 @@ impl AsyncUdpSocket for QuicUdpSocket {
                     // number of buffers.
                     if count < buffers.len().min(BATCH_SIZE) {
                         readable.clear_ready();
+                    }
+                    if let Some(handoff) = &self.handoff {
+                        buffers
+                            .iter_mut()
+                            .zip(&mut found[..count])
+                            .for_each(|(bytes, meta)| handoff.pass_on(bytes, meta));
                     }
                     return Poll::Ready(Ok(count));
                 }
@@ -199,7 +207,6 @@ mod tests {
     use std::future::poll_fn;
 
     use futures_util::FutureExt as _;
-    use tokio::runtime::Handle;
 
     use super::*;
     use crate::testing::with_timeout;
