@@ -90,7 +90,8 @@ pub fn resolve_query(
         match lookup_step(zone, &apex, &name, &lower, kind, &mut number) {
             LookupStep::Records(records) => {
                 response.additionals = additionals(zone, &records);
-                response.answers.extend(records);
+                response.answers =
+                    if response.answers.is_empty() { records } else { [response.answers, records].concat() };
                 return Resolution::Complete(response);
             }
             LookupStep::Alias(record, target) => {
@@ -139,13 +140,15 @@ fn lookup_step(
         None => return LookupStep::Negative(ResponseCode::NXDomain),
     };
     let record = |data, ttl| Record::from_rdata(name.clone(), ttl, data);
-    let records = match (kind, zone.name_server()) {
+    let records = match kind {
         // `ANY` gets a minimal response instead of all records (RFC 8482 §4.2).
-        (RecordType::ANY, _) => {
+        RecordType::ANY => {
             vec![record(RData::HINFO(HINFO::new("RFC8482".to_owned(), String::new())), SERVICE_TTL)]
         }
-        (RecordType::SOA, _) if is_apex => vec![record(zone.soa(), POD_TTL)],
-        (RecordType::NS, Some(server)) if is_apex => vec![record(RData::NS(NS(server)), SERVICE_TTL)],
+        RecordType::SOA if is_apex => vec![record(zone.soa(), POD_TTL)],
+        RecordType::NS if is_apex => {
+            Vec::from_iter(zone.name_server().map(|name| record(RData::NS(NS(name)), SERVICE_TTL)))
+        }
         _ => local_first(stored.iter().filter(|stored| stored.data.record_type() == kind), number)
             .into_iter()
             .map(|stored| record(stored.data.clone(), stored.ttl))

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use hickory_proto::rr::{LowerName, Name, RData, Record, RecordType, domain::usage::LOCALHOST};
+use hickory_proto::rr::{Name, RData, Record, RecordType, domain::usage::LOCALHOST};
 
 /// TTL of the records, in seconds.
 const TTL: u32 = 30;
@@ -51,8 +51,8 @@ impl HostTable {
         self.0.iter().any(|(name, _)| name.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.')))
     }
 
-    /// Returns the records of `name`, or `None` if the table does not contain it. It never contains
-    /// `localhost`, which must resolve to loopback (RFC 6761).
+    /// Returns the records of `name`, or `None` if the table does not contain it. Entries for
+    /// `localhost` are ignored, because it must resolve to loopback (RFC 6761).
     pub(crate) fn resolve(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
         let addresses = self.addresses(&host_name(name.iter())?);
         if addresses.is_empty() || LOCALHOST.zone_of(name) {
@@ -67,11 +67,4 @@ impl HostTable {
 pub(crate) fn host_name<'a>(labels: impl Iterator<Item = &'a [u8]>) -> Option<String> {
     let labels = labels.map(|label| str::from_utf8(label).ok().filter(|label| !label.contains('.')));
     Some(labels.collect::<Option<Vec<_>>>()?.join(".").to_ascii_lowercase())
-}
-
-/// Parses a configured name as a fully qualified one. Logs a name that is invalid.
-pub(crate) fn parse_name(text: &str) -> Option<LowerName> {
-    let name = Name::from_labels(text.split('.').map(str::as_bytes));
-    let name = name.inspect_err(|error| tracing::warn!(name = text, %error, "ignoring invalid DNS name"));
-    name.ok().map(LowerName::from)
 }

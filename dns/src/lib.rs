@@ -28,4 +28,4 @@ pub use error::BindError;
 pub use message::Transport;
 pub use metrics::register_metrics;
 pub use responder::Responder;
-pub use zone::{Sources, Zone};
+pub use zone::{PodAddresses, Sources, Zone};

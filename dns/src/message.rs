@@ -29,6 +29,8 @@ pub(crate) const MAX_QUERY_SIZE: usize = 4096;
 pub(crate) const MAX_UDP_PAYLOAD: u16 = 1232;
 /// UDP response size in bytes for clients that advertise none (RFC 1035 §4.2.1).
 const MIN_UDP_PAYLOAD: u16 = 512;
+/// Length of a name whose address record fits into that size, with any question and EDNS.
+const SHORT_NAME: usize = 200;
 /// Maximum number of additional records in a query: EDNS, a cookie, a signature.
 const MAX_ADDITIONAL: u16 = 4;
 /// Block size in bytes to which responses over QUIC are padded (RFC 8467 §4.1).
@@ -184,10 +186,17 @@ impl<'a> Response<'a> {
         Ok(())
     }
 
+    /// Returns whether the only record is an address that fits even without name compression.
+    fn is_single_address(&self) -> bool {
+        let ResponseSections { answers, authorities, additionals, .. } = &self.sections;
+        let is_short = |record: &Record| record.record_type().is_ip_addr() && record.name.len() <= SHORT_NAME;
+        matches!(&answers[..], [only] if is_short(only)) && authorities.is_empty() && additionals.is_empty()
+    }
+
     /// Drops records until the response fits. hickory truncates from the end, which would lose the
     /// EDNS record, so this uses trial encodings.
     fn fit(&mut self) -> Result<(), ProtoError> {
-        if !self.emit()?.0.truncation {
+        if self.is_single_address() || !self.emit()?.0.truncation {
             return Ok(());
         }
         self.sections.additionals.clear();

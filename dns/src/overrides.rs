@@ -9,10 +9,7 @@ use std::{cmp::Reverse, net::SocketAddr, sync::Arc};
 use hickory_proto::rr::{LowerName, Name};
 use quorate_objects::network_settings::NetworkSettings;
 
-use crate::{
-    forward::Forwarder,
-    hosts::{HostTable, parse_name},
-};
+use crate::{forward::Forwarder, hosts::HostTable};
 
 /// A domain that its own name servers resolve.
 pub(crate) struct StubDomain {
@@ -55,6 +52,13 @@ impl Overrides {
     pub(crate) fn stub_domain(&self, name: &Name) -> Option<&StubDomain> {
         self.stub_domains.iter().find(|stub| Name::zone_of(&stub.domain, name))
     }
+}
+
+/// Parses a configured name as a fully qualified one. Logs a name that is invalid.
+fn parse_name(text: &str) -> Option<LowerName> {
+    let name = Name::from_labels(text.split('.').map(str::as_bytes));
+    let name = name.inspect_err(|error| tracing::warn!(name = text, %error, "ignoring invalid DNS name"));
+    name.ok().map(LowerName::from)
 }
 
 #[cfg(test)]

@@ -4,14 +4,10 @@
 //! Invariant: a zone is immutable and is replaced atomically. It contains all ancestors of each
 //! name, so an empty non-terminal never gets NXDOMAIN (RFC 8020).
 
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, HashMap},
-    hash::{DefaultHasher, Hash as _, Hasher as _},
-    mem,
-    net::{IpAddr, Ipv4Addr},
-    sync::Arc,
-};
+mod cluster_ips;
+mod pod_addresses;
+
+use std::{borrow::Cow, collections::HashMap, net::IpAddr, sync::Arc};
 
 use hickory_proto::rr::{
     LowerName, Name, RData,
@@ -22,6 +18,8 @@ use quorate_objects::{
     endpoints::{Endpoint, Protocol, ServiceAddress, ServiceEndpoints},
 };
 
+use self::cluster_ips::{ClusterIps, service_name};
+pub use self::pod_addresses::PodAddresses;
 use crate::{
     config::Settings,
     hosts::{HostTable, host_name},
@@ -38,12 +36,12 @@ pub const SPECIFICATION: &str = "1.1.0";
 const KUBE_DNS: [&str; 2] = ["kube-dns", "kube-system"];
 
 /// The inputs from which a zone is built.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Sources<'a> {
     /// All services with their endpoints.
     pub services: &'a [Arc<ServiceEndpoints>],
-    /// Namespace and address of each pod. Pods that are service endpoints may be omitted.
-    pub pods: &'a [(&'a str, Ipv4Addr)],
+    /// The addresses of all pods.
+    pub pods: PodAddresses,
     /// Name and address of all nodes. A node is listed once for each address family.
     pub nodes: &'a [(&'a str, IpAddr)],
 }
@@ -54,13 +52,13 @@ pub struct Zone {
     settings: Arc<Settings>,
     serial: u32,
     names: Names,
-    /// The records of cluster IPs, with a hash of their inputs. Successive zones share them, because
-    /// they do not change with the pods.
-    cluster_ips: (u64, Arc<Names>),
+    /// The Services that the zone was built from.
+    services: Vec<Arc<ServiceEndpoints>>,
+    /// Successive zones share this, because it does not change with the pods.
+    cluster_ips: Arc<ClusterIps>,
     /// The nodes by their bare names. Their records are derived from the queried name.
     pub(crate) nodes: Arc<HostTable>,
-    /// The sorted pod addresses of each namespace. Their records are derived from the queried name.
-    pods: BTreeMap<String, Vec<Ipv4Addr>>,
+    pods: PodAddresses,
 }
 
 type Names = HashMap<LowerName, Vec<DnsRecord>>;
@@ -97,33 +95,20 @@ impl Zone {
             Some(previous) => Arc::clone(&previous.nodes),
             None => Arc::new(HostTable::new(sources.nodes.iter().copied())),
         };
-        let (names, cluster_ips, pods) = Default::default();
-        let (settings, serial) = (Arc::clone(settings), revision as u32);
-        let mut zone = Self { settings, serial, names, cluster_ips, nodes, pods };
-        let hash = hash_cluster_ips(sources.services);
-        zone.cluster_ips = match previous.filter(|previous| previous.cluster_ips.0 == hash) {
-            Some(previous) => previous.cluster_ips.clone(),
-            None => {
-                sources.services.iter().for_each(|service| zone.add_cluster_ip(service));
-                (hash, Arc::new(mem::take(&mut zone.names)))
-            }
+        let cluster_ips = match previous.filter(|zone| cluster_ips::are_unchanged(&zone.services, sources.services)) {
+            Some(previous) => Arc::clone(&previous.cluster_ips),
+            None => Arc::new(ClusterIps::new(settings, sources.services)),
         };
+        let (names, pods) = (Names::new(), sources.pods.clone());
+        let (settings, serial, services) = (Arc::clone(settings), revision as u32, sources.services.to_vec());
+        let mut zone = Self { settings, serial, names, services, cluster_ips, nodes, pods };
         let server = RData::A(zone.settings.server.into());
         zone.add(zone.name_server(), server.clone(), SERVICE_TTL, false);
         // The conversion fails only for a text of more than 255 bytes.
         if let Ok(version) = TXT::try_from(SPECIFICATION.to_owned()) {
             zone.add(zone.cluster_name(&["dns-version"]), RData::TXT(version), SERVICE_TTL, false);
         }
-        for pods in sources.pods.chunk_by(|first, second| first.0 == second.0) {
-            zone.add_pods(pods[0].0, pods.iter().map(|(_, address)| *address));
-        }
-        for service in sources.services {
-            zone.add_service(service);
-            if !service.pods.is_empty() {
-                zone.add_pods(&service.namespace, service.pods.iter().map(|pod| pod.address));
-            }
-        }
-        zone.pods.values_mut().for_each(|addresses| addresses.sort_unstable());
+        sources.services.iter().for_each(|service| zone.add_service(service));
         // Many charts configure nginx with this name as its resolver, and nginx does not start
         // without it.
         let [name, namespace] = KUBE_DNS;
@@ -142,12 +127,12 @@ impl Zone {
     /// Returns the records of a name, or `None` if the name does not exist.
     pub(crate) fn find(&self, name: &LowerName) -> Option<Cow<'_, [DnsRecord]>> {
         // At most one table has records for a name. The other may have it as an ancestor.
-        let stored = match self.cluster_ips.1.get(name) {
-            Some(records) if !records.is_empty() => Some(records),
-            ancestor => self.names.get(name).or(ancestor),
+        let stored = match self.cluster_ips.find(&self.settings, name) {
+            Some(records) if !records.is_empty() => Some(records.into()),
+            ancestor => self.names.get(name).map(Cow::from).or(ancestor.map(Cow::from)),
         };
-        let derived = || self.pod_record(name).map(|record| vec![record]).or_else(|| self.node_records(name));
-        stored.map(Cow::from).or_else(|| derived().map(Cow::from))
+        let derived = || self.pod_records(name).or_else(|| self.node_records(name));
+        stored.or_else(|| derived().map(Cow::from))
     }
 
     /// Returns the records of `NODE.node.ZONE`, or none for an ancestor of such a name.
@@ -163,18 +148,22 @@ impl Zone {
         (!records.is_empty() || host.is_empty() || self.nodes.has_host_below(&host)).then_some(records)
     }
 
-    /// Returns the record of a name such as `10-214-1-5.NAMESPACE.pod.ZONE`, if that pod exists.
-    fn pod_record(&self, name: &Name) -> Option<DnsRecord> {
+    /// Returns the record of a name such as `10-214-1-5.NAMESPACE.pod.ZONE` if that pod exists, or none for
+    /// an ancestor of such a name.
+    fn pod_records(&self, name: &Name) -> Option<Vec<DnsRecord>> {
         let Settings { origin, dual_stack, .. } = &*self.settings;
-        let mut labels = name.iter().map(|label| str::from_utf8(label).ok());
-        let (label, namespace, kind) = (labels.next()??, labels.next()??, labels.next()??);
-        if kind != "pod" || labels.len() != origin.iter().len() || !origin.zone_of(name) {
+        let mut labels = name.iter().rev().skip(origin.iter().len()).map(|label| str::from_utf8(label).ok());
+        if labels.next()?? != "pod" || !origin.zone_of(name) || self.pods.is_empty() {
             return None;
         }
+        let Some(namespace) = labels.next() else { return Some(Vec::new()) };
+        let pods = self.pods.in_namespace(namespace?)?;
+        let Some(label) = labels.next() else { return Some(Vec::new()) };
+        let label = label.filter(|_| labels.next().is_none())?;
         let address: IpAddr =
             [".", ":"].into_iter().find_map(|separator| label.replace('-', separator).parse().ok())?;
-        self.pods.get(namespace)?.binary_search(&dual_stack.to_ipv4(address)?).ok()?;
-        (dashed(address) == label).then(|| DnsRecord { data: address.into(), ttl: POD_TTL, is_local: false })
+        let exists = pods.contains_key(&dual_stack.to_ipv4(address)?) && dashed(address) == label;
+        exists.then(|| vec![DnsRecord { data: address.into(), ttl: POD_TTL, is_local: false }])
     }
 
     /// Returns the host name of the zones' name server.
@@ -190,27 +179,7 @@ impl Zone {
         RData::SOA(SOA::new(server, mailbox, self.serial, 7200, 1800, 86400, POD_TTL))
     }
 
-    /// Adds the records of a Service's cluster IP. They depend only on what [`hash_cluster_ips`] reads.
-    fn add_cluster_ip(&mut self, service: &ServiceEndpoints) {
-        let (ServiceAddress::Cluster(address), Some(own)) = (&service.address, self.service_name(service)) else {
-            return;
-        };
-        let dual_stack = self.settings.dual_stack;
-        for address in service.families.iter().filter_map(|family| dual_stack.in_family(*family, *address)) {
-            self.add(Some(own.clone()), address.into(), SERVICE_TTL, false);
-            self.add(Some(address.into()), RData::PTR(PTR(own.clone())), SERVICE_TTL, false);
-        }
-        for port in &service.ports {
-            let target = RData::SRV(SRV::new(0, 100, port.port, own.clone()));
-            self.add(port_name(&own, port.name.as_deref(), port.protocol), target, SERVICE_TTL, false);
-        }
-    }
-
-    fn service_name(&self, service: &ServiceEndpoints) -> Option<Name> {
-        self.cluster_name(&[&service.name, &service.namespace, "svc"])
-    }
-
-    /// Adds all other records of a Service.
+    /// Adds the records of a Service, except those of its cluster IP.
     fn add_service(&mut self, service: &ServiceEndpoints) {
         match &service.address {
             ServiceAddress::Cluster(_) => {
@@ -219,7 +188,7 @@ impl Zone {
                     let Some(hostname) = &pod.hostname else { continue };
                     for address in addresses(service, pod) {
                         self.add(
-                            self.service_name(service).and_then(|own| subdomain(&own, hostname)),
+                            service_name(&self.settings, service).and_then(|own| subdomain(&own, hostname)),
                             address.into(),
                             POD_TTL,
                             false,
@@ -232,14 +201,14 @@ impl Zone {
                 // No top-level domain is numeric (RFC 3696), so an IP address cannot be mistaken
                 // for a name.
                 if let Ok(address) = target.trim_end_matches('.').parse::<IpAddr>() {
-                    return self.add(self.service_name(service), address.into(), SERVICE_TTL, false);
+                    return self.add(service_name(&self.settings, service), address.into(), SERVICE_TTL, false);
                 }
                 let mut target = Name::from_ascii(target).ok();
                 if let Some(target) = &mut target {
                     target.set_fqdn(true);
                 }
                 if let Some(target) = target.filter(|target| !target.is_root()) {
-                    self.add(self.service_name(service), RData::CNAME(CNAME(target)), SERVICE_TTL, false);
+                    self.add(service_name(&self.settings, service), RData::CNAME(CNAME(target)), SERVICE_TTL, false);
                 }
             }
             ServiceAddress::Pending => {}
@@ -247,7 +216,7 @@ impl Zone {
     }
 
     fn add_headless(&mut self, service: &ServiceEndpoints) {
-        let Some(own) = &self.service_name(service) else { return };
+        let Some(own) = &service_name(&self.settings, service) else { return };
         let named = |endpoint: &&Endpoint| endpoint.ready || service.publish_not_ready;
         for endpoint in service.pods.iter().filter(named) {
             let is_local = endpoint.node == self.settings.node;
@@ -269,16 +238,6 @@ impl Zone {
                 let data = RData::SRV(SRV::new(0, 100, target.port, pod));
                 self.add(Some(own.clone()), data.clone(), POD_TTL, is_local);
                 self.add(port_name(own, port.name.as_deref(), port.protocol), data, POD_TTL, is_local);
-            }
-        }
-    }
-
-    fn add_pods(&mut self, namespace: &str, addresses: impl Iterator<Item = Ipv4Addr>) {
-        let known = self.pods.len();
-        self.pods.entry(namespace.to_ascii_lowercase()).or_default().extend(addresses);
-        if self.pods.len() > known {
-            for ancestor in [self.cluster_name(&["pod"]), self.cluster_name(&[namespace, "pod"])].iter().flatten() {
-                self.names.entry(LowerName::new(ancestor)).or_default();
             }
         }
     }
@@ -307,27 +266,19 @@ impl Zone {
     }
 }
 
-fn hash_cluster_ips(services: &[Arc<ServiceEndpoints>]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    for ServiceEndpoints { namespace, name, address, families, ports, .. } in services.iter().map(Arc::as_ref) {
-        if let ServiceAddress::Cluster(address) = address {
-            (namespace, name, address, families, ports.len()).hash(&mut hasher);
-            ports.iter().for_each(|port| (&port.name, port.port, port.protocol == Protocol::Tcp).hash(&mut hasher));
-        }
-    }
-    hasher.finish()
-}
-
 fn subdomain(name: &Name, label: &str) -> Option<Name> {
     name.prepend_label(label.to_ascii_lowercase().as_bytes()).ok()
 }
 
 fn port_name(service: &Name, port: Option<&str>, protocol: Protocol) -> Option<Name> {
-    let protocol = match protocol {
+    subdomain(&subdomain(service, protocol_label(protocol))?, &format!("_{}", port?))
+}
+
+const fn protocol_label(protocol: Protocol) -> &'static str {
+    match protocol {
         Protocol::Tcp => "_tcp",
         Protocol::Udp => "_udp",
-    };
-    subdomain(&subdomain(service, protocol)?, &format!("_{}", port?))
+    }
 }
 
 fn pod_name(service: &Name, endpoint: &Endpoint) -> Option<Name> {

@@ -82,8 +82,24 @@ fn zone() -> Zone {
         service("pending", ServiceAddress::Pending, &[]),
     ];
     let nodes = [("n1", [192, 168, 7, 1].into()), ("n2.rack", [192, 168, 7, 2].into())];
-    let pods = [("other", [10, 214, 1, 99].into())];
-    Zone::build(&settings(), &Sources { services: &services.map(Arc::new), pods: &pods, nodes: &nodes }, 42)
+    let pods = [("shop", [10, 214, 1, 5].into()), ("other", [10, 214, 1, 99].into())];
+    Zone::build(
+        &settings(),
+        &Sources { services: &services.map(Arc::new), pods: pods.into_iter().collect(), nodes: &nodes },
+        42,
+    )
+}
+
+#[test]
+fn cluster_ip_has_exactly_its_names_and_their_ancestors() {
+    let services = [Arc::new(service("web", ServiceAddress::Cluster([10, 213, 7, 20].into()), &[]))];
+    let zone = Zone::build(&settings(), &Sources { services: &services, ..Sources::default() }, 1);
+    let count = |name: String| zone.find(&Name::from_ascii(name).unwrap().into()).map(|records| records.len());
+    let forward = |name| count(format!("{name}.svc.cluster.local."));
+    assert_eq!(["shop", "WEB.shop", "_tcp.web.shop", "_http._tcp.web.shop"].map(forward), [0, 1, 0, 1].map(Some));
+    assert_eq!(["web", "db.shop", "x.web.shop", "http._tcp.web.shop", "x._http._tcp.web.shop"].map(forward), [None; 5]);
+    let reverse = |name| count(format!("{name}.213.10.in-addr.arpa."));
+    assert_eq!(["7", "20.7", "6", "19.7", "1.20.7"].map(reverse), [Some(0), Some(1), None, None, None]);
 }
 
 #[test]
@@ -385,7 +401,7 @@ fn invalid_settings_are_rejected() {
 #[test]
 fn pod_names_exist_only_in_their_canonical_form() {
     let pods = [("b", [10, 214, 1, 9].into()), ("a", [10, 214, 1, 7].into()), ("b", [10, 214, 1, 5].into())];
-    let zone = Zone::build(&settings(), &Sources { pods: &pods, ..Sources::default() }, 1);
+    let zone = Zone::build(&settings(), &Sources { pods: pods.into_iter().collect(), ..Sources::default() }, 1);
     let count = |name: &str| {
         let name = Name::from_ascii(format!("{name}.cluster.local.")).unwrap();
         zone.find(&LowerName::new(&name)).map(|records| records.len())

@@ -3,16 +3,10 @@
 //! A pod change updates only the endpoints. The table is rebuilt only if an object that it was
 //! built from has changed.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, mem, sync::Arc};
 
 use quorate_objects::{
-    endpoints::{
-        Endpoints, PodPort, Protocol, ServiceAddress, ServiceEndpoints, host_ports, load_balancer_port_owners,
-    },
+    endpoints::{Endpoints, PodPort, Protocol, ServiceAddress, host_ports, load_balancer_port_owners},
     ingress::is_builtin,
     kinds::INGRESSES,
     network_settings::NetworkSettings,
@@ -38,8 +32,6 @@ enum Task {
     Ports,
 }
 
-type Services<'a> = BTreeMap<(&'a str, &'a str), &'a ServiceEndpoints>;
-
 /// The state that is derived from the latest snapshot.
 #[derive(Default)]
 pub(crate) struct Router {
@@ -48,7 +40,6 @@ pub(crate) struct Router {
     tracker: DependencyTracker<Task>,
     is_initialized: bool,
     endpoints: Endpoints,
-    services: Arc<[Arc<ServiceEndpoints>]>,
 }
 
 impl Router {
@@ -70,15 +61,12 @@ impl Router {
             self.table = Arc::new(table);
         }
         if self.table.backends.is_empty() {
-            (self.endpoints, self.services) = Default::default();
+            self.endpoints = Endpoints::default();
             return;
         }
-        let previous = mem::replace(&mut self.services, self.endpoints.apply_changes(snapshot));
-        if is_rebuilt || !Arc::ptr_eq(&previous, &self.services) {
-            let services = self.services.iter().map(|service| ((&*service.namespace, &*service.name), &**service));
-            let services = services.collect();
+        if self.endpoints.update(snapshot) || is_rebuilt {
             for (key, backend) in &self.table.backends {
-                backend.set_addresses(addresses(key, &services).unwrap_or_default());
+                backend.set_addresses(addresses(key, &self.endpoints).unwrap_or_default());
             }
         }
     }
@@ -98,12 +86,12 @@ fn ports(snapshot: &Snapshot, node: &str) -> BTreeSet<Port> {
 }
 
 /// Returns the ready endpoints of a backend, or else the terminating ones that still serve.
-fn addresses(key: &BackendKey, services: &Services<'_>) -> Option<Vec<Address>> {
-    let mut service = *services.get(&(&*key.namespace, &*key.service))?;
+fn addresses(key: &BackendKey, services: &Endpoints) -> Option<Vec<Address>> {
+    let mut service = services.get(&key.namespace, &key.service)?;
     // The host's resolver does not know cluster names, so an alias of a Service is resolved here.
     if let ServiceAddress::Name(name) = &service.address
         && let [name, namespace, "svc", ..] = name.split('.').collect::<Vec<_>>()[..]
-        && let Some(aliased) = services.get(&(namespace, name))
+        && let Some(aliased) = services.get(namespace, name)
     {
         service = aliased;
     }

@@ -133,9 +133,9 @@ impl DataPlane {
 
     /// Looks for changes that others have made: removed rules and routes, and new listeners on the
     /// host. Returns whether a new plan is needed. Call it every few seconds.
-    pub async fn detect_drift(&mut self) -> bool {
+    pub fn detect_drift(&mut self) -> bool {
         match &mut self.kernel {
-            Some(kernel) => kernel.detect_drift().await | self.failure.borrow().is_some(),
+            Some(kernel) => kernel.detect_drift() | self.failure.borrow().is_some(),
             None => false,
         }
     }

@@ -4,6 +4,7 @@ pub(crate) mod conntrack;
 pub(crate) mod firewalld;
 pub(crate) mod interfaces;
 pub(crate) mod netlink;
+mod nfnetlink;
 pub(crate) mod nft;
 pub(crate) mod sysctl;
 pub(crate) mod tun;

@@ -5,12 +5,13 @@
 //! Invariant: the ruleset contains only addresses, numbers and names that this module generates,
 //! never text that a user wrote.
 
+mod frontend;
 mod policies;
 mod script;
 mod services;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
 };
 
@@ -18,8 +19,8 @@ use ipnet::IpNet;
 use quorate_objects::{dual_stack::Family, network_policy::PolicyTable};
 
 pub(crate) use self::{
+    frontend::{Frontend, Frontends},
     script::{Ruleset, TABLE, keyword},
-    services::Frontend,
 };
 use crate::{
     proxy::{
@@ -38,7 +39,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) nodes: &'a [NodeInfo],
     pub(crate) local_pods: &'a BTreeSet<Ipv4Addr>,
     /// The Service ports that the kernel translates.
-    pub(crate) frontends: &'a BTreeMap<ListenAddr, Frontend>,
+    pub(crate) frontends: &'a Frontends,
     /// The Service ports that the userspace proxy listens on.
     pub(crate) relayed: &'a BTreeSet<ListenAddr>,
     /// The proxy's listener for connections to the pods of relaying nodes.

@@ -7,15 +7,15 @@
 //! Invariant: the overlay differs from the store only in the address and readiness of this node's
 //! own pods, and not at all once the store has caught up.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use quorate_agent::LocalEndpoint;
 use quorate_objects::{
     kinds::{CONFIGMAPS, ENDPOINTSLICES, NAMESPACES, NETWORKPOLICIES, NODES, PODS, SERVICES},
     network_settings,
-    snapshot::Snapshot,
+    snapshot::{Snapshot, Stored},
 };
-use quorate_proto::kv::txn::{Change, Versioned};
+use quorate_proto::kv::key::Key;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -28,20 +28,24 @@ pub struct LocalOverlay {
     own: watch::Receiver<Vec<LocalEndpoint>>,
     /// The latest snapshot that was returned or found irrelevant.
     seen: Arc<Snapshot>,
+    overrides: Overrides,
 }
+
+/// The corrected pods of the previous overlay. They are reused until the store catches up.
+type Overrides = BTreeMap<Key, Stored>;
 
 impl LocalOverlay {
     /// Creates an overlay of `own` on `snapshots`.
     #[must_use]
     pub fn new(snapshots: Snapshots, own: watch::Receiver<Vec<LocalEndpoint>>) -> Self {
-        Self { snapshots, own, seen: Arc::default() }
+        Self { snapshots, own, seen: Arc::default(), overrides: Overrides::new() }
     }
 
     /// Returns the latest state.
     #[must_use]
     pub fn latest(&mut self) -> Arc<Snapshot> {
         self.seen = Arc::clone(&self.snapshots.borrow_and_update());
-        apply_overlay(&self.seen, &self.own.borrow_and_update())
+        apply_overlay(&self.seen, &self.own.borrow_and_update(), &mut self.overrides)
     }
 
     /// Waits until an input of DNS or the data plane differs from the last state returned. Returns false if a
@@ -70,36 +74,33 @@ fn affects_routes(snapshot: &Snapshot, older: &Snapshot) -> bool {
 
 /// Applies the actual state of this node's pods to a snapshot. Costs one lookup per pod, and more
 /// only for pods that differ from the store.
-fn apply_overlay(snapshot: &Arc<Snapshot>, own: &[LocalEndpoint]) -> Arc<Snapshot> {
-    let overrides: Vec<Change> = own.iter().filter_map(|presence| override_for(snapshot, presence)).collect();
-    if overrides.is_empty() {
-        return Arc::clone(snapshot);
+fn apply_overlay(snapshot: &Arc<Snapshot>, own: &[LocalEndpoint], overrides: &mut Overrides) -> Arc<Snapshot> {
+    let (mut overlaid, mut previous) = (Arc::clone(snapshot), mem::take(overrides));
+    for presence in own {
+        let is_current = |Stored { object, .. }: &Stored| {
+            object.as_pod().ip() == presence.address && object.as_pod().is_ready() == presence.ready
+        };
+        let stored = snapshot.find(&PODS, Some(&presence.pod.namespace), &presence.pod.name);
+        let Some(stored) = stored.filter(|pod| pod.object.uid() == presence.pod.uid && !is_current(pod)) else {
+            continue;
+        };
+        let reusable = previous.remove(&stored.key).filter(|pod| pod.modified == stored.modified && is_current(pod));
+        let pod = reusable.unwrap_or_else(|| corrected(stored, presence));
+        Arc::make_mut(&mut overlaid).replace(&stored.key, Some(pod.clone()));
+        overrides.insert(stored.key.clone(), pod);
     }
-    let mut overlaid = Snapshot::clone(snapshot);
-    for change in &overrides {
-        if let Err(error) = overlaid.apply(change) {
-            tracing::error!(%error, "failed to overlay the local state of a pod; using its stored address");
-        }
-    }
-    Arc::new(overlaid)
+    overlaid
 }
 
-/// Returns the change that corrects a pod, if the store differs from its actual state.
-fn override_for(snapshot: &Snapshot, presence: &LocalEndpoint) -> Option<Change> {
-    let stored = snapshot.find(&PODS, Some(&presence.pod.namespace), &presence.pod.name)?;
-    let pod = &stored.object;
-    let known = pod.as_pod().ip() == presence.address && pod.as_pod().is_ready() == presence.ready;
-    if known || pod.uid() != presence.pod.uid {
-        return None;
-    }
+/// Returns a pod with its actual address and readiness.
+fn corrected(stored: &Stored, presence: &LocalEndpoint) -> Stored {
+    let mut pod = stored.object.clone();
     let others = pod.as_pod().status().conditions().filter(|condition| condition.type_() != Some("Ready"));
     let ready = json!({"type": "Ready", "status": if presence.ready { "True" } else { "False" }});
     let conditions: Vec<Value> = others.map(|condition| condition.as_json().clone()).chain([ready]).collect();
     let address = presence.address.map(|address| address.to_string());
-    let mut pod = pod.clone();
     pod.merge(&json!({"status": {"podIP": address, "conditions": conditions}}));
-    let now = Versioned { document: pod.to_document(), created: stored.created, modified: stored.modified };
-    Some(Change { revision: snapshot.revision(), key: stored.key.clone(), now: Some(now) })
+    stored.with_object(pod)
 }
 
 #[cfg(test)]
@@ -151,7 +152,10 @@ mod tests {
             create(&mut snapshot, &PODS, pod(name, address));
         }
         let snapshot = Arc::new(snapshot);
-        let overlaid = apply_overlay(&snapshot, &[presence("moved", Some(3), true), presence("starts", None, false)]);
+        let overrides = &mut Overrides::new();
+        apply_overlay(&snapshot, &[presence("moved", Some(7), true), presence("starts", None, false)], overrides);
+        let overlaid =
+            apply_overlay(&snapshot, &[presence("moved", Some(3), true), presence("starts", None, false)], overrides);
         assert_eq!(service_endpoints(&overlaid), [("moved".to_owned(), 3, true), ("there".to_owned(), 2, true)]);
         assert_eq!(overlaid.revision(), snapshot.revision());
 
@@ -159,7 +163,7 @@ mod tests {
         earlier.pod.uid = "of an earlier pod".to_owned();
         for unchanged in [presence("moved", Some(2), true), presence("gone", Some(9), true), earlier] {
             assert!(
-                Arc::ptr_eq(&apply_overlay(&snapshot, &[unchanged]), &snapshot),
+                Arc::ptr_eq(&apply_overlay(&snapshot, &[unchanged], overrides), &snapshot),
                 "the snapshot must be reused when nothing differs"
             );
         }

@@ -11,21 +11,17 @@ use std::{
     time::Duration,
 };
 
-use quorate_dns::{Responder, Settings, Sources, Zone};
+use quorate_dns::{PodAddresses, Responder, Settings, Sources, Zone};
 use quorate_network::{DataPlane, Desired, NodeInfo};
 use quorate_objects::{
     endpoints::{self, Endpoints},
-    kinds::{NODES, PODS},
+    kinds::{NETWORKPOLICIES, NODES, PODS},
     network_policy::PolicyTable,
     network_settings::NetworkSettings,
-    snapshot::{DependencyTracker, Difference, Snapshot},
+    snapshot::{DependencyTracker, Difference, Snapshot, Stored},
 };
 use quorate_offload::offload;
-use quorate_proto::{
-    clock::Clock,
-    kv::{key::Key, txn::Revision},
-    limits::duty_cycle::DutyCycle,
-};
+use quorate_proto::{clock::Clock, kv::txn::Revision, limits::duty_cycle::DutyCycle};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -61,8 +57,7 @@ pub(crate) struct ServiceSync {
 struct DerivedState {
     snapshot: Arc<Snapshot>,
     endpoints: Endpoints,
-    /// The namespace and address of every pod that has one.
-    pods: BTreeMap<Key, (String, Ipv4Addr)>,
+    pods: PodAddresses,
     /// The address of each local pod, by UID.
     local_pods: BTreeMap<String, Ipv4Addr>,
     /// Tracks the reads of the policy table, which is its only task.
@@ -95,7 +90,7 @@ impl ServiceSync {
         loop {
             let mut has_drifted = false;
             if let Some(data_plane) = self.data_plane.as_mut().filter(|_| self.clock.now() >= poll_at) {
-                has_drifted = data_plane.detect_drift().await | refresh_addresses(&mut derived.desired.addresses);
+                has_drifted = data_plane.detect_drift() | refresh_addresses(&mut derived.desired.addresses);
                 poll_at = self.clock.now() + HOST_POLL_INTERVAL;
             }
             let begun = self.clock.now();
@@ -128,14 +123,13 @@ impl ServiceSync {
     }
 
     fn publish_zone(&self, derived: &mut DerivedState) {
-        let pods: Vec<_> = derived.pods.values().map(|(namespace, ip)| (namespace.as_str(), *ip)).collect();
         let nodes: Vec<_> = derived
             .desired
             .nodes
             .iter()
             .flat_map(|node| node.addresses.iter().map(|ip| (node.name.as_str(), *ip)))
             .collect();
-        let sources = Sources { services: &derived.desired.services, pods: &pods, nodes: &nodes };
+        let sources = Sources { services: &derived.desired.services, pods: derived.pods.clone(), nodes: &nodes };
         let revision = derived.snapshot.revision().0;
         let zone = match &derived.zone {
             Some(previous) => previous.rebuild(&sources, revision),
@@ -177,17 +171,22 @@ impl DerivedState {
         }
         let services = self.endpoints.apply_changes(&snapshot);
         let mut changed = !Arc::ptr_eq(&services, &self.desired.services);
-        for Difference { key, after, .. } in snapshot.changes_since(&self.snapshot) {
+        for Difference { key, before, after } in snapshot.changes_since(&self.snapshot) {
             if NODES.matches_key(key) {
+                // Read a copy, so that the snapshot does not keep the parsed form of every node.
                 let info = after.and_then(|node| node_info(&node.object.unparsed()));
                 changed |= update_node(&mut self.desired.nodes, key.name(), info);
-                continue;
+            } else if PODS.matches_key(key) {
+                let address =
+                    |pod: &Arc<Stored>| pod.object.as_pod().ip().filter(|_| !pod.object.as_pod().is_finished());
+                let (namespace, old, new) =
+                    (key.namespace().unwrap_or_default(), before.and_then(address), after.and_then(address));
+                if old != new {
+                    old.into_iter().for_each(|address| self.pods.remove(namespace, address));
+                    new.into_iter().for_each(|address| self.pods.insert(namespace, address));
+                    changed = true;
+                }
             }
-            let pod = after.map(|pod| &pod.object).filter(|pod| PODS.matches_key(key) && !pod.as_pod().is_finished());
-            changed |= match pod.and_then(|pod| Some((pod.namespace()?.to_owned(), pod.as_pod().ip()?))) {
-                Some(entry) => self.pods.insert(key.clone(), entry.clone()) != Some(entry),
-                None => self.pods.remove(key).is_some(),
-            };
         }
         let running =
             snapshot.pods_on_node(node).map(|stored| &stored.object).filter(|pod| !pod.as_pod().is_finished());
@@ -204,6 +203,9 @@ impl DerivedState {
     /// Evaluates the policies of local pods again if anything that they read has changed. Returns
     /// whether the result differs.
     fn update_policies(&mut self, snapshot: &Snapshot, node: &str, dns: Ipv4Addr) -> bool {
+        if snapshot.list(&NETWORKPOLICIES).next().is_none() {
+            return self.policy_tracker.take().is_some() && replace(&mut self.desired.policies, Arc::default());
+        }
         let is_first = self.policy_tracker.is_none();
         let tracker = self.policy_tracker.get_or_insert_default();
         if tracker.advance(snapshot, |_| {}).is_empty() && !is_first {

@@ -135,7 +135,7 @@ impl KernelBackend {
         }
         self.installed.relayed = table.ports.keys().copied().collect();
 
-        let mut translations = self.cache.merge(&routing.translate(&ports));
+        let mut translations = self.cache.merge(routing.translate(&ports));
         translations.add_daemon(&self.listeners, desired.cluster_address);
         let Translations { frontends, udp_targets } = translations;
         let ruleset = ruleset::build(&Inputs {
@@ -167,7 +167,7 @@ impl KernelBackend {
     }
 
     /// Returns whether a new plan is needed.
-    pub(super) async fn detect_drift(&mut self) -> bool {
+    pub(super) fn detect_drift(&mut self) -> bool {
         let has_new_listeners = self.host_listeners.refresh();
         if Instant::now() < self.next_repair {
             return has_new_listeners;
@@ -175,7 +175,7 @@ impl KernelBackend {
         self.next_repair = Instant::now() + REPAIR_INTERVAL;
         let installed = &mut self.installed;
         for family in Vec::from_iter(installed.ruleset.iter().flatten().map(|table| table.family)) {
-            if !nft::is_installed(family).await {
+            if !nft::is_installed(family) {
                 tracing::info!(family = family.name(), "the nftables rules were removed, reinstalling them");
                 installed.ruleset = None;
             }

@@ -15,7 +15,7 @@ use quorate_proto::ids::NodeId;
 
 use crate::{
     proxy::{ListenAddr, ServicePort, ServiceTable},
-    ruleset::Frontend,
+    ruleset::{Frontend, Frontends},
     topology::{Mode, NodeInfo},
 };
 
@@ -34,13 +34,26 @@ pub struct DaemonListeners {
 }
 
 /// The translations of the kernel.
+#[derive(Clone, Default)]
 pub(super) struct Translations {
-    pub(super) frontends: BTreeMap<ListenAddr, Frontend>,
+    pub(super) frontends: Frontends,
     /// The targets that existing UDP flows may keep, which include terminating endpoints.
     pub(super) udp_targets: UdpTargets,
 }
 
 impl Translations {
+    pub(super) fn extend(&mut self, other: Self) {
+        self.frontends.extend(other.frontends);
+        self.udp_targets.extend(other.udp_targets);
+    }
+
+    pub(super) fn remove(&mut self, listen: &ListenAddr) {
+        self.frontends.remove(listen);
+        if listen.protocol == Protocol::Udp {
+            self.udp_targets.remove(&listen.address);
+        }
+    }
+
     /// Adds the well-known addresses of the daemon.
     pub(super) fn add_daemon(&mut self, listeners: &DaemonListeners, floating: Option<IpAddr>) {
         let api = floating.zip(listeners.api).filter(|(floating, listener)| floating.is_ipv4() == listener.is_ipv4());
@@ -57,7 +70,7 @@ impl Translations {
 
 /// The endpoints that this node's kernel can reach.
 pub(super) struct Routing<'a> {
-    nodes: &'a [NodeInfo],
+    node_addresses: BTreeSet<IpAddr>,
     pod_range: Ipv4Net,
     /// The other nodes that only the userspace proxy reaches.
     relaying: BTreeSet<&'a str>,
@@ -66,14 +79,14 @@ pub(super) struct Routing<'a> {
 impl<'a> Routing<'a> {
     pub(super) fn new(own: NodeId, pod_range: Ipv4Net, nodes: &'a [NodeInfo]) -> Self {
         let relaying = nodes.iter().filter(|node| node.id != own && node.mode == Mode::Relay);
-        Self { nodes, pod_range, relaying: relaying.map(|node| &*node.name).collect() }
+        let node_addresses = nodes.iter().flat_map(|node| &node.addresses).copied().collect();
+        Self { node_addresses, pod_range, relaying: relaying.map(|node| &*node.name).collect() }
     }
 
     /// Takes the ports whose ready endpoints the kernel can all reach out of `table`.
     pub(super) fn take_kernel_ports(&self, table: &mut ServiceTable) -> Ports {
         // Another node serves its own address. Translating it here could divert the daemons' traffic.
-        let node_addresses: BTreeSet<_> = self.nodes.iter().flat_map(|node| &node.addresses).collect();
-        table.virtual_ports.retain(|listen, _| !node_addresses.contains(&listen.address.ip()));
+        table.virtual_ports.retain(|listen, _| !self.node_addresses.contains(&listen.address.ip()));
         let mut ports: Ports =
             table.virtual_ports.extract_if(.., |listen, _| listen.family() == Family::Ipv4).collect();
         table.ports.append(&mut table.virtual_ports);
@@ -90,7 +103,7 @@ impl<'a> Routing<'a> {
 
     /// Returns the translations of `ports`.
     pub(super) fn translate(&self, ports: &Ports) -> Translations {
-        let (mut frontends, mut udp_targets) = (BTreeMap::new(), UdpTargets::new());
+        let (mut frontends, mut udp_targets) = (Frontends::new(), UdpTargets::new());
         for (listen, port) in ports {
             let targets = |is_wanted: fn(&Endpoint) -> bool| -> BTreeSet<_> {
                 let wanted = port.endpoints.iter().filter(|end| is_wanted(&end.endpoint));

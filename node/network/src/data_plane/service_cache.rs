@@ -2,20 +2,31 @@
 //!
 //! Such a Service competes with no other for a port, so a plan repeats the work only if it changes.
 
-use std::{collections::BTreeMap, mem, slice, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem, slice,
+    sync::Arc,
+};
 
-use quorate_objects::endpoints::ServiceEndpoints;
+use quorate_objects::endpoints::{ServiceEndpoints, difference};
 
 use super::frontends::{Routing, Translations};
-use crate::{proxy::ServiceTable, topology::NodeInfo};
+use crate::{
+    proxy::{ListenAddr, ServiceTable},
+    topology::NodeInfo,
+};
 
 /// The translations from the previous plan.
 #[derive(Default)]
 pub(super) struct ServiceCache {
     /// The nodes whose zones and modes the translations depend on.
     nodes: Vec<NodeInfo>,
-    /// By the address of the Service's allocation, which the entry keeps from being reused.
-    entries: BTreeMap<usize, (Arc<ServiceEndpoints>, Translations)>,
+    /// The Services, which are identified below by the addresses of their allocations.
+    services: Arc<[Arc<ServiceEndpoints>]>,
+    /// The ports of each cached Service.
+    ports: BTreeMap<usize, Vec<ListenAddr>>,
+    uncached: BTreeSet<usize>,
+    translations: Translations,
 }
 
 impl ServiceCache {
@@ -23,43 +34,44 @@ impl ServiceCache {
     /// of some Services.
     pub(super) fn update(
         &mut self,
-        services: &[Arc<ServiceEndpoints>],
+        services: &Arc<[Arc<ServiceEndpoints>]>,
         nodes: &[NodeInfo],
         routing: &Routing<'_>,
         build: impl Fn(&[Arc<ServiceEndpoints>]) -> ServiceTable,
     ) -> Vec<Arc<ServiceEndpoints>> {
-        let mut previous = mem::take(&mut self.entries);
         if self.nodes != nodes {
-            previous.clear();
-            nodes.clone_into(&mut self.nodes);
+            *self = Self { nodes: nodes.to_vec(), ..Self::default() };
         }
         let translate = |service: &Arc<ServiceEndpoints>| {
             // The proxy needs every local endpoint while a relaying node may connect to it.
             let mut table =
                 (routing.is_all_kernel() && is_internal(service)).then(|| build(slice::from_ref(service)))?;
             let ports = routing.take_kernel_ports(&mut table);
-            (table.ports.is_empty() && table.rejected.is_empty())
-                .then(|| (Arc::clone(service), routing.translate(&ports)))
+            (table.ports.is_empty() && table.rejected.is_empty()).then(|| routing.translate(&ports))
         };
-        let (mut entries, mut uncached) = (Vec::new(), Vec::new());
-        for service in services {
-            let id = Arc::as_ptr(service).addr();
-            match previous.remove(&id).or_else(|| translate(service)) {
-                Some(entry) => entries.push((id, entry)),
-                None => uncached.push(Arc::clone(service)),
+        let id = |service: &Arc<ServiceEndpoints>| Arc::as_ptr(service).addr();
+        let previous = mem::replace(&mut self.services, Arc::clone(services));
+        let [removed, added] = difference(&previous, services);
+        for service in removed.into_iter().map(id) {
+            self.uncached.remove(&service);
+            self.ports.remove(&service).iter().flatten().for_each(|listen| self.translations.remove(listen));
+        }
+        for service in added {
+            if let Some(translations) = translate(service) {
+                self.ports.insert(id(service), translations.frontends.keys().copied().collect());
+                self.translations.extend(translations);
+            } else {
+                self.uncached.insert(id(service));
             }
         }
-        self.entries = entries.into_iter().collect();
-        uncached
+        services.iter().filter(|service| self.uncached.contains(&id(service))).cloned().collect()
     }
 
     /// Returns the translations of the cached Services together with `others`.
-    pub(super) fn merge(&self, others: &Translations) -> Translations {
-        let all = || self.entries.values().map(|(_, translations)| translations).chain([others]);
-        Translations {
-            frontends: all().flat_map(|part| &part.frontends).map(|(listen, to)| (*listen, to.clone())).collect(),
-            udp_targets: all().flat_map(|part| &part.udp_targets).map(|(port, to)| (*port, to.clone())).collect(),
-        }
+    pub(super) fn merge(&self, others: Translations) -> Translations {
+        let mut all = self.translations.clone();
+        all.extend(others);
+        all
     }
 }
 
@@ -142,9 +154,9 @@ mod tests {
             let translate = |services| routing.translate(&routing.take_kernel_ports(&mut build(services)));
 
             built.set(0);
-            let uncached = cache.update(&all, &nodes, &routing, build);
+            let uncached = cache.update(&all.clone().into(), &nodes, &routing, build);
             assert!(built.get() <= 1 || step % 50 == 49, "step {step}");
-            let (cached, full) = (cache.merge(&translate(&uncached)), translate(&all));
+            let (cached, full) = (cache.merge(translate(&uncached)), translate(&all));
             assert_eq!((cached.frontends, cached.udp_targets), (full.frontends, full.udp_targets), "step {step}");
         }
     }

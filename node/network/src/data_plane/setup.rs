@@ -47,7 +47,7 @@ pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
         network,
         nodes: &[],
         local_pods: &BTreeSet::new(),
-        frontends: &[frontend(Protocol::Tcp, None), frontend(Protocol::Udp, affinity)].into(),
+        frontends: &[frontend(Protocol::Tcp, None), frontend(Protocol::Udp, affinity)].into_iter().collect(),
         relayed: &BTreeSet::new(),
         redirect: address,
         builtin: &[],

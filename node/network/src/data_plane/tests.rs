@@ -88,7 +88,7 @@ fn root_incremental_scripts_equal_a_full_replacement() {
 #[ignore = "modifies nftables: the test above runs it in its own network namespace"]
 async fn in_a_namespace_of_its_own() {
     assert_eq!(run("ip", "-4 route"), "", "not in an isolated network namespace");
-    assert!(!nft::is_installed(Family::Ipv4).await);
+    assert!(!nft::is_installed(Family::Ipv4));
     let (random, mut previous) = (SeededRandom::new(1), None::<Vec<Ruleset>>);
     for family in [Family::Ipv4, Family::Ipv6].into_iter().flat_map(|family| [family; 25]) {
         let next = generate(&random, family);
@@ -100,7 +100,7 @@ async fn in_a_namespace_of_its_own() {
         assert_eq!(incremental, installed(family), "{script}");
         previous = Some(next);
     }
-    assert!(nft::is_installed(Family::Ipv4).await);
+    assert!(nft::is_installed(Family::Ipv4));
     run("nft", "flush table ip quorate");
-    assert!(!nft::is_installed(Family::Ipv4).await);
+    assert!(!nft::is_installed(Family::Ipv4));
 }

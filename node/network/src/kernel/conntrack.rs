@@ -9,21 +9,20 @@ use std::{
 };
 
 use netlink_packet_netfilter::{
-    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+    NetfilterMessageInner, NetfilterProtoFamily,
     conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple},
 };
-use rtnetlink::{
-    packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload},
-    sys::{Socket, protocols::NETLINK_NETFILTER},
-};
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
+
+use super::nfnetlink::{connect, request};
 
 /// Removes the UDP flows for which `is_stale` holds. It receives the address that the client sent
 /// to, and the address that the kernel delivers to. Blocks.
 pub(crate) fn remove_udp_flows(is_stale: impl Fn(SocketAddr, SocketAddr) -> bool) -> io::Result<()> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
-    socket.bind_auto()?;
+    let socket = connect()?;
     let mut stale = Vec::new();
-    request(&socket, NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
+    request(&socket, NetfilterProtoFamily::Unspec, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |entry| {
+        let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry else { return };
         let (mut original, mut reply) = (None, None);
         for attribute in attributes {
             match attribute {
@@ -43,45 +42,10 @@ pub(crate) fn remove_udp_flows(is_stale: impl Fn(SocketAddr, SocketAddr) -> bool
         match request(&socket, family, delete, NLM_F_ACK, drop) {
             // The flow has expired in the meantime.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            deleted => deleted?,
+            deleted => _ = deleted?,
         }
     }
     Ok(())
-}
-
-/// Sends a request, and passes each flow in the response to `on_flow`.
-fn request(
-    socket: &Socket,
-    family: NetfilterProtoFamily,
-    message: ConntrackMessage,
-    flags: u16,
-    mut on_flow: impl FnMut(Vec<ConntrackAttribute>),
-) -> io::Result<()> {
-    let header = NetfilterHeader::new(family, 0, 0);
-    let mut message = NetlinkMessage::from(NetfilterMessage::new(header, message));
-    message.header.flags = NLM_F_REQUEST | flags;
-    message.finalize();
-    let mut bytes = vec![0; message.buffer_len()];
-    message.serialize(&mut bytes);
-    socket.send(&bytes, 0)?;
-    loop {
-        let (datagram, _) = socket.recv_from_full()?;
-        let mut rest = &datagram[..];
-        while !rest.is_empty() {
-            let length = NetlinkBuffer::new_checked(rest).map_err(io::Error::other)?.length() as usize;
-            match NetlinkMessage::<NetfilterMessage>::deserialize(rest).map(|message| message.payload) {
-                Ok(NetlinkPayload::Done(_)) => return Ok(()),
-                Ok(NetlinkPayload::Error(error)) => return error.code.map_or(Ok(()), |_| Err(error.to_io())),
-                Ok(NetlinkPayload::InnerMessage(NetfilterMessage {
-                    inner: NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)),
-                    ..
-                })) => on_flow(attributes),
-                Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "skipped a conntrack entry that cannot be parsed"),
-            }
-            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        }
-    }
 }
 
 /// Returns the source and the destination of a UDP tuple.

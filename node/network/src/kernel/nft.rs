@@ -1,7 +1,13 @@
-//! Runs the `nft` program.
+//! Applies scripts with the `nft` program, and checks that Quorate's tables exist.
 
+use netlink_packet_netfilter::{
+    NetfilterProtoFamily,
+    nftables::{NfTablesMessage, RuleAttribute, RuleMessage},
+};
 use quorate_objects::dual_stack::Family;
+use rtnetlink::packet_core::NLM_F_DUMP;
 
+use super::nfnetlink;
 use crate::{
     error::NetworkError,
     proxy::kernel::command,
@@ -19,9 +25,14 @@ pub(crate) async fn check(script: &str) -> Result<(), NetworkError> {
 }
 
 /// Returns whether Quorate's table still has its rules. A firewall reload may flush it.
-pub(crate) async fn is_installed(family: Family) -> bool {
-    let listed = run(&["--terse", "list", "chain", keyword(family), TABLE, TRANSLATE_CHAIN], "").await;
-    listed.is_ok_and(|chain| chain.contains("vmap"))
+///
+/// `nft list chain` would load the elements of every map, and hold up endpoint changes meanwhile.
+pub(crate) fn is_installed(family: Family) -> bool {
+    let family = if family == Family::Ipv4 { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 };
+    let attributes = vec![RuleAttribute::Table(TABLE.to_owned()), RuleAttribute::Chain(TRANSLATE_CHAIN.to_owned())];
+    let list = NfTablesMessage::GetRule(RuleMessage { attributes });
+    let rules = nfnetlink::connect().and_then(|socket| nfnetlink::request(&socket, family, list, NLM_F_DUMP, drop));
+    rules.inspect_err(|error| tracing::warn!(%error, "failed to list the nftables rules")).is_ok_and(|count| count > 0)
 }
 
 /// Removes Quorate's tables. Idempotent.

@@ -3,15 +3,11 @@
 //! Invariant: a script touches only what differs, so the kernel's work follows the size of the
 //! change, and dynamic sets keep their elements.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use quorate_objects::dual_stack::Family;
 
-use crate::proxy::ListenAddr;
+use super::Frontends;
 
 /// The name of Quorate's table in each family.
 pub(crate) const TABLE: &str = "quorate";
@@ -30,9 +26,8 @@ pub(crate) struct Ruleset {
     pub(crate) family: Family,
     sets: BTreeMap<String, Set>,
     chains: BTreeMap<String, Chain>,
-    /// The endpoints of the Service ports that need no chain of their own. There may be thousands, so
-    /// only those that change are formatted as map entries.
-    pub(super) plain_ports: Arc<BTreeMap<ListenAddr, Arc<[SocketAddr]>>>,
+    /// There may be thousands of plain ones, so only those that change are formatted as map entries.
+    pub(super) frontends: Frontends,
 }
 
 /// A set or a map. Its declaration never changes.
@@ -52,7 +47,7 @@ struct Chain {
 
 impl Ruleset {
     pub(super) fn new(family: Family) -> Self {
-        Self { family, sets: BTreeMap::new(), chains: BTreeMap::new(), plain_ports: Arc::default() }
+        Self { family, sets: BTreeMap::new(), chains: BTreeMap::new(), frontends: Frontends::new() }
     }
 
     /// Adds a set whose `declaration` is, for example, `type ADDRESS`. `ADDRESS` stands for the

@@ -5,30 +5,20 @@
 //! with that index in the map `endpoints`. A change of endpoints therefore changes only map
 //! elements. Only a port with session affinity or source ranges has chains of its own.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, net::SocketAddr};
 
+use imbl::ordmap::DiffItem;
 use ipnet::IpNet;
 use quorate_objects::{dual_stack::Family, endpoints::Protocol};
 
-use super::script::{Ruleset, in_name, keyword};
+use super::{
+    Frontends,
+    script::{Ruleset, in_name, keyword},
+};
 use crate::proxy::{Affinity, ListenAddr, kernel::SERVICE_MARK};
 
 /// The declaration of a set of [`key`]s.
 pub(super) const PORT_SET: &str = "type ADDRESS . inet_proto . inet_service";
-
-/// The targets of one address and port.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Frontend {
-    /// The endpoints that receive new connections, in the same order on every node.
-    pub(crate) endpoints: Arc<[SocketAddr]>,
-    pub(crate) affinity: Option<Affinity>,
-    /// The only clients that may connect.
-    pub(crate) source_ranges: Option<Vec<IpNet>>,
-}
 
 /// Returns the expression that matches a [`key`].
 pub(super) fn port_key(family: Family) -> String {
@@ -48,18 +38,19 @@ const fn protocol(listen: &ListenAddr) -> &'static str {
 
 /// Adds the frontends that have endpoints. Connections to the others arrive at the host, which
 /// refuses them.
-pub(super) fn add(ruleset: &mut Ruleset, frontends: &BTreeMap<ListenAddr, Frontend>) {
+pub(super) fn add(ruleset: &mut Ruleset, frontends: &Frontends) {
     ruleset.add_map("services", "type ADDRESS . inet_proto . inet_service : verdict", Vec::new());
     ruleset.add_map(
         "endpoints",
         "type ADDRESS . inet_proto . inet_service . mark : ADDRESS . inet_service",
         Vec::new(),
     );
-    let (family, ip, mut plain) = (ruleset.family, keyword(ruleset.family), Vec::new());
+    let (family, ip, mut counts) = (ruleset.family, keyword(ruleset.family), BTreeSet::new());
+    ruleset.frontends = frontends.clone();
     let frontends = frontends.iter().filter(|(listen, _)| listen.family() == family);
     for (listen, frontend) in frontends.filter(|(_, frontend)| !frontend.endpoints.is_empty()) {
-        if frontend.affinity.is_none() && frontend.source_ranges.is_none() {
-            plain.push((*listen, Arc::clone(&frontend.endpoints)));
+        if frontend.is_plain() {
+            counts.insert(frontend.endpoints.len());
             continue;
         }
         let name = |prefix| {
@@ -77,18 +68,20 @@ pub(super) fn add(ruleset: &mut Ruleset, frontends: &BTreeMap<ListenAddr, Fronte
         }
         ruleset.add_entry("services", key(listen), format!("goto {chain}"));
     }
-    for count in plain.iter().map(|(_, endpoints)| endpoints.len()).collect::<BTreeSet<_>>() {
+    for count in counts {
         add_pick_chain(ruleset, count);
     }
-    ruleset.plain_ports = Arc::new(plain.into_iter().collect());
 }
 
 /// Returns a copy of `ruleset` whose maps also have the plain ports that differ in `other`.
 pub(super) fn with_changed_ports(ruleset: &Ruleset, other: Option<&Ruleset>) -> Ruleset {
-    let mut copy = ruleset.clone();
-    for (listen, endpoints) in ruleset.plain_ports.iter() {
-        if other.and_then(|other| other.plain_ports.get(listen)) != Some(endpoints) {
-            let chain = add_endpoints(&mut copy, listen, endpoints);
+    let (mut copy, other) = (ruleset.clone(), other.map(|other| other.frontends.clone()).unwrap_or_default());
+    for change in other.diff(&ruleset.frontends) {
+        if let DiffItem::Add(listen, frontend) | DiffItem::Update { new: (listen, frontend), .. } = change
+            && frontend.is_plain()
+            && listen.family() == ruleset.family
+        {
+            let chain = add_endpoints(&mut copy, listen, &frontend.endpoints);
             copy.add_entry("services", key(listen), format!("goto {chain}"));
         }
     }

@@ -1,6 +1,6 @@
 //! Runs the programs that manage firewall rules.
 
-use std::{env, io, process::Stdio, time::Duration};
+use std::{env, io, path::PathBuf, process::Stdio, time::Duration};
 
 use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 
@@ -15,10 +15,17 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of the error output that is reported, in characters. `nft` repeats its input.
 const MAX_ERROR_OUTPUT: usize = 500;
 
+/// Resolves a program in `PATH` and [`SBIN_PATH`]. Setting `PATH` on the command instead would make it
+/// fork the daemon, which copies the page tables and then faults on every write.
+fn find_program(program: &str) -> PathBuf {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let directories = env::split_paths(&path).chain(env::split_paths(SBIN_PATH)).filter(|path| path.is_absolute());
+    directories.map(|directory| directory.join(program)).find(|path| path.is_file()).unwrap_or_else(|| program.into())
+}
+
 /// Runs a program with `input` on stdin, and returns its stdout.
 pub(crate) async fn run((program, words): (&'static str, &[&str]), input: &str) -> Result<String, RedirectError> {
-    let mut command = Command::new(program);
-    command.env("PATH", env::var("PATH").map_or_else(|_| SBIN_PATH.to_owned(), |path| format!("{path}:{SBIN_PATH}")));
+    let mut command = Command::new(find_program(program));
     command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let execute = async {
         let mut child = command.spawn()?;
