@@ -8,6 +8,7 @@
 
 mod api_services;
 mod autoscaler_metrics;
+mod binding_window;
 mod certificate_signer;
 pub(crate) mod heartbeats;
 mod ingress_certificates;
@@ -44,6 +45,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
     autoscaler_metrics::AutoscalerMetrics,
+    binding_window::BindingWindow,
     heartbeats::NodeHeartbeats,
     pending_reasons::{DecisionSource, PendingReasons},
     pod_admission::PodAdmission,
@@ -205,14 +207,20 @@ impl LeaderTasks {
         let (snapshots, clock) = (self.snapshots.clone(), Arc::clone(&self.clock));
         let idle_trigger = Trigger::new();
         let leading = Arc::new(self);
-        let mut scheduler = Scheduler::default();
+        let (mut scheduler, mut window) = (Scheduler::default(), BindingWindow::default());
         let ends = end.clone();
         let pass = move |snapshot: Arc<Snapshot>| {
             let (leading, end) = (Arc::clone(&leading), ends.clone());
             let context = leading.reconcile_context();
-            let decision = offload_if(scheduler.has_work(&snapshot), || scheduler.reconcile(&snapshot, &context));
-            metrics::leader::SCHEDULER.record(&decision, context.now, &*leading.clock);
+            let paused_until = window.full_until(&snapshot, context.now);
+            let decision = paused_until.is_none().then(|| {
+                let decision = offload_if(scheduler.has_work(&snapshot), || scheduler.reconcile(&snapshot, &context));
+                metrics::leader::SCHEDULER.record(&decision, context.now, &*leading.clock);
+                window.record(&decision.operations, context.now);
+                decision
+            });
             async move {
+                let Some(decision) = decision else { return paused_until };
                 let idle = decision.operations.is_empty();
                 let wake_at = leading.apply_decision(DecisionSource::Scheduler, decision).await;
                 if idle {

@@ -95,7 +95,7 @@ fn value_of(taint: &Value) -> &str {
 
 /// Returns a node's taints with the changes applied, or an error's cause and hint.
 fn apply_changes(node: &Object, changes: &[TaintChange], overwrite: bool) -> Result<Vec<Value>, (String, String)> {
-    let mut taints = node.as_node().spec().taints().as_json().to_vec();
+    let mut taints = node.as_node().taints().as_json().to_vec();
     for TaintChange { key, value, effect } in changes {
         let is_match = |taint: &Value| {
             let taint = accessors::Taint::new(taint);

@@ -18,6 +18,7 @@ use std::{
 use quorate_objects::{
     accessors::{self, PodStatus},
     k8s::api::core::v1::{Container, Pod, PodSpec},
+    k8s::apimachinery::pkg::apis::meta::v1::ObjectMeta,
     meta::resource_list::ResourceList,
     object::Object,
     pod::{
@@ -44,7 +45,7 @@ pub(crate) struct BoundPod {
     pub(crate) reference: PodRef,
     pub(crate) created: Revision,
     pub(crate) modified: Revision,
-    pub(crate) pod: Pod,
+    pub(crate) metadata: ObjectMeta,
     pub(crate) spec: PodSpec,
     /// The ephemeral containers, each with its `targetContainerName`.
     ephemeral: Vec<(Container, Option<String>)>,
@@ -92,7 +93,8 @@ impl BoundPod {
     /// An undecodable pod that is being deleted is treated as a pod without containers, so that the
     /// deletion completes.
     pub(crate) fn from_stored(stored: &Stored, node: &str) -> Option<Self> {
-        let object = &stored.object;
+        // Read a copy, so that the snapshot does not keep the parsed form too.
+        let object = &stored.object.clone();
         if object.as_pod().node_name() != Some(node) {
             return None;
         }
@@ -128,8 +130,8 @@ impl BoundPod {
             created: stored.created,
             modified: stored.modified,
             host_ports: host_ports(object),
-            spec: pod.spec.clone()?,
-            pod,
+            spec: pod.spec?,
+            metadata: pod.metadata,
             limits: ResourceList::from_pod(object, "limits"),
             status: object.as_pod().status().as_json().clone(),
             hashes,
@@ -155,7 +157,7 @@ impl BoundPod {
             deferred,
             created: _,
             host_ports: _,
-            pod: _,
+            metadata: _,
             spec: _,
             ephemeral: _,
             limits: _,
@@ -192,7 +194,7 @@ impl BoundPod {
     }
 
     pub(crate) const fn is_deleting(&self) -> bool {
-        self.pod.metadata.deletion_timestamp.is_some()
+        self.metadata.deletion_timestamp.is_some()
     }
 
     /// Returns whether the pod is in a terminal phase and never runs again.
@@ -202,7 +204,7 @@ impl BoundPod {
 
     /// Returns the grace period of the deletion if there is one, or else the pod's own.
     pub(crate) fn grace(&self) -> Duration {
-        let metadata = &self.pod.metadata;
+        let metadata = &self.metadata;
         let requested = metadata.deletion_grace_period_seconds.filter(|_| self.is_deleting());
         let seconds = requested.or(self.spec.termination_grace_period_seconds);
         seconds.and_then(|seconds| u64::try_from(seconds).ok()).map_or(DEFAULT_GRACE, Duration::from_secs)
@@ -240,9 +242,12 @@ impl PreResize {
                 json
             };
             let containers: Vec<_> = containers.map(with_reported_resources).collect();
-            if !containers.is_empty() {
+            if containers != pod.items(&["spec", list]) {
                 before.set(&["spec", list], containers);
             }
+        }
+        if before == *pod {
+            return None;
         }
         let allocated = ResourceList::from_pod(&before, "requests");
         // Decode the pod a second time only in this rare case.

@@ -75,6 +75,9 @@ impl StatusInputs<'_> {
 #[derive(Debug, Clone)]
 pub(crate) struct ReportedStatus {
     pub(crate) patch: Arc<Value>,
+    /// The patch's pod IP and readiness, which every pass reads for every pod.
+    pub(crate) address: Option<Ipv4Addr>,
+    pub(crate) ready: bool,
     /// Fingerprint of the inputs.
     inputs_fingerprint: u64,
 }
@@ -84,7 +87,11 @@ pub(crate) fn compute(inputs: StatusInputs<'_>, last: Option<&ReportedStatus>, w
     let inputs_fingerprint = inputs.fingerprint();
     match last {
         Some(last) if last.inputs_fingerprint == inputs_fingerprint => last.clone(),
-        _ => ReportedStatus { patch: Arc::new(build(inputs, last.map(|last| &*last.patch), wall)), inputs_fingerprint },
+        _ => {
+            let patch = Arc::new(build(inputs, last.map(|last| &*last.patch), wall));
+            let address = PodStatus::new(&patch).pod_ip().and_then(|address| address.parse().ok());
+            ReportedStatus { address, ready: local_endpoints::is_ready(&patch), patch, inputs_fingerprint }
+        }
     }
 }
 
@@ -227,7 +234,7 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
     status.insert("startTime".to_owned(), json!(start));
     // A pod that an earlier release started keeps its status, so that an upgrade writes nothing.
     let is_tracked = bound.status.get("startTime").is_none() || bound.status.get("observedGeneration").is_some();
-    if let Some(generation) = bound.pod.metadata.generation.filter(|_| is_tracked) {
+    if let Some(generation) = bound.metadata.generation.filter(|_| is_tracked) {
         status.insert("observedGeneration".to_owned(), json!(generation));
     }
     status.insert("qosClass".to_owned(), json!(QosClass::from_pod_spec(&bound.spec).name()));

@@ -368,8 +368,10 @@ impl SyncLoop {
     /// Publishes the readiness of local pods to this node if it changed.
     fn publish_local_endpoints(&self) {
         let bound = self.pods.values().filter(|worker| worker.bound.is_some());
-        let now =
-            bound.filter_map(|worker| Some(LocalEndpoint::from_status(&worker.reference, worker.state.last_status()?)));
+        let now = bound.filter_map(|worker| {
+            let ReportedStatus { address, ready, .. } = *worker.state.status.as_ref()?;
+            Some(LocalEndpoint { pod: worker.reference.clone(), address, ready })
+        });
         let now: Vec<LocalEndpoint> = now.collect();
         self.local_endpoints.send_if_modified(|published| {
             let changed = *published != now;

@@ -45,6 +45,7 @@ use quorate_proto::{
     },
 };
 use serde_json::json;
+use tokio::sync::Semaphore;
 
 pub use self::pod_review::PodReviewer;
 use self::{
@@ -64,6 +65,10 @@ use crate::{
 
 /// Maximum number of retries of a status report whose transaction conflicts with concurrent writes.
 const MAX_REPORT_RETRIES: u32 = 16;
+
+/// Maximum number of status reports that one API server commits at a time. It bounds the backlog that
+/// Raft's heartbeats and linearizable reads wait for. An agent that waits merges its further updates.
+const MAX_CONCURRENT_REPORTS: usize = 4;
 
 /// One node's API server. Any node can handle any request. Cheap to clone.
 #[derive(Clone)]
@@ -87,6 +92,7 @@ struct Shared {
     version_cache: VersionCache,
     access: Arc<AccessControl>,
     admission_rules: Arc<RulesCache>,
+    report_permits: Arc<Semaphore>,
 }
 
 pub(crate) type ResponseStream = BoxStream<'static, Response>;
@@ -123,6 +129,7 @@ impl Api {
                 version_cache,
                 access,
                 admission_rules: Arc::default(),
+                report_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REPORTS)),
             }),
         }
     }
@@ -318,7 +325,7 @@ impl Shared {
                     Ok(single_response(Response::Done))
                 }
                 Request::Report { request: _, updates } => {
-                    self.report(&caller, &updates).await?;
+                    self.report(&caller, &updates, snapshot.revision()).await?;
                     Ok(single_response(Response::Done))
                 }
                 Request::Backup { read } => Ok(logs::responses(self.cluster.backup(read).await?).boxed()),
@@ -408,12 +415,17 @@ impl Shared {
 
     /// Applies a node's report in as few transactions as the limits allow. Each gets a fresh
     /// request ID, because a repeated report is idempotent by content.
-    async fn report(&self, caller: &Caller, updates: &[StatusUpdate]) -> Result<(), ApiError> {
+    async fn report(&self, caller: &Caller, updates: &[StatusUpdate], seen: Revision) -> Result<(), ApiError> {
         if updates.len() > status_report::MAX_UPDATES {
             let because = format!("it has {} updates, the limit is {}", updates.len(), status_report::MAX_UPDATES);
             return Err(ApiError::new(Reason::TooLarge, "status report rejected", because));
         }
-        let (mut rest, mut read, mut tries) = (updates, ReadConsistency::Linearizable, 0);
+        // A node's readiness must not wait behind the pods of other nodes.
+        let _permit = match updates {
+            [StatusUpdate::Node { .. }] => None,
+            _ => Some(self.report_permits.acquire().await),
+        };
+        let (mut rest, mut read, mut tries) = (updates, ReadConsistency::AtLeast(seen), 0);
         while !rest.is_empty() {
             let snapshot = self.objects.snapshot(read).await?;
             let reporter = ReportContext {

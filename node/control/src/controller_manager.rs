@@ -41,7 +41,7 @@ use crate::{
 /// Number of written objects after which a pass leaves the remaining tasks queued. It bounds the
 /// backlog that a linearizable read must wait for, and the time until the next pass, which may have
 /// to handle a lost node.
-const MAX_WRITES: usize = 64;
+const MAX_WRITES: usize = 32;
 
 /// A step of the wall clock beyond this invalidates all deadlines that were derived from it.
 const MAX_CLOCK_STEP: Duration = Duration::from_secs(1);

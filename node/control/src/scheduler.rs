@@ -66,13 +66,13 @@ mod rollout_deadlock;
 mod select_node;
 mod volume_binding;
 
-/// Maximum number of bindings per decision. It only keeps the proposal queue short: the next
-/// decision continues.
-const MAX_BINDINGS: usize = 256;
+/// Maximum number of bindings per decision. It bounds the backlog that reads and status reports wait
+/// for. The next decision continues.
+const MAX_BINDINGS: usize = 16;
 
 /// Maximum number of `Unschedulable` status updates per decision, so that they do not delay
 /// bindings.
-const MAX_STATUS_UPDATES: usize = 32;
+const MAX_STATUS_UPDATES: usize = 16;
 
 /// The source of the scheduler's events.
 const COMPONENT: &str = "default-scheduler";

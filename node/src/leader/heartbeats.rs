@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -18,16 +18,19 @@ use crate::reconcile_loop::Trigger;
 
 /// The time of each node's last heartbeat.
 pub(crate) struct NodeHeartbeats {
-    nodes: Mutex<BTreeMap<String, HeartbeatTimes>>,
+    nodes: Mutex<HeartbeatTimes>,
     unknown_after: Box<dyn Fn() -> Duration + Send + Sync>,
     returned: Trigger,
 }
 
-#[derive(Debug, Clone, Copy)]
+/// Instants by node name. Copy-on-write, because every pass of the controllers reads them.
+type Instants = Arc<BTreeMap<String, Instant>>;
+
+#[derive(Default)]
 struct HeartbeatTimes {
-    last: Instant,
-    /// The time at which heartbeats resumed after a gap.
-    returned: Option<Instant>,
+    last: Instants,
+    /// The times at which heartbeats resumed after a gap.
+    returned: Instants,
 }
 
 impl NodeHeartbeats {
@@ -35,7 +38,7 @@ impl NodeHeartbeats {
     /// that follows a gap of half of `unknown_after`.
     #[must_use]
     pub(crate) fn new(unknown_after: impl Fn() -> Duration + Send + Sync + 'static, returned: Trigger) -> Self {
-        Self { nodes: Mutex::new(BTreeMap::new()), unknown_after: Box::new(unknown_after), returned }
+        Self { nodes: Mutex::default(), unknown_after: Box::new(unknown_after), returned }
     }
 
     /// Returns the current time without heartbeats after which a node becomes `Unknown`.
@@ -59,10 +62,11 @@ impl NodeHeartbeats {
 
     fn record(&self, node: &str, timeout: Duration, now: Instant) {
         let mut nodes = self.nodes();
-        let before = nodes.get(node).copied();
-        let silent = before.is_some_and(|before| now.since(before.last) >= timeout / 2);
-        let returned = if silent { Some(now) } else { before.and_then(|before| before.returned) };
-        nodes.insert(node.to_owned(), HeartbeatTimes { last: now, returned });
+        let before = Arc::make_mut(&mut nodes.last).insert(node.to_owned(), now);
+        let silent = before.is_some_and(|before| now.since(before) >= timeout / 2);
+        if silent {
+            Arc::make_mut(&mut nodes.returned).insert(node.to_owned(), now);
+        }
         if silent || before.is_none() {
             self.returned.fire();
         }
@@ -70,17 +74,17 @@ impl NodeHeartbeats {
 
     /// Returns the time of each node's last heartbeat.
     #[must_use]
-    pub(crate) fn last(&self) -> BTreeMap<String, Instant> {
-        self.nodes().iter().map(|(node, times)| (node.clone(), times.last)).collect()
+    pub(crate) fn last(&self) -> Instants {
+        Arc::clone(&self.nodes().last)
     }
 
     /// Returns the time at which each node with a gap in its heartbeats resumed them.
     #[must_use]
-    pub(crate) fn returned(&self) -> BTreeMap<String, Instant> {
-        self.nodes().iter().filter_map(|(node, times)| Some((node.clone(), times.returned?))).collect()
+    pub(crate) fn returned(&self) -> Instants {
+        Arc::clone(&self.nodes().returned)
     }
 
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, HeartbeatTimes>> {
+    fn nodes(&self) -> MutexGuard<'_, HeartbeatTimes> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

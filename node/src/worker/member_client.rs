@@ -37,6 +37,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time after which a pod that got an earlier token tries again for a new one.
 const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
+/// Time for which the request for a pod's first token is retried. It covers a change of member, which
+/// would otherwise put the pod into the agent's exponential backoff.
+const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(20);
+const FIRST_TOKEN_RETRY_DELAY: Duration = Duration::from_millis(500);
+
 pub(super) struct MemberClient {
     links: Arc<dyn PeerTransport>,
     upstream: Upstream,
@@ -119,21 +124,21 @@ impl TokenSource for MemberClient {
         let Claims { audiences, binding, .. } = claims;
         let (pod, uid) = binding.pod.map(|pod| (pod.name, pod.uid)).unwrap_or_default();
         let request = TokenRequest { namespace: binding.namespace, pod, uid, audiences, expiration_seconds };
-        match self.call::<_, Result<String, ApiError>>(StreamHeader::PodToken, &request).await {
-            Ok(issued) => {
-                let text = issued?;
-                self.remember(request, text.clone());
-                Ok(IssuedToken { text, retry_at: None })
-            }
-            Err(unreachable) => {
-                let text = self
-                    .tokens
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .get(&request)
-                    .cloned()
-                    .ok_or(unreachable)?;
-                Ok(IssuedToken { text, retry_at: Some(self.clock.now() + TOKEN_RETRY_DELAY) })
+        let deadline = self.clock.now() + FIRST_TOKEN_TIMEOUT;
+        loop {
+            let unreachable = match self.call::<_, Result<String, ApiError>>(StreamHeader::PodToken, &request).await {
+                Ok(issued) => {
+                    let text = issued?;
+                    self.remember(request, text.clone());
+                    return Ok(IssuedToken { text, retry_at: None });
+                }
+                Err(unreachable) => unreachable,
+            };
+            let earlier = self.tokens.lock().unwrap_or_else(PoisonError::into_inner).get(&request).cloned();
+            match earlier {
+                Some(text) => return Ok(IssuedToken { text, retry_at: Some(self.clock.now() + TOKEN_RETRY_DELAY) }),
+                None if self.clock.now() >= deadline => return Err(unreachable),
+                None => tokio::time::sleep(FIRST_TOKEN_RETRY_DELAY).await,
             }
         }
     }

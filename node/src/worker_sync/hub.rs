@@ -104,10 +104,6 @@ struct View {
 }
 
 impl View {
-    fn get(&self, key: &Key) -> Option<&Arc<Entry>> {
-        self.private.get(key).or_else(|| self.shared.get(key))
-    }
-
     /// Returns the update for a worker that has the entries `known`.
     fn update_from_digests(&self, mut known: BTreeSet<Digest>) -> Update {
         let shared = self.shared.values().filter(|entry| !self.private.contains_key(&entry.key));
@@ -118,11 +114,16 @@ impl View {
     }
 
     fn update_from(&self, sent: &Self) -> Update {
-        let mut keys: BTreeSet<&Key> = changed_keys(&sent.shared, &self.shared).collect();
-        let mut update = Update { moves_endpoints: keys.iter().any(|key| PODS.matches_key(key)), ..Update::default() };
-        keys.extend(changed_keys(&sent.private, &self.private));
-        for key in keys.into_iter().filter(|key| self.get(key) != sent.get(key)) {
-            match self.get(key) {
+        let shared: Vec<_> = changes(&sent.shared, &self.shared).collect();
+        let mut update =
+            Update { moves_endpoints: shared.iter().any(|(key, _)| PODS.matches_key(key)), ..Update::default() };
+        // A private entry hides the shared one of the same object.
+        let visible =
+            shared.into_iter().filter(|(key, _)| !self.private.contains_key(*key) && !sent.private.contains_key(*key));
+        let private =
+            changes(&sent.private, &self.private).map(|(key, entry)| (key, entry.or_else(|| self.shared.get(key))));
+        for (key, entry) in visible.chain(private) {
+            match entry {
                 Some(entry) => update.entries.push(Entry::clone(entry)),
                 None => update.removed.push(key.clone()),
             }
@@ -132,9 +133,11 @@ impl View {
     }
 }
 
-fn changed_keys<'a>(older: &'a Entries, newer: &'a Entries) -> impl Iterator<Item = &'a Key> {
+/// Iterates over the keys that differ, each with its newer entry.
+fn changes<'a>(older: &'a Entries, newer: &'a Entries) -> impl Iterator<Item = (&'a Key, Option<&'a Arc<Entry>>)> {
     older.diff(newer).map(|item| match item {
-        DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => key,
+        DiffItem::Add(key, entry) | DiffItem::Update { new: (key, entry), .. } => (key, Some(entry)),
+        DiffItem::Remove(key, _) => (key, None),
     })
 }
 
@@ -372,6 +375,34 @@ impl WorkerHub {
                 None => {}
             }
             sleep(HEARTBEAT_BATCH_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::kv::txn::{Document, Versioned};
+
+    use super::*;
+
+    #[test]
+    fn update_carries_exactly_the_change_of_the_visible_entry() {
+        let key = PODS.key(None, "web").unwrap();
+        let part = |version: u64, is_private| -> Entries {
+            let document = Document(version.to_string().into());
+            let value = Versioned { document, created: Revision(1), modified: Revision(version) };
+            (version > 0)
+                .then(|| (key.clone(), Arc::new(Entry::new(key.clone(), value, is_private))))
+                .into_iter()
+                .collect()
+        };
+        let views: Vec<_> =
+            (0..9).map(|case| View { shared: part(case / 3, false), private: part(case % 3, true) }).collect();
+        let visible = |view: &View| view.private.get(&key).or(view.shared.get(&key)).map(|entry| Entry::clone(entry));
+        for (sent, next) in views.iter().flat_map(|sent| views.iter().map(move |next| (sent, next))) {
+            let (update, has_changed) = (next.update_from(sent), visible(sent) != visible(next));
+            assert_eq!(update.entries, Vec::from_iter(visible(next).filter(|_| has_changed)));
+            assert_eq!(update.removed.len(), usize::from(has_changed && visible(next).is_none()));
         }
     }
 }

@@ -7,7 +7,7 @@
 //! Invariant: the shared part contains no Secret, no key and no pod's environment.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -63,10 +63,10 @@ pub(super) struct ViewBuilder {
     selectors: BTreeMap<[String; 3], BTreeMap<Key, Selector>>,
     tracker: DependencyTracker<NodeId>,
     /// The private entries of unchanged objects.
-    cache: BTreeMap<Key, Arc<PrivateEntry>>,
+    cache: HashMap<Key, Arc<PrivateEntry>>,
     /// The workers that have each owner of a pod template. The tracker would outdate them with every
     /// change of the owner's status, which no view contains.
-    owner_readers: BTreeMap<Key, BTreeSet<NodeId>>,
+    owner_readers: HashMap<Key, BTreeSet<NodeId>>,
 }
 
 /// An entry of a private view, with the keys that it refers to.

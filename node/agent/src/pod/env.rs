@@ -157,7 +157,7 @@ fn resolve_value_from(
 
 /// Resolves a `fieldRef` path such as `metadata.labels['app']`.
 pub(crate) fn field(bound: &BoundPod, location: PodLocation<'_>, path: &str) -> Result<String, String> {
-    let metadata = &bound.pod.metadata;
+    let metadata = &bound.metadata;
     let subscript = |list: &str| path.strip_prefix(list)?.strip_prefix("['")?.strip_suffix("']");
     let value = |map: &Option<BTreeMap<String, String>>, name: &str| {
         map.as_ref().and_then(|map| map.get(name)).cloned().unwrap_or_default()

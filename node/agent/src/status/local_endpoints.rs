@@ -23,14 +23,6 @@ pub struct LocalEndpoint {
     pub ready: bool,
 }
 
-impl LocalEndpoint {
-    /// Builds the endpoint from the pod's most recently computed status.
-    pub(crate) fn from_status(pod: &PodRef, status: &Value) -> Self {
-        let address = PodStatus::new(status).pod_ip().and_then(|address| address.parse().ok());
-        Self { pod: pod.clone(), address, ready: is_ready(status) }
-    }
-}
-
 /// Returns whether the status has `Ready=True`.
 pub(crate) fn is_ready(status: &Value) -> bool {
     PodStatus::new(status).conditions().any(|condition| condition.type_() == Some("Ready") && condition.is_true())

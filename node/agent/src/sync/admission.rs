@@ -90,6 +90,6 @@ fn rejection_delay(pod: &BoundPod, workers: &BTreeMap<String, PodWorker>) -> Dur
 }
 
 fn controller(pod: &BoundPod) -> Option<&str> {
-    let mut owners = pod.pod.metadata.owner_references.iter().flatten();
+    let mut owners = pod.metadata.owner_references.iter().flatten();
     owners.find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
 }

@@ -387,7 +387,7 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     let version =
         |kind, name: &str| snapshot.find(kind, Some(&bound.reference.namespace), name).map(|stored| stored.modified);
     token::version(bound, snapshot).hash(&mut hasher);
-    let fields = (&bound.pod.metadata.labels, &bound.pod.metadata.annotations);
+    let fields = (&bound.metadata.labels, &bound.metadata.annotations);
     for volume in bound.spec.volumes.iter().flatten() {
         if let Some(map) = &volume.config_map {
             version(&CONFIGMAPS, &map.name).hash(&mut hasher);

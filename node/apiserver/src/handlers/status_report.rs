@@ -18,7 +18,7 @@ use quorate_objects::{
     node_role::{self, NodeRole},
     object::{MAX_OBJECT_WITH_STATUS, Object},
     persistent_volume,
-    snapshot::{Snapshot, Stored},
+    snapshot::Snapshot,
     workload::disruption_budget,
 };
 use quorate_proto::{
@@ -27,7 +27,7 @@ use quorate_proto::{
     ids::ClusterId,
     kv::{
         key::Key,
-        txn::{Document, MAX_TXN, Revision, Txn},
+        txn::{Document, MAX_TXN, Txn},
     },
     random::Random,
     rpc::{StatusUpdate, image::TemplateImage},
@@ -67,18 +67,10 @@ pub(crate) struct ReportContext<'a> {
 
 /// An object's state after the updates processed so far.
 struct PendingWrite {
-    previous_revision: Option<Revision>,
-    before: Option<Object>,
-    after: Option<Object>,
-    /// Size in the transaction, in bytes.
+    /// The object and its encoding, or `None` if it is deleted.
+    after: Option<(Object, Document)>,
+    /// Size in the transaction, in bytes: the key twice, a revision and the object.
     size: usize,
-}
-
-impl PendingWrite {
-    fn new(stored: Option<&Stored>) -> Self {
-        let before = stored.map(|stored| stored.object.clone());
-        Self { previous_revision: stored.map(|stored| stored.modified), after: before.clone(), before, size: 0 }
-    }
 }
 
 /// Plans one transaction for as many leading updates as fit.
@@ -90,15 +82,15 @@ pub(crate) fn plan(
     let mut pending: BTreeMap<Key, PendingWrite> = BTreeMap::new();
     let (mut consumed, mut total) = (0, 0);
     for update in updates {
-        let mut changed = apply_update(update, snapshot, &pending, context)?.map(sized);
-        let too_large = changed.as_ref().is_some_and(|(_, _, size)| *size > MAX_OBJECT_WITH_STATUS);
+        let mut changed = apply_update(update, snapshot, &pending, context)?.map(encode);
+        let too_large = changed.as_ref().is_some_and(|(_, write)| write.size > MAX_OBJECT_WITH_STATUS);
         if too_large && let StatusUpdate::Pod { namespace, name, uid, .. } = update {
             // Record an event instead. A rejected report would be retried forever and block the
             // updates of the node's other pods.
             changed =
-                apply_update(&status_too_large_event(namespace, name, uid), snapshot, &pending, context)?.map(sized);
+                apply_update(&status_too_large_event(namespace, name, uid), snapshot, &pending, context)?.map(encode);
         }
-        if let Some((key, after, size)) = changed {
+        if let Some((key, write @ PendingWrite { size, .. })) = changed {
             if size > MAX_TXN {
                 return Err(bad_report(format!(
                     "the update would make `{key}` {size} bytes, the limit is {MAX_TXN} (1.5 MiB)"
@@ -110,28 +102,29 @@ pub(crate) fn plan(
                 break;
             }
             total = total - known.unwrap_or_default() + size;
-            let write = pending
-                .entry(key)
-                .or_insert_with_key(|key| PendingWrite::new(snapshot.get(key).map(|stored| &**stored)));
-            (write.after, write.size) = (after, size);
+            pending.insert(key, write);
         }
         consumed += 1;
     }
     let mut txn = Txn::new();
-    for (key, write) in pending.into_iter().filter(|(_, write)| write.before != write.after) {
-        txn = txn.expect(key.clone(), write.previous_revision);
-        txn = match write.after {
-            Some(object) => txn.put(key, object.to_document()),
+    for (key, write) in pending {
+        let (before, after) = (snapshot.get(&key), write.after.map(|(_, document)| document));
+        if before.map(|stored| stored.object.to_document()) == after {
+            continue;
+        }
+        txn = txn.expect(key.clone(), before.map(|stored| stored.modified));
+        txn = match after {
+            Some(document) => txn.put(key, document),
             None => txn.delete(key),
         };
     }
     Ok(ReportBatch { txn, consumed })
 }
 
-/// Adds a change's size in a transaction: the key twice, a revision and the object.
-fn sized((key, after): (Key, Option<Object>)) -> (Key, Option<Object>, usize) {
-    let size = 2 * key.as_str().len() + 9 + after.as_ref().map_or(0, |object| object.to_string().len());
-    (key, after, size)
+fn encode((key, after): (Key, Option<Object>)) -> (Key, PendingWrite) {
+    let document = after.as_ref().map(Object::to_document);
+    let size = 2 * key.as_str().len() + 9 + document.as_ref().map_or(0, |document| document.0.len());
+    (key, PendingWrite { after: after.zip(document), size })
 }
 
 /// Builds the event for a pod that is too large for its status to be stored.
@@ -155,7 +148,7 @@ fn apply_update(
     context: ReportContext<'_>,
 ) -> Result<Option<(Key, Option<Object>)>, ApiError> {
     let present = |key: &Key| match pending.get(key) {
-        Some(write) => write.after.clone(),
+        Some(write) => write.after.as_ref().map(|(object, _)| object.clone()),
         None => snapshot.get(key).map(|stored| stored.object.clone()),
     };
     let find = |kind: &Kind, namespace: Option<&str>, name: &str, uid: &str| {
@@ -268,7 +261,7 @@ fn with_status(mut pod: Object, mut patch: Value) -> Option<Object> {
         }
     }
     preserve_disruption_condition(&pod, &mut patch);
-    pod.merge(&json!({ "status": patch }));
+    pod.merge(&Value::from_iter([("status", patch)]));
     Some(pod)
 }
 

@@ -350,6 +350,21 @@ async fn report_succeeds_despite_concurrent_pod_write() {
     assert_eq!(last_error(&call(&api, user(), report).await).reason, Reason::Forbidden);
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_node_status_bypasses_the_report_limit() {
+    let api = api(&memory());
+    let report = async |update| {
+        let request = Request::Report { request: RequestId(1), updates: vec![update] };
+        tokio::time::timeout(std::time::Duration::from_secs(1), call(&api, caller(1), request)).await.ok()
+    };
+    let pod = || StatusUpdate::PodTerminated { namespace: "default".into(), name: "p".into(), uid: "u".into() };
+    let busy = api.shared.report_permits.acquire_many(super::MAX_CONCURRENT_REPORTS as u32).await.unwrap();
+    assert_eq!(report(StatusUpdate::Node { status: document(&json!({})) }).await, Some(vec![Response::Done]));
+    assert_eq!(report(pod()).await, None);
+    drop(busy);
+    assert_eq!(report(pod()).await, Some(vec![Response::Done]));
+}
+
 #[tokio::test]
 async fn nodes_can_heartbeat_but_not_write_objects() {
     let memory = memory();

@@ -79,7 +79,7 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
     object.add_finalizer(FINALIZER);
     object.set(&["spec", "unschedulable"], true);
     let taint = json!({"key": TAINT, "effect": "NoExecute", "timeAdded": rfc3339(context.wall)});
-    let taints = object.as_node().spec().taints().as_json().to_vec();
+    let taints = object.as_node().taints().as_json().to_vec();
     object.set(&["spec", "taints"], taints.into_iter().chain([taint]).collect::<Vec<_>>());
     let txn = Txn::new().update(stored.key.clone(), stored.modified, object.to_document());
     Ok(WritePlan {

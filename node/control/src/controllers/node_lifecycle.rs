@@ -97,6 +97,9 @@ fn deadline_after(now: Instant, wait: Duration) -> Instant {
 /// Adds or removes the pressure taints. If a node does not report a condition, its existing taint
 /// is left unchanged.
 fn mark_pressures(node: &mut Object, wall: Timestamp) {
+    if !node.as_node().has_pressure() && node.as_node().taints().next().is_none() {
+        return;
+    }
     for (condition, key) in PRESSURES {
         match node.as_node().status().condition(condition).and_then(|condition| condition.status()) {
             Some("True") => taint::add(node, key, NO_SCHEDULE, wall),
@@ -109,8 +112,7 @@ fn mark_pressures(node: &mut Object, wall: Timestamp) {
 /// Sets the kubelet's operating system and architecture labels once the node has reported its
 /// status. As in the kubelet, other values are overwritten.
 fn label_platform(node: &mut Object) {
-    let reported = node.as_node().status().architecture().filter(|reported| !reported.is_empty());
-    let Some(architecture) = reported.map(str::to_owned) else { return };
+    let Some(architecture) = node.as_node().architecture().map(str::to_owned) else { return };
     for (label, value) in [
         ("kubernetes.io/arch", architecture.as_str()),
         ("beta.kubernetes.io/arch", architecture.as_str()),

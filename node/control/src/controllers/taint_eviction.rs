@@ -71,9 +71,17 @@ struct TaintedNode<'a> {
 /// Evicts the pods that do not tolerate the taints of their node.
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
+    let is_candidate = |node: &Object| {
+        node.as_node().ready_status() == Some("Unknown")
+            || node.as_node().taints().any(|taint| taint.effect() == Some(NO_EXECUTE))
+    };
+    let candidates: Vec<_> = state.objects.list(&NODES).filter(|node| is_candidate(&node.object)).collect();
+    if candidates.is_empty() {
+        return decision;
+    }
     let outage = NodeLiveness::evaluate(state, context);
     let began = state.leader_start_time(context);
-    let nodes = state.objects.list(&NODES).map(|node| (node.object.name(), TaintedNode::new(node, &outage, state)));
+    let nodes = candidates.into_iter().map(|node| (node.object.name(), TaintedNode::new(node, &outage, state)));
     let tainted: BTreeMap<&str, TaintedNode<'_>> = nodes.filter(|(_, node)| node.is_affected()).collect();
     let mut recounted = BTreeSet::new();
     let pods = tainted.iter().flat_map(|(name, node)| state.objects.pods_on_node(name).map(move |pod| (pod, node)));

@@ -41,7 +41,7 @@ pub(crate) const NO_EXECUTE: &str = "NoExecute";
 
 /// Returns a node's taints, or none if they are malformed.
 pub(crate) fn taints(node: &Object) -> Vec<Taint> {
-    decode_all(node.as_node().spec().taints().as_json())
+    decode_all(node.as_node().taints().as_json())
 }
 
 /// Returns a pod's tolerations, or none if they are malformed.
@@ -76,13 +76,13 @@ pub(crate) fn has_failure_eviction_taint(node: &Object) -> bool {
 
 /// Returns the taint with this key and effect.
 pub(crate) fn find<'a>(node: &'a Object, key: &str, effect: &str) -> Option<accessors::Taint<'a>> {
-    node.as_node().spec().taints().find(|taint| has_key_and_effect(*taint, key, effect))
+    node.as_node().taints().find(|taint| has_key_and_effect(*taint, key, effect))
 }
 
 /// Adds a taint unless it exists.
 pub(crate) fn add(node: &mut Object, key: &str, effect: &str, wall: Timestamp) {
     if find(node, key, effect).is_none() {
-        let mut taints = node.as_node().spec().taints().as_json().to_vec();
+        let mut taints = node.as_node().taints().as_json().to_vec();
         taints.push(json!({"key": key, "effect": effect, "timeAdded": rfc3339(wall)}));
         node.set(&["spec", "taints"], taints);
     }
@@ -91,7 +91,7 @@ pub(crate) fn add(node: &mut Object, key: &str, effect: &str, wall: Timestamp) {
 /// Removes a taint if it exists.
 pub(crate) fn remove(node: &mut Object, key: &str, effect: &str) {
     if find(node, key, effect).is_some() {
-        let mut taints = node.as_node().spec().taints().as_json().to_vec();
+        let mut taints = node.as_node().taints().as_json().to_vec();
         taints.retain(|taint| !has_key_and_effect(accessors::Taint::new(taint), key, effect));
         if taints.is_empty() {
             node.unset(&["spec", "taints"]);
@@ -104,7 +104,7 @@ pub(crate) fn remove(node: &mut Object, key: &str, effect: &str) {
 /// Sets `timeAdded`, from which `tolerationSeconds` counts, on every `NoExecute` taint that lacks
 /// it. Also resets a time in the future, which came from a wrong clock and would delay eviction.
 pub(crate) fn set_time_added(node: &mut Object, wall: Timestamp) {
-    let mut taints = node.as_node().spec().taints().as_json().to_vec();
+    let mut taints = node.as_node().taints().as_json().to_vec();
     let mut stamped = false;
     for taint in &mut taints {
         let view = accessors::Taint::new(taint);
@@ -127,7 +127,7 @@ pub(crate) fn restart_timers(node: &Object, leader_start: Timestamp) -> Option<O
     // Allow slack, because the timestamp has whole seconds and the two clocks are not read at the
     // same instant.
     let earliest = leader_start.checked_sub(Duration::from_secs(2)).ok()?;
-    let mut taints = node.as_node().spec().taints().as_json().to_vec();
+    let mut taints = node.as_node().taints().as_json().to_vec();
     for taint in &mut taints {
         let view = accessors::Taint::new(taint);
         let added = view.time_added().and_then(|added| added.parse::<Timestamp>().ok());
@@ -136,7 +136,7 @@ pub(crate) fn restart_timers(node: &Object, leader_start: Timestamp) -> Option<O
             taint["timeAdded"] = rfc3339(leader_start).into();
         }
     }
-    (taints != node.as_node().spec().taints().as_json()).then(|| {
+    (taints != node.as_node().taints().as_json()).then(|| {
         let mut counted = node.clone();
         counted.set(&["spec", "taints"], taints);
         counted

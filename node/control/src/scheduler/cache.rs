@@ -75,7 +75,7 @@ impl SchedulerCache {
         let last = mem::replace(&mut self.objects, objects.clone());
         let mut priorities_changed = false;
         for difference @ Difference { key, before, after } in objects.changes_since(&last) {
-            if can_change_verdicts(difference) {
+            if self.queue.waits_for_cluster() && can_change_verdicts(difference) {
                 self.queue.unpark(Blocker::Cluster);
             }
             let is = |kind: &Kind| kind.matches_key(key);
@@ -100,14 +100,17 @@ impl SchedulerCache {
     /// Returns whether [`Self::apply_changes`] has more to do than to skip a few objects.
     pub(super) fn is_outdated(&self, objects: &Snapshot) -> bool {
         let is_input = |change: Difference<'_>| {
-            [&PODS, &PRIORITYCLASSES].iter().any(|kind| kind.matches_key(change.key)) || can_change_verdicts(change)
+            [&PODS, &NODES, &PRIORITYCLASSES].iter().any(|kind| kind.matches_key(change.key))
+                || self.queue.waits_for_cluster() && can_change_verdicts(change)
         };
         objects.differs_widely_from(&self.objects) || objects.changes_since(&self.objects).any(is_input)
     }
 
     fn update_pod(&mut self, key: &Key, stored: Option<&Arc<Stored>>) {
+        // Read a copy, so that the snapshot does not keep the parsed form of every pod.
+        let stored = stored.map(|stored| Stored::clone(stored));
         // Intern the new version before releasing the old one, so that shared entries stay cached.
-        let next = stored.filter(|stored| is_relevant(&stored.object)).map(|stored| Arc::new(self.parse_pod(stored)));
+        let next = stored.filter(|stored| is_relevant(&stored.object)).map(|stored| Arc::new(self.parse_pod(&stored)));
         if let Some((pod, slot)) = self.pods.remove(key) {
             match slot {
                 Some(slot) => {
@@ -130,7 +133,7 @@ impl SchedulerCache {
         self.pods.insert(key.clone(), (pod, slot));
     }
 
-    fn parse_pod(&mut self, stored: &Arc<Stored>) -> PodInfo {
+    fn parse_pod(&mut self, stored: &Stored) -> PodInfo {
         let pod = &stored.object;
         let mut class_key = intern_key(equivalence_class::key_fields(pod), pod.controller_uid().unwrap_or_default());
         image_locality::image_names(pod).for_each(|image| class_key.extend(["\n", image]));

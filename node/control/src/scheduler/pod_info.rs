@@ -43,7 +43,7 @@ pub(super) struct QueueKey {
 
 impl PodInfo {
     /// Parses a pod, given the slots of its class and node constraints.
-    pub(super) fn new(stored: &Arc<Stored>, objects: &Snapshot, class: usize, constraints: usize) -> Self {
+    pub(super) fn new(stored: &Stored, objects: &Snapshot, class: usize, constraints: usize) -> Self {
         let pod = &stored.object;
         let (priority, unranked) = match priority::resolve(pod, objects) {
             Ok(priority) => (priority, None),
@@ -54,8 +54,8 @@ impl PodInfo {
             Err(reason) => (Resources::one_pod(), Some(reason)),
         };
         Self {
-            // The scheduler rarely reads a bound pod again, and must not keep its parsed form alive.
-            stored: if pod.as_pod().node_name().is_some() { Arc::new(stored.unparsed()) } else { Arc::clone(stored) },
+            // A bound pod is rarely read again, and a pending one may have thousands ahead of it.
+            stored: Arc::new(stored.unparsed()),
             priority,
             resources,
             host_ports: host_ports(pod),

@@ -67,6 +67,11 @@ impl SchedulingQueue {
         self.active.is_empty() && self.unreported.is_empty()
     }
 
+    /// Returns whether any pod is parked as [`Blocker::Cluster`].
+    pub(super) fn waits_for_cluster(&self) -> bool {
+        !self.blocked_by_cluster.is_empty()
+    }
+
     /// Removes a pod that has changed or is no longer pending.
     pub(super) fn remove(&mut self, pod: &PodInfo) {
         let key = pod.queue_key();

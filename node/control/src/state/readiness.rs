@@ -14,7 +14,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::{
     kinds::PODS,
-    object::Object,
     snapshot::{Difference, Snapshot},
 };
 use quorate_proto::{
@@ -53,7 +52,7 @@ impl ReadinessTracker {
                 self.pods.remove(&pod.key);
                 continue;
             }
-            let Some(reported_at) = ready_since(&pod.object) else { continue };
+            let Some(reported_at) = pod.object.as_pod().ready_since() else { continue };
             // A node that reconnects reports the same transition time as before, which means that
             // the pod stayed ready.
             if self.pods.get(&pod.key).is_none_or(|known| known.reported_at != reported_at) {
@@ -75,11 +74,6 @@ impl ReadinessTracker {
         let ready = self.pods.get(pod)?;
         Some(ready.prior_duration.saturating_add(now.since(ready.seen)))
     }
-}
-
-/// Returns the node-reported time at which a pod became ready, or `None` if it is not ready.
-fn ready_since(pod: &Object) -> Option<Timestamp> {
-    pod.as_pod().is_ready().then(|| pod.as_pod().status().ready_transition_time())??.parse().ok()
 }
 
 #[cfg(test)]

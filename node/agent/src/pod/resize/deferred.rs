@@ -19,9 +19,12 @@ pub(crate) fn deferred_resizes<'a>(
     snapshot: &Snapshot,
     pods: impl Iterator<Item = &'a BoundPod> + Clone,
 ) -> BTreeMap<String, String> {
+    if pods.clone().all(|pod| pod.pre_resize.is_none()) {
+        return BTreeMap::new();
+    }
     let pods = pods.filter(|pod| !pod.is_finished());
     let resizing = pods.clone().filter_map(|pod| Some((pod, &pod.pre_resize.as_ref()?.requests)));
-    let Some(node) = snapshot.find(&NODES, None, node).filter(|_| resizing.clone().next().is_some()) else {
+    let Some(node) = snapshot.find(&NODES, None, node) else {
         return BTreeMap::new();
     };
     let mut capacity = NodeCapacity::from_node(&node.object);

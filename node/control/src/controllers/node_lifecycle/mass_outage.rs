@@ -34,11 +34,7 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_objects::{kinds::NODES, node_role, object::Object};
 use quorate_proto::clock::Instant;
 
-use crate::{
-    decision::ReconcileContext,
-    object::{edit::time, taint},
-    state::ClusterState,
-};
+use crate::{decision::ReconcileContext, object::taint, state::ClusterState};
 
 /// The heartbeat state of all nodes at one instant.
 #[derive(Debug)]
@@ -137,7 +133,7 @@ fn time_since_heartbeat(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let last_heartbeat = state.last_heartbeat.get(node.name()).copied();
     let since = last_heartbeat.unwrap_or_default().max(timeout_start(state, node.name()));
     let liveness = context.now.since(since);
-    let Some(created) = time(node, &["metadata", "creationTimestamp"]) else { return liveness };
+    let Some(created) = node.as_node().created() else { return liveness };
     match Duration::try_from(context.wall.duration_since(created)) {
         // A node that has just joined gets a full timeout, even if an earlier node had the same
         // name.
