@@ -9,6 +9,7 @@
 
 mod backend;
 mod frontends;
+mod host_firewall;
 mod host_listeners;
 mod routes;
 mod service_cache;

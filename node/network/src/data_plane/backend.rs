@@ -16,6 +16,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     Desired,
     frontends::{DaemonListeners, Routing, Translations, UdpTargets},
+    host_firewall::HostFirewall,
     host_listeners::HostListeners,
     routes::{self, RouteInputs},
     service_cache::ServiceCache,
@@ -23,14 +24,8 @@ use super::{
 use crate::{
     error::NetworkError,
     floating::{Announcer, Candidates},
-    kernel::{conntrack, firewalld, netlink::Netlink, nft},
-    proxy::{
-        ListenAddr, ServiceTable,
-        kernel::{
-            IptablesRules,
-            redirect::{self, PodNetwork},
-        },
-    },
+    kernel::{conntrack, netlink::Netlink, nft},
+    proxy::{ListenAddr, ServiceTable, kernel::redirect::PodNetwork},
     ruleset::{self, Inputs, Ruleset},
     topology::{Mode, NodeInfo, gateway},
     tunnel::Tunnel,
@@ -50,6 +45,7 @@ pub struct KernelBackend {
     listeners: DaemonListeners,
     floating: watch::Sender<Candidates>,
     host_listeners: HostListeners,
+    firewall: HostFirewall,
     cache: ServiceCache,
     installed: Installed,
     next_repair: Instant,
@@ -62,8 +58,6 @@ struct Installed {
     routes: Option<RouteInputs>,
     /// The pods whose bridge ports are configured.
     pods: Option<BTreeSet<Ipv4Addr>>,
-    iptables: Option<IptablesRules>,
-    iptables_is_due: bool,
     udp_targets: UdpTargets,
     relayed: BTreeSet<ListenAddr>,
 }
@@ -87,7 +81,7 @@ impl KernelBackend {
         redirect: SocketAddrV4,
         listeners: DaemonListeners,
     ) -> Self {
-        let (floating, host_listeners, cache, installed) = Default::default();
+        let (floating, host_listeners, firewall, cache, installed) = Default::default();
         let next_repair = Instant::now() + REPAIR_INTERVAL;
         Self {
             node,
@@ -98,6 +92,7 @@ impl KernelBackend {
             listeners,
             floating,
             host_listeners,
+            firewall,
             cache,
             installed,
             next_repair,
@@ -160,17 +155,17 @@ impl KernelBackend {
         let ruleset = self.sync_ruleset(plan.ruleset, &plan.script).await;
         let flows =
             self.remove_stale_flows(plan.udp_targets).await.map_err(NetworkError::kernel("remove stale UDP flows"));
-        let iptables = self.sync_iptables().await;
+        let firewall = self.firewall.install(&self.network).await;
         let candidates = floating_candidates(desired);
         self.floating.send_if_modified(|current| std::mem::replace(current, candidates) != *current);
-        ruleset.and(routes).and(bridge).and(iptables).and(flows)
+        ruleset.and(routes).and(bridge).and(firewall).and(flows)
     }
 
     /// Returns whether a new plan is needed.
     pub(super) fn detect_drift(&mut self) -> bool {
-        let has_new_listeners = self.host_listeners.refresh();
+        let has_drifted = self.host_listeners.refresh() | self.firewall.take_failure();
         if Instant::now() < self.next_repair {
-            return has_new_listeners;
+            return has_drifted;
         }
         self.next_repair = Instant::now() + REPAIR_INTERVAL;
         let installed = &mut self.installed;
@@ -180,7 +175,8 @@ impl KernelBackend {
                 installed.ruleset = None;
             }
         }
-        (installed.routes, installed.pods, installed.iptables_is_due) = (None, None, true);
+        (installed.routes, installed.pods) = (None, None);
+        self.firewall.start_repair(&self.network);
         true
     }
 
@@ -228,27 +224,6 @@ impl KernelBackend {
             spawn_blocking(|| conntrack::remove_udp_flows(is_stale)).await??;
             self.installed.udp_targets = targets;
         }
-        Ok(())
-    }
-
-    /// Lets pod traffic pass Docker's rules and the host's firewall, and removes the rules of the relay.
-    async fn sync_iptables(&mut self) -> Result<(), NetworkError> {
-        if self.installed.iptables.is_some() && !self.installed.iptables_is_due {
-            return Ok(());
-        }
-        let sync = async {
-            if self.installed.iptables.is_none() {
-                redirect::stop_redirecting(self.network.range).await?;
-            }
-            self.installed.iptables.get_or_insert_default().sync_forwarding(&self.network).await
-        };
-        match sync.await {
-            // Without iptables, no such rule drops pod traffic.
-            Err(error) if error.is_program_missing() => self.installed.iptables = Some(IptablesRules::default()),
-            synced => synced?,
-        }
-        firewalld::trust(self.network.pod_ranges()).await?;
-        self.installed.iptables_is_due = false;
         Ok(())
     }
 }

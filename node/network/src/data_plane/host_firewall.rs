@@ -1,0 +1,74 @@
+//! Lets pod traffic pass Docker's iptables rules and the host's firewall.
+//!
+//! Checking those rules runs several programs. The periodic repair therefore runs in the background,
+//! where it cannot delay an endpoint change.
+
+use std::{mem, sync::Arc};
+
+use quorate_proto::error::chain;
+use tokio::{sync::Mutex, task::JoinSet};
+
+use crate::{
+    error::NetworkError,
+    kernel::firewalld,
+    proxy::kernel::{
+        IptablesRules,
+        redirect::{self, PodNetwork},
+    },
+};
+
+/// Quorate's exceptions in the firewalls of other programs.
+#[derive(Default)]
+pub(super) struct HostFirewall {
+    /// `None` until the rules of the relay have been removed.
+    rules: Arc<Mutex<Option<IptablesRules>>>,
+    is_installed: bool,
+    /// Holds at most one task, which is aborted on drop.
+    repair: JoinSet<Result<(), NetworkError>>,
+}
+
+impl HostFirewall {
+    /// Installs the exceptions on the first call, and again after a failure.
+    pub(super) async fn install(&mut self, network: &PodNetwork) -> Result<(), NetworkError> {
+        if !self.is_installed {
+            sync(&self.rules, network).await?;
+            self.is_installed = true;
+        }
+        Ok(())
+    }
+
+    /// Starts to restore any exceptions that another program has removed.
+    pub(super) fn start_repair(&mut self, network: &PodNetwork) {
+        if self.is_installed && self.repair.is_empty() {
+            let (rules, network) = (Arc::clone(&self.rules), network.clone());
+            self.repair.spawn(async move { sync(&rules, &network).await });
+        }
+    }
+
+    /// Returns whether a repair has failed since the last call. [`Self::install`] then retries it.
+    pub(super) fn take_failure(&mut self) -> bool {
+        let because = match self.repair.try_join_next() {
+            None | Some(Ok(Ok(()))) => return false,
+            Some(Ok(Err(error))) => chain(&error),
+            Some(Err(error)) => chain(&error),
+        };
+        tracing::debug!(because, "failed to repair the firewall rules for pod traffic");
+        mem::take(&mut self.is_installed)
+    }
+}
+
+async fn sync(rules: &Mutex<Option<IptablesRules>>, network: &PodNetwork) -> Result<(), NetworkError> {
+    let mut rules = rules.lock().await;
+    let iptables = async {
+        if rules.is_none() {
+            redirect::stop_redirecting(network.range).await?;
+        }
+        rules.get_or_insert_default().sync_forwarding(network).await
+    };
+    match iptables.await {
+        // Without iptables, no such rule drops pod traffic.
+        Err(error) if error.is_program_missing() => *rules = Some(IptablesRules::default()),
+        synced => synced?,
+    }
+    firewalld::trust(network.pod_ranges()).await
+}
