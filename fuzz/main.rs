@@ -8,6 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_apiserver::fuzz as api;
 use quorate_compose::fuzz as compose;
 use quorate_mesh::fuzz as mesh;
+use quorate_network::fuzz as network;
 use quorate_node::fuzz as node;
 use quorate_objects::{
     fuzz as readers, ingress,
@@ -18,7 +19,7 @@ use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static NON_STORE_TARGETS: [Target; 9] = [
+static NON_STORE_TARGETS: [Target; 11] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "compose", run: compose::convert_project, seeds: compose::seeds },
@@ -28,6 +29,8 @@ static NON_STORE_TARGETS: [Target; 9] = [
     Target { name: "agekeys", run: node::parse_age_keys, seeds: node::age_key_seeds },
     Target { name: "localcopy", run: node::decode_local_copy, seeds: node::local_copy_seeds },
     Target { name: "datagrams", run: mesh::receive_datagrams, seeds: mesh::datagram_seeds },
+    Target { name: "packets", run: network::salvage_packet, seeds: network::packet_seeds },
+    Target { name: "secrets", run: node::open_secret, seeds: node::secret_seeds },
 ];
 
 /// Parses `KEY=VALUE` entries, separated by `;`, as network settings and as Ingress annotations. Also

@@ -1,13 +1,26 @@
-//! Fuzz targets for age keys and for a worker's local copy.
+//! Fuzz targets for age keys, encrypted Secrets and a worker's local copy.
 
-use quorate_objects::kinds::CONFIGMAPS;
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+use quorate_mesh::ClusterKey;
+use quorate_objects::kinds::{CONFIGMAPS, SECRETS};
 use quorate_proto::kv::txn::{Document, Revision, Versioned};
 
 use crate::{
+    clock::SystemRandom,
+    keys::{
+        envelope,
+        sealer::SecretSealer,
+        state::{DataKey, Encryption, KeyState, SealedAuthority},
+    },
     recovery::backup_encryption::{DecryptionKey, KeyError, Recipient, decrypt, generate_identity},
     worker::local_copy,
     worker_sync::protocol::Entry,
 };
+
+const DATA_KEY_ID: &str = "fuzz";
+const PLAINTEXT: &str = r#"{"kind":"Secret"}"#;
 
 /// Parses the input as an age recipient and as an identity file, and as the header of a backup.
 ///
@@ -31,6 +44,38 @@ pub fn age_key_seeds() -> Vec<Vec<u8>> {
     let ((identity, recipient), zeros) = (generate_identity(), "A".repeat(43));
     let header = format!("age-encryption.org/v1\n-> X25519 {zeros}\n{zeros}\n--- {zeros}\n{zeros}");
     vec![identity.as_bytes().to_vec(), recipient.to_string().into(), header.into()]
+}
+
+/// Decrypts the input as a stored Secret.
+///
+/// # Panics
+/// If it decrypts to anything but the plaintext of [`secret_seeds`].
+pub fn open_secret(bytes: &[u8]) {
+    let mut document = Document(bytes.to_vec().into());
+    if SECRETS.key(Some("default"), "a").is_ok_and(|key| envelope::open(&key, &mut document, &sealer()).is_ok()) {
+        assert!([bytes, PLAINTEXT.as_bytes()].contains(&&*document.0));
+    }
+}
+
+/// Returns inputs for [`open_secret`]. The second belongs to another Secret.
+#[must_use]
+pub fn secret_seeds() -> Vec<Vec<u8>> {
+    let keys = ["a", "b"].into_iter().flat_map(|name| SECRETS.key(Some("default"), name));
+    let sealed = keys.flat_map(|key| envelope::seal(&key, &Document(PLAINTEXT.into()), DATA_KEY_ID, &sealer()));
+    sealed.map(|document| document.0.to_vec()).collect()
+}
+
+/// Returns a sealer with a fixed data key.
+fn sealer() -> SecretSealer {
+    let key = DataKey { id: DATA_KEY_ID.to_owned(), sealed_key: String::new(), key: Some(BASE64.encode(&[1; 32])) };
+    let sealer = SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::new(SystemRandom));
+    sealer.learn(&KeyState {
+        authority: SealedAuthority { certificate: String::new(), sealed_key: String::new() },
+        bridges: Vec::new(),
+        rotation: None,
+        encryption: Some(Encryption { keys: vec![key], paused: false, settled: true, erase_before: Revision(0) }),
+    });
+    sealer
 }
 
 /// Decodes a file of a worker's local copy.
@@ -60,6 +105,8 @@ mod tests {
     #[test]
     fn targets_survive_seeds_and_mutations() {
         run_mutations(parse_age_keys, age_key_seeds());
+        assert_eq!(secret_seeds().len(), 2);
+        run_mutations(open_secret, secret_seeds());
         run_mutations(decode_local_copy, local_copy_seeds());
     }
 }

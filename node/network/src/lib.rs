@@ -24,4 +24,6 @@ pub use error::NetworkError;
 pub use kernel::tun::TunDevice;
 pub use metrics::register_metrics;
 pub use topology::{Mode, NodeInfo};
+#[cfg(any(test, feature = "fuzz"))]
+pub use tunnel::fuzz;
 pub use tunnel::{PacketTransport, Tunnel};

@@ -2,11 +2,13 @@
 //!
 //! The kernel hands over up to 64 KiB of one TCP connection as a single packet, behind a virtio header
 //! that describes its segments and its pending checksum. The tunnel carries both unchanged, so neither
-//! node has to segment, coalesce or checksum anything.
+//! node segments or coalesces. Only after a loss does the receiver rewrite headers, in [`salvage`].
 //!
 //! Invariant: a packet from another node enters the kernel only if its source is in that node's pod
 //! CIDR, and its destination is in this node's.
 
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod salvage;
 
 use std::{

@@ -75,7 +75,8 @@ pub(crate) fn seal_writes(mut txn: Txn, snapshot: &Snapshot, sealer: &SecretSeal
     Ok(txn.expect(cluster.key.clone(), Some(cluster.modified)))
 }
 
-fn seal(key: &Key, document: &Document, id: &str, sealer: &SecretSealer) -> Result<Document, SecretError> {
+/// Encrypts a Secret with the data key `id`.
+pub(crate) fn seal(key: &Key, document: &Document, id: &str, sealer: &SecretSealer) -> Result<Document, SecretError> {
     let data_key = sealer.data_key(id).ok_or(SecretError::Missing("data key"))?;
     let deflated = (document.0.len() >= DEFLATE_FROM)
         .then(|| quorate_offload::offload(|| miniz_oxide::deflate::compress_to_vec(&document.0, DEFLATE_LEVEL)));
@@ -163,18 +164,5 @@ mod tests {
         let rotate = crate::keys::rotation::rotate_data_key(&cluster.snapshot, &cluster.sealer).unwrap();
         cluster.snapshot.commit(&rotate).unwrap();
         assert!(cluster.snapshot.commit(&txn).is_err());
-    }
-
-    #[test]
-    fn mutated_envelope_never_opens_to_other_contents() {
-        let (cluster, (key, plain), random) = (KeyedCluster::new(), secret("a", b"x"), SeededRandom::new(2));
-        let (_, sealed) = stored(&cluster, (key.clone(), plain.clone()));
-        for _ in 0..2000 {
-            let mut bytes = sealed.0.to_vec();
-            let at = random.number() as usize % bytes.len();
-            bytes[at] = random.number() as u8;
-            let (mutated, mut opened) = (Document(bytes.clone().into()), Document(bytes.into()));
-            assert!(open(&key, &mut opened, &cluster.sealer).is_err() || opened == plain || opened == mutated);
-        }
     }
 }

@@ -74,26 +74,13 @@ mod tests {
     use quorate_proto::testing::run_mutations;
 
     use super::*;
-
-    /// Returns a packet with FIN and three segments of 100 bytes, whose sequence number wraps.
-    fn unsegmented(is_ipv6: bool) -> (VirtioNetHdr, Vec<u8>) {
-        let (gso_type, ip) = match is_ipv6 {
-            true => (VIRTIO_NET_HDR_GSO_TCPV6, [&[0x60, 0, 0, 0, 1, 64, TCP, 64][..], &[0xfd; 32]].concat()),
-            false => (VIRTIO_NET_HDR_GSO_TCPV4, [&[0x45, 0, 1, 84, 0, 0, 64, 0, 64, TCP, 0, 0][..], &[10; 8]].concat()),
-        };
-        let tcp = [0, 1, 0, 2, 255, 255, 255, 200, 0, 0, 0, 9, 0x50, 0x19, 1, 0, 0, 0, 0, 0];
-        let csum_start = ip.len() as u16;
-        let header =
-            VirtioNetHdr { flags: 1, gso_type, hdr_len: csum_start + 20, gso_size: 100, csum_start, csum_offset: 16 };
-        let mut packet = [&[0; VIRTIO_NET_HDR_LEN][..], &ip, &tcp, &[1; 100], &[2; 100], &[3; 100]].concat();
-        header.encode(&mut packet).unwrap();
-        (header, packet)
-    }
+    use crate::fuzz::{packet_seeds, salvage_packet};
 
     #[test]
     fn parts_equal_the_segments_of_the_whole_packet() {
-        for is_ipv6 in [false, true] {
-            let ((header, packet), mut segments, mut sizes) = (unsegmented(is_ipv6), vec![vec![0; 200]; 3], [0; 3]);
+        for (packet, is_ipv6) in packet_seeds().into_iter().zip([false, true]) {
+            let (header, mut segments, mut sizes) =
+                (VirtioNetHdr::decode(&packet).unwrap(), vec![vec![0; 200]; 3], [0; 3]);
             let mut whole = packet[VIRTIO_NET_HDR_LEN..].to_vec();
             tun_rs::gso_split(&mut whole, header, &mut segments, &mut sizes, 0, is_ipv6).unwrap();
             let (end, tcp) = (packet.len(), usize::from(header.csum_start));
@@ -112,11 +99,6 @@ mod tests {
 
     #[test]
     fn mutated_headers_never_yield_a_longer_packet() {
-        let check = |packet: &[u8]| {
-            for offset in [0, packet.len() / 2] {
-                assert!(tcp_packet(packet, offset, &packet[offset..]).is_none_or(|part| part.len() <= packet.len()));
-            }
-        };
-        run_mutations(check, vec![unsegmented(false).1, unsegmented(true).1]);
+        run_mutations(salvage_packet, packet_seeds());
     }
 }
