@@ -87,8 +87,9 @@ pub(crate) fn plan(
         if too_large && let StatusUpdate::Pod { namespace, name, uid, .. } = update {
             // Record an event instead. A rejected report would be retried forever and block the
             // updates of the node's other pods.
-            changed =
-                apply_update(&status_too_large_event(namespace, name, uid), snapshot, &pending, context)?.map(encode);
+            let because = format!("the pod would exceed {MAX_OBJECT_WITH_STATUS} bytes (1472 KiB)");
+            let event = rejected_status_event([namespace, name, uid], "StatusTooLarge", &because);
+            changed = apply_update(&event, snapshot, &pending, context)?.map(encode);
         }
         if let Some((key, write @ PendingWrite { size, .. })) = changed {
             if size > MAX_TXN {
@@ -127,13 +128,13 @@ fn encode((key, after): (Key, Option<Object>)) -> (Key, PendingWrite) {
     (key, PendingWrite { after: after.zip(document), size })
 }
 
-/// Builds the event for a pod that is too large for its status to be stored.
-fn status_too_large_event(namespace: &str, name: &str, uid: &str) -> StatusUpdate {
+/// Builds the event for a pod whose status is not stored.
+fn rejected_status_event([namespace, name, uid]: [&str; 3], reason: &str, because: &str) -> StatusUpdate {
     let event = json!({
         "involvedObject": {"apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid},
         "type": "Warning",
-        "reason": "StatusTooLarge",
-        "message": format!("status was not stored: the pod would exceed {MAX_OBJECT_WITH_STATUS} bytes (1472 KiB)"),
+        "reason": reason,
+        "message": format!("status was not stored: {because}"),
         "source": {"component": "quorate-api"},
     });
     StatusUpdate::Event { event: Document(Bytes::from(event.to_string())) }
@@ -159,8 +160,13 @@ fn apply_update(
     match update {
         StatusUpdate::Pod { namespace, name, uid, status } => {
             let patch = status_patch(status)?;
-            Ok(find(&PODS, Some(namespace), name, uid)
-                .and_then(|(key, pod)| Some((key, Some(with_status(pod, patch)?)))))
+            let Some((key, pod)) = find(&PODS, Some(namespace), name, uid) else { return Ok(None) };
+            if claims_foreign_address(&pod, &patch, snapshot) {
+                let because = "the pod IP does not belong to the pod's node";
+                let event = rejected_status_event([namespace, name, uid], "ForeignPodIP", because);
+                return apply_update(&event, snapshot, pending, context);
+            }
+            Ok(with_status(pod, patch).map(|pod| (key, Some(pod))))
         }
         StatusUpdate::PodTerminated { namespace, name, uid } => {
             let found = find(&PODS, Some(namespace), name, uid);
@@ -212,6 +218,18 @@ fn apply_update(
             );
             Ok(Some((key, Some(owner))))
         }
+    }
+}
+
+/// Returns whether the status of a worker's pod has a pod IP that the worker cannot have assigned.
+/// Services and network policies would treat the holder of that address as this pod.
+fn claims_foreign_address(pod: &Object, patch: &Value, snapshot: &Snapshot) -> bool {
+    let node = pod.as_pod().node_name().and_then(|name| snapshot.find(&NODES, None, name));
+    let worker = node.filter(|node| node_role::role(&node.object) != NodeRole::Member);
+    let Some((worker, address)) = worker.zip(patch["podIP"].as_str()) else { return false };
+    match address.parse().ok().and_then(|address| snapshot.node_by_pod_address(address)) {
+        Some(owner) => owner.key != worker.key,
+        None => !pod.as_pod().spec().host_network(),
     }
 }
 

@@ -1,8 +1,8 @@
 use quorate_objects::kinds::EVENTS;
-use quorate_proto::testing::SeededRandom;
+use quorate_proto::{ids::NodeId, testing::SeededRandom};
 
 use super::*;
-use crate::testing::{CLUSTER, TestCluster, caller, document, pod, wall};
+use crate::testing::{CLUSTER, TestCluster, caller, document, node, pod, wall};
 
 fn bound_pod(name: &str) -> Value {
     let mut pod = pod(name);
@@ -84,6 +84,32 @@ fn disruption_condition_survives_stale_status_report() {
     apply_report(&mut world, &[status("p", &json!({"phase": "Running", "conditions": ready}))]);
     let pod = world.get("pod", "p").unwrap();
     assert!(pod.is_true("Ready") && pod.is_true("DisruptionTarget"));
+}
+
+#[test]
+fn worker_cannot_claim_an_address_outside_its_pod_range() {
+    for (address, host_network, is_stored) in [
+        ("10.214.1.5", false, true),
+        ("10.214.2.5", false, false),
+        ("10.214.2.5", true, false),
+        ("192.168.0.1", false, false),
+        ("192.168.0.1", true, true),
+        ("::ffff:10.214.2.5", false, false),
+    ] {
+        let (mut world, mut pod) = (TestCluster::new(), bound_pod("p"));
+        for number in [1, 2] {
+            let mut worker = node(&format!("n{number}"), NodeId(number), "True");
+            worker["metadata"]["labels"] = json!({node_role::ROLE_LABEL: "worker"});
+            worker["spec"]["podCIDR"] = json!(format!("10.214.{number}.0/24"));
+            world.put(worker);
+        }
+        pod["spec"]["hostNetwork"] = json!(host_network);
+        world.put(pod);
+        apply_report(&mut world, &[status("p", &json!({"podIP": address}))]);
+        assert_eq!(world.get("pod", "p").unwrap().text(&["status", "podIP"]), is_stored.then_some(address));
+        let reason = world.snapshot.list(&EVENTS).find_map(|event| event.object.text(&["reason"]));
+        assert_eq!(reason, (!is_stored).then_some("ForeignPodIP"), "{address}");
+    }
 }
 
 #[test]
