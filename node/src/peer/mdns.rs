@@ -140,10 +140,10 @@ pub(crate) async fn discover(cluster: ClusterId, own: NodeId) -> Vec<SocketAddr>
 fn parse_peer(cluster: ClusterId, own: NodeId, service: &ResolvedService) -> Option<(NodeId, Vec<SocketAddr>)> {
     let property = |name| service.get_property_val_str(name);
     let node = parse_member_id(cluster, property(CLUSTER), property(NODE)).filter(|node| *node != own)?;
-    let addresses = service.get_addresses_v4();
-    let mut peer_addresses: Vec<_> =
-        addresses.into_iter().map(|address| SocketAddr::new(address.into(), service.get_port())).collect();
+    let addresses = service.get_addresses().clone().into_iter();
+    let mut peer_addresses: Vec<_> = addresses.map(|ip| SocketAddr::new(ip.to_ip_addr(), service.get_port())).collect();
     peer_addresses.sort_unstable();
+    peer_addresses.dedup();
     peer_addresses.truncate(MAX_NODE_ADDRESSES);
     tracing::debug!(%node, ?peer_addresses, "discovered peer by mDNS");
     Some((node, peer_addresses))
@@ -157,7 +157,7 @@ async fn wait_for_leader(mut upstream: super::Upstream) {
 /// Builds a node's service record. Returns `None` if the node is reachable only from its own
 /// machine.
 fn service(cluster: ClusterId, node: NodeId, addresses: &[SocketAddr]) -> Option<ServiceInfo> {
-    let outer = |address: &&SocketAddr| address.is_ipv4() && !address.ip().is_loopback();
+    let outer = |address: &&SocketAddr| !address.ip().is_loopback();
     // A service has one port.
     let port = addresses.iter().find(outer)?.port();
     let addresses: Vec<IpAddr> =

@@ -3,7 +3,8 @@
 
 use std::{
     fs,
-    process::{Child, Stdio},
+    net::{IpAddr, SocketAddr},
+    process::{Child, Command, Stdio},
 };
 
 use quorate_tests::e2e::{
@@ -32,33 +33,45 @@ impl Drop for Daemon {
 
 #[test]
 fn renumbered_nodes_reconnect_and_restore_lost_store() {
+    renumber(&DevCluster::up(), ["10.99.0.11", "10.99.0.12", "10.99.0.13"], "24");
+}
+
+#[test]
+fn nodes_reconnect_on_a_network_with_only_ipv6() {
     let cluster = DevCluster::up();
+    let client_address = "addr add fd00:98::1/64 dev qdev0 nodad";
+    assert!(Command::new("ip").args(client_address.split(' ')).status().unwrap().success());
+    renumber(&cluster, ["fd00:98::11", "fd00:98::12", "fd00:98::13"], "64 nodad");
+}
+
+/// Gives each host one of `addresses` as its only address. `prefix` follows it in `ip addr add`.
+fn renumber(cluster: &DevCluster, addresses: [&str; 3], prefix: &str) {
+    let endpoints = addresses.map(|address| SocketAddr::new(address.parse::<IpAddr>().unwrap(), 7443));
     cluster.apply(&pods::config_map("before", "a", "b"));
     let started = HOSTS.map(|host| process::command_line(cluster.daemon_pid(host)));
     for host in HOSTS {
         process::kill_and_wait(cluster.daemon_pid(host));
     }
-    for (number, host) in (1..).zip(HOSTS) {
-        let (old, new) = (format!("10.99.0.{number}/24"), format!("10.99.0.{}/24", 10 + number));
-        let _ = cluster.exec_on(host, &format!("ip addr del {old} dev eth0")).expect_success();
-        let _ = cluster.exec_on(host, &format!("ip addr add {new} dev eth0")).expect_success();
+    for (host, address) in HOSTS.into_iter().zip(addresses) {
+        let _ = cluster.exec_on(host, "ip addr flush dev eth0 scope global").expect_success();
+        let _ = cluster.exec_on(host, &format!("ip addr add {address}/{prefix} dev eth0")).expect_success();
     }
     fs::remove_dir_all(cluster.data_dir("n3").join("store")).unwrap();
     let restarted_at = now();
-    let _daemons: Vec<_> = (1..)
+    let _daemons: Vec<_> = (1_usize..)
         .zip(HOSTS)
         .zip(&started)
         .map(|((number, host), words)| {
-            let moved = words.replace(&format!("10.99.0.{number}:"), &format!("10.99.0.{}:", 10 + number));
+            let moved = words.replace(&format!("10.99.0.{number}:7443"), &endpoints[number - 1].to_string());
             assert_ne!(*words, moved, "the command line must contain the node's address");
             // The node has already joined.
             let moved = moved.replace(" join ", " up ");
-            Daemon::start(&cluster, host, &moved)
+            Daemon::start(cluster, host, &moved)
         })
         .collect();
 
-    for number in 1..=HOSTS.len() {
-        let flags = format!("--endpoint 10.99.0.{}:7443 --request-timeout 2s", 10 + number);
+    let flags = endpoints.map(|endpoint| format!("--endpoint {endpoint} --request-timeout 2s"));
+    for (number, flags) in (1..).zip(&flags) {
         let log = || fs::read_to_string(cluster.directory().join(format!("n{number}.log"))).unwrap();
         wait_for("the object written before the change", WAIT_TIMEOUT, || {
             let output = cluster.run(&format!("get configmap before {flags}"));
@@ -68,12 +81,12 @@ fn renumbered_nodes_reconnect_and_restore_lost_store() {
     }
     let manifest = pods::config_map("after", "a", "b");
     wait_for("a write", WAIT_TIMEOUT, || {
-        let output = cluster.run_with_stdin("apply --endpoint 10.99.0.12:7443 --request-timeout 2s -f -", &manifest);
+        let output = cluster.run_with_stdin(&format!("apply {} -f -", flags[1]), &manifest);
         ensure(output.code == Some(0), output.to_string())
     });
     wait_for("the nodes to report their new addresses", WAIT_TIMEOUT, || {
-        let output = cluster.run("get nodes -o wide --endpoint 10.99.0.13:7443 --request-timeout 2s");
-        let there = ["10.99.0.11", "10.99.0.12", "10.99.0.13"].iter().all(|address| output.stdout.contains(address));
+        let output = cluster.run(&format!("get nodes -o wide {}", flags[2]));
+        let there = addresses.iter().all(|address| output.stdout.contains(address));
         ensure(there && output.stdout.lines().filter(|line| line.contains(" Ready ")).count() == 3, output.to_string())
     });
 }
