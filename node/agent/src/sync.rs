@@ -253,7 +253,9 @@ impl SyncLoop {
         let mut by_pod: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
         for &container in &observed {
             by_pod.entry(&container.pod.uid).or_default().push(container);
-            self.pods.entry(container.pod.uid.clone()).or_insert_with(|| PodWorker::new(container.pod.clone(), now));
+            if !self.pods.contains_key(&container.pod.uid) {
+                self.pods.insert(container.pod.uid.clone(), PodWorker::new(container.pod.clone(), now));
+            }
         }
         admission::admit_pods(&mut self.pods, |uid| by_pod.contains_key(uid), now);
         self.advance_node_shutdown(&bound_here, &by_pod, now);
@@ -265,28 +267,25 @@ impl SyncLoop {
         // Skip bound pods that cannot be decoded, so that a release that can decode them takes
         // over. Until the runtime is prepared, skip all pods except terminating ones.
         let prepared = self.info.borrow().is_some();
-        let known = self
-            .pods
-            .iter()
-            .filter(|(_, worker)| worker.is_terminating(&bound_here) || (prepared && worker.bound.is_some()));
-        let uids: Vec<String> = known.map(|(uid, _)| uid.clone()).collect();
-        self.plans.retain(&uids);
         let shared_inputs = (machine, &self.devices, &predecessors);
         let (shared_inputs, tracked) = (Fingerprint::new(shared_inputs), self.plans.snapshot());
-        for uid in uids {
-            let Some(mut worker) = self.pods.remove(&uid) else { continue };
+        let mut workers = std::mem::take(&mut self.pods);
+        workers.retain(|uid, worker| {
+            if !(prepared && worker.bound.is_some() || worker.is_terminating(&bound_here)) {
+                self.plans.remove(uid);
+                return true;
+            }
             let observed = by_pod.get(uid.as_str()).map_or(&[][..], Vec::as_slice);
             let revision = worker.bound.as_ref().map(|bound| bound.modified);
             let gates = (&worker.state.admission, worker.state.node_shutdown.is_some());
-            let inputs = Fingerprint::new((shared_inputs, revision, observed, deferred.get(&uid), gates));
-            let is_current = self.plans.is_current(&uid, inputs, now);
+            let inputs = Fingerprint::new((shared_inputs, revision, observed, deferred.get(uid), gates));
+            let is_current = self.plans.is_current(uid, inputs, now);
             if is_current && !self.verify_incremental {
-                self.pods.insert(uid, worker);
-                continue;
+                return true;
             }
             let (snapshot, expected) = (&tracked, is_current.then(|| worker.effects()));
             let plan = if let Some(bound) = worker.bound.clone() {
-                let bound = match deferred.get(&uid) {
+                let bound = match deferred.get(uid) {
                     Some(why) => Arc::new(bound.with_deferred_resize(why)),
                     None => bound,
                 };
@@ -298,29 +297,29 @@ impl SyncLoop {
                 }
                 let context = worker.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
                 let plan = plan::plan_pod(&bound, observed, &worker.state, context);
-                self.report_status(&bound, observed, &mut worker, &plan, wall);
+                self.report_status(&bound, observed, worker, &plan, wall);
                 plan
             } else {
                 let context = worker.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
                 plan::plan_orphan(observed, &worker.state, context)
             };
-            let probes = self.start_due_probes(&mut worker, observed, now);
+            let probes = self.start_due_probes(worker, observed, now);
             if worker.start_measurement_if_due(now) {
                 self.spawn_background(self.executor.clone().measure_storage(worker.reference.clone()));
             }
-            self.plans.insert(&uid, inputs, [plan.wake_at, probes, worker.measure_at].into_iter().flatten().min());
+            self.plans.insert(uid, inputs, [plan.wake_at, probes, worker.measure_at].into_iter().flatten().min());
             let forget = plan.cleaned_up && worker.bound.is_none();
             plan.save_to(&mut worker.state);
-            self.start_actions(&mut worker, plan);
+            self.start_actions(worker, plan);
             if let Some(expected) = expected {
                 assert_eq!(worker.effects(), expected, "the plan of pod {} was not current", worker.reference.name);
             }
             if forget {
-                self.plans.invalidate(&uid);
-            } else {
-                self.pods.insert(uid, worker);
+                self.plans.remove(uid);
             }
-        }
+            !forget
+        });
+        self.pods = workers;
         self.publish_local_endpoints();
         self.remove_volumes(snapshot, now);
         [self.plans.next_deadline(), self.run_housekeeping_if_due(now)].into_iter().flatten().min()
@@ -329,7 +328,7 @@ impl SyncLoop {
     /// Returns the terminating pods that have a running container or an action in flight.
     fn terminating_pods(
         &self,
-        bound_here: &BTreeSet<String>,
+        bound_here: &BTreeSet<&str>,
         by_pod: &BTreeMap<&str, Vec<&Container>>,
     ) -> Vec<TerminatingPod> {
         let pods = self.pods.iter().filter(|(uid, worker)| {
@@ -368,16 +367,17 @@ impl SyncLoop {
     /// Publishes the readiness of local pods to this node if it changed.
     fn publish_local_endpoints(&self) {
         let bound = self.pods.values().filter(|worker| worker.bound.is_some());
-        let now = bound.filter_map(|worker| {
+        let current = bound.filter_map(|worker| {
             let ReportedStatus { address, ready, .. } = *worker.state.status.as_ref()?;
-            Some(LocalEndpoint { pod: worker.reference.clone(), address, ready })
+            Some((&worker.reference, address, ready))
         });
-        let now: Vec<LocalEndpoint> = now.collect();
-        self.local_endpoints.send_if_modified(|published| {
-            let changed = *published != now;
-            *published = now;
-            changed
-        });
+        let current: Vec<_> = current.collect();
+        let published = self.local_endpoints.borrow();
+        if published.iter().map(|known| (&known.pod, known.address, known.ready)).ne(current.iter().copied()) {
+            drop(published);
+            let owned = current.iter().map(|&(pod, address, ready)| LocalEndpoint { pod: pod.clone(), address, ready });
+            self.local_endpoints.send_replace(owned.collect());
+        }
     }
 
     fn allocate_devices(&mut self, observed: &[&Container]) {
@@ -416,11 +416,11 @@ impl SyncLoop {
 
     /// Updates the workers from the pods bound to this node. Returns all their UIDs, including
     /// those of pods that cannot be decoded.
-    fn read_pods(&mut self, snapshot: &Snapshot, now: Instant) -> BTreeSet<String> {
+    fn read_pods<'a>(&mut self, snapshot: &'a Snapshot, now: Instant) -> BTreeSet<&'a str> {
         let mut bound_here = BTreeSet::new();
         for stored in snapshot.pods_on_node(&self.config.node) {
             let uid = stored.object.uid();
-            bound_here.insert(uid.to_owned());
+            bound_here.insert(uid);
             let known = self.pods.get(uid).and_then(|worker| worker.bound.as_ref());
             if known.is_some_and(|bound| bound.modified == stored.modified) {
                 continue;
@@ -434,7 +434,7 @@ impl SyncLoop {
             }
         }
         for (uid, worker) in &mut self.pods {
-            if !bound_here.contains(uid) {
+            if !bound_here.contains(uid.as_str()) {
                 worker.bound = None;
             }
         }

@@ -32,7 +32,7 @@ impl SyncLoop {
     /// the node is shutting down.
     pub(super) fn advance_node_shutdown(
         &mut self,
-        bound_here: &BTreeSet<String>,
+        bound_here: &BTreeSet<&str>,
         by_pod: &BTreeMap<&str, Vec<&Container>>,
         now: Instant,
     ) {

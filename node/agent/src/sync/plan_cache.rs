@@ -74,10 +74,11 @@ impl PlanCache {
         self.current.insert(uid.clone(), (inputs, deadline));
     }
 
-    /// Drops everything that is known about pods other than `uids`, which must be sorted.
-    pub(crate) fn retain(&mut self, uids: &[String]) {
-        self.tracker.retain(|uid| uids.binary_search(uid).is_ok());
-        self.current.retain(|uid, _| uids.binary_search(uid).is_ok());
+    /// Drops the plan of a pod and its dependencies.
+    pub(crate) fn remove(&mut self, uid: &String) {
+        // A run that reads nothing has no dependencies.
+        self.tracker.run(uid, |_| ());
+        self.invalidate(uid);
     }
 
     /// Returns the earliest deadline of any plan.

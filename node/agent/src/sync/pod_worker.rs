@@ -137,8 +137,10 @@ impl PodWorker {
 
     /// Returns whether the pod must terminate on this node. `bound_here` holds the UIDs of the pods
     /// bound to it.
-    pub(crate) fn is_terminating(&self, bound_here: &BTreeSet<String>) -> bool {
-        self.bound.as_ref().map_or_else(|| !bound_here.contains(&self.reference.uid), |bound| bound.is_deleting())
+    pub(crate) fn is_terminating(&self, bound_here: &BTreeSet<&str>) -> bool {
+        self.bound
+            .as_ref()
+            .map_or_else(|| !bound_here.contains(self.reference.uid.as_str()), |bound| bound.is_deleting())
     }
 
     /// Returns whether the pod has a running container or an action in flight.
