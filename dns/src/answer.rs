@@ -78,11 +78,15 @@ pub fn resolve_query(
         return Resolution::Complete(ResponseSections::empty(ResponseCode::NotImp));
     }
     let mut response = ResponseSections { authoritative: true, ..ResponseSections::default() };
-    let mut name = question.name.clone();
+    let mut name = Cow::Borrowed(&question.name);
     for _ in 0..MAX_ALIASES {
         let lower = qualify(settings, zone, &name);
         let Some(apex) = settings.apex(&lower) else {
-            return if response.answers.is_empty() { Resolution::External } else { Resolution::Alias(response, name) };
+            return if response.answers.is_empty() {
+                Resolution::External
+            } else {
+                Resolution::Alias(response, name.into_owned())
+            };
         };
         let Some(zone) = zone else {
             return Resolution::Complete(ResponseSections::empty(ResponseCode::ServFail));
@@ -96,7 +100,7 @@ pub fn resolve_query(
             }
             LookupStep::Alias(record, target) => {
                 response.answers.push(*record);
-                name = target;
+                name = Cow::Owned(target);
             }
             LookupStep::Negative(code) => {
                 response.code = code;
@@ -133,7 +137,8 @@ fn lookup_step(
     kind: RecordType,
     number: &mut impl FnMut() -> u64,
 ) -> LookupStep {
-    let is_apex = apex == lower;
+    // The name is in the zone of `apex`, so only their lengths can differ.
+    let is_apex = apex.iter().len() == lower.iter().len();
     let stored = match zone.find(lower) {
         Some(stored) => stored,
         None if is_apex => Cow::default(),
@@ -172,11 +177,10 @@ fn local_first<'a>(
     stored: impl Iterator<Item = &'a DnsRecord>,
     number: &mut impl FnMut() -> u64,
 ) -> Vec<&'a DnsRecord> {
-    let (mut local, mut rest): (Vec<&DnsRecord>, Vec<&DnsRecord>) = stored.partition(|stored| stored.is_local);
-    shuffle(&mut local, &mut *number);
-    shuffle(&mut rest, number);
-    local.append(&mut rest);
-    local
+    let mut records: Vec<_> = stored.collect();
+    shuffle(&mut records, number);
+    records.sort_by_key(|record| !record.is_local);
+    records
 }
 
 /// Returns the address records of the hosts that `records` point to.

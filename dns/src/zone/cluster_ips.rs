@@ -50,7 +50,10 @@ impl ClusterIps {
         let Some(service) = labels.next() else { return Some(Vec::new()) };
         let service = services.get(service)?;
         let Some(protocol) = labels.next() else {
-            return Some(addresses(settings, service).map(|address| record(address.into())).collect());
+            // A record is large, and `collect` would reserve room for four.
+            let mut records = Vec::with_capacity(service.families.len());
+            records.extend(addresses(settings, service).map(|address| record(address.into())));
+            return Some(records);
         };
         let ports = service.ports.iter().filter(|port| protocol_label(port.protocol) == protocol);
         let mut named = ports.filter_map(|port| Some((port.name.as_deref()?, port.port)));
