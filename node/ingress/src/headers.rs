@@ -59,7 +59,8 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
     }
-    let listed: Vec<HeaderName> = tokens(headers, &CONNECTION).filter_map(|name| name.parse().ok()).collect();
+    let present = tokens(headers, &CONNECTION).filter(|name| headers.contains_key(*name));
+    let listed: Vec<HeaderName> = present.filter_map(|name| name.parse().ok()).collect();
     for name in listed {
         headers.remove(name);
     }
