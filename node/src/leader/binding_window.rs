@@ -1,4 +1,4 @@
-//! Flow control for the scheduler: limits the bindings that no agent has acknowledged yet (pure).
+//! Backpressure for the scheduler: limits the bindings that no agent has acknowledged yet (pure).
 //!
 //! Each binding causes a token request and several status reports. A scheduler that ran ahead of them
 //! would queue work until requests time out and nodes look lost, which creates more work.
@@ -45,9 +45,11 @@ impl BindingWindow {
     pub(super) fn full_until(&mut self, snapshot: &Snapshot, now: Instant) -> Option<Instant> {
         let may_be_full = self.0.len() >= SIZE;
         self.0.retain_mut(|Binding { pod, revision, expires_at }| {
+            // Once its revision is known, a binding needs another lookup only if the window may be full.
             let can_skip = revision.is_some() && !may_be_full;
             let mut is_unacknowledged = || {
                 let bound = snapshot.get(pod).filter(|pod| pod.object.as_pod().node_name().is_some());
+                // The agent may have reported before the first lookup, which the pod IP reveals.
                 bound.is_some_and(|pod| {
                     pod.object.as_pod().ip().is_none() && *revision.get_or_insert(pod.modified) == pod.modified
                 })

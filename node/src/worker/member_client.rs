@@ -143,3 +143,45 @@ impl TokenSource for MemberClient {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use quorate_objects::{object::Object, snapshot::Snapshot};
+    use quorate_proto::{codec, ids::NodeId};
+    use serde_json::json;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::{
+        clock::SystemClock,
+        peer::{ConnectionClass, LinkError, Reader, StreamPriority, Writer},
+    };
+
+    /// A member that is unreachable for the first two attempts.
+    #[derive(Default)]
+    struct FlakyMember(AtomicUsize);
+
+    #[async_trait]
+    impl PeerTransport for FlakyMember {
+        async fn open(&self, to: NodeId, _: ConnectionClass, _: StreamPriority) -> Result<(Writer, Reader), LinkError> {
+            if self.0.fetch_add(1, Relaxed) < 2 {
+                return Err(LinkError::Unreachable { to, because: "it is restarting".to_owned() });
+            }
+            let response = codec::frame(&Ok::<_, ApiError>("token"), cap::API).unwrap();
+            Ok((Box::new(tokio::io::sink()), Box::new(io::Cursor::new(response))))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_token_is_retried_while_the_member_is_unreachable() {
+        let ((_member, upstream), (_views, snapshots)) =
+            (watch::channel(Some(NodeId(1))), watch::channel(Arc::default()));
+        let (links, clock) = (Arc::new(FlakyMember::default()), Arc::new(SystemClock::start()));
+        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
+        let claims = Claims::new(&Object::from_value(account).unwrap(), Vec::new(), &Snapshot::default());
+        let issued = MemberClient::new(links, upstream, snapshots, None, clock).issue(claims, 3600).await.unwrap();
+        assert_eq!((issued.text.as_str(), issued.retry_at), ("token", None));
+    }
+}

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 
 use super::Object;
 
-/// The canonical JSON of an object, and a summary of its metadata.
+/// The canonical JSON of an object, and the metadata that can be read without parsing.
 #[derive(Debug)]
 pub(super) struct Encoded {
     pub(super) document: Bytes,
@@ -71,7 +71,7 @@ impl Encoded {
     }
 }
 
-/// Finds the `uid` field that ends the metadata. In key order, `resourceVersion` directly precedes it.
+/// Returns the offset of `metadata.uid`, if `resourceVersion` directly precedes it in key order.
 fn version_offset(object: &Object, document: &Document) -> Option<usize> {
     let mut last_fields = object.at(&["metadata"])?.as_object()?.iter().rev();
     let ((last, uid), (previous, _)) = (last_fields.next()?, last_fields.next()?);
