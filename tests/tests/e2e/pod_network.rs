@@ -119,6 +119,11 @@ fn pods_reach_each_other_without_translation() {
     wait_for("the ruleset to return", WAIT_TIMEOUT, || {
         ensure(shell(&cluster, "n2", "nft list tables").contains("quorate"), "no table")
     });
+    // Docker's rules for outbound traffic are gone too, and Docker does not restore them.
+    let outside = Netns::outside();
+    outside.serve(PORT);
+    let greeting = wait_for("an outbound connection", WAIT_TIMEOUT, || pods[2].tcp(outside.port(PORT)));
+    assert_eq!(greeting.client, Netns::host("n2").address);
 
     let state = || shell(&cluster, "n3", "nft list tables; ip link; ip route; iptables-save");
     let has_state = |state: &str| ["table ip quorate", "quoratetun", "QUORATE"].map(|name| state.contains(name));

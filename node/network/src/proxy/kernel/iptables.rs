@@ -24,6 +24,9 @@ const CHAIN: &str = "QUORATE-PODS";
 /// The `nat` chain that redirects the address of the API server's Service.
 const API_CHAIN: &str = "QUORATE-API";
 
+/// The chain that accepts and masquerades connections from pods to the outside.
+const EGRESS_CHAIN: &str = "QUORATE-EGRESS";
+
 /// The tables in use: `nat` redirects connections, and `filter` accepts them.
 const NAT: Table = Table::ipv4("nat");
 const FILTER: Table = Table::ipv4("filter");
@@ -59,6 +62,8 @@ pub(crate) struct IptablesRules {
     filter: Option<Vec<String>>,
     raw: Option<Vec<String>>,
     ipv6_filter: Option<Vec<String>>,
+    egress_nat: Option<Vec<String>>,
+    egress_filter: Option<Vec<String>>,
 }
 
 impl IptablesRules {
@@ -70,7 +75,26 @@ impl IptablesRules {
     /// Installs or reinstalls the rules that let pods reach services, regardless of the rest of the
     /// firewall.
     pub(crate) async fn sync_filter(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
-        sync_table(&mut self.filter, FILTER, CHAIN, |current| render_filter(current, network)).await
+        sync_table(&mut self.filter, FILTER, CHAIN, |current| render_filter(current, network)).await?;
+        self.sync_egress(network).await
+    }
+
+    /// Installs or reinstalls a copy of Docker's rules for outbound IPv4 traffic, because Docker does
+    /// not restore them after a flush. The copy is appended, so an administrator's rules come first.
+    async fn sync_egress(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
+        let PodNetwork { node_range, bridge, .. } = network;
+        let masquerade = format!("-A {EGRESS_CHAIN} -s {node_range} ! -o {bridge} -j MASQUERADE\n");
+        for (installed, table, hook, rules) in [
+            (&mut self.egress_nat, NAT, "POSTROUTING", masquerade),
+            (&mut self.egress_filter, FILTER, "FORWARD", render_outbound(EGRESS_CHAIN, bridge)),
+        ] {
+            let render = |current: &[String]| {
+                let (name, jumps) = (table.name, render_jump_deletions(current));
+                format!("*{name}\n:{EGRESS_CHAIN} - [0:0]\n{jumps}-A {hook} -j {EGRESS_CHAIN}\n{rules}COMMIT\n")
+            };
+            sync_table(installed, table, EGRESS_CHAIN, render).await?;
+        }
+        Ok(())
     }
 
     /// Installs or reinstalls the rules that let the kernel data plane forward. Docker sets the policy
@@ -94,7 +118,7 @@ impl IptablesRules {
             }
             synced => synced?,
         }
-        Ok(())
+        self.sync_egress(network).await
     }
 }
 
@@ -153,7 +177,8 @@ async fn sync_table(
 
 /// Removes Quorate's rules, if present.
 pub(crate) async fn remove() -> Result<(), RedirectError> {
-    remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN)]).await?;
+    remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN), (NAT, EGRESS_CHAIN), (FILTER, EGRESS_CHAIN)])
+        .await?;
     for table in [RAW, IPV6_FILTER] {
         if let Err(error) = remove_chains(&[(table, CHAIN)]).await {
             tracing::debug!(table = table.name, %error, "failed to clean up a table, which the kernel may lack");
@@ -181,7 +206,7 @@ async fn remove_chains(chains: &[(Table, &str)]) -> Result<(), RedirectError> {
 /// node's own pods.
 pub(crate) async fn remove_stale(own: Ipv4Net) -> Result<(), RedirectError> {
     if are_stale(&list_rules(NAT, CHAIN).await?, own) {
-        remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN)]).await
+        remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, EGRESS_CHAIN), (FILTER, EGRESS_CHAIN)]).await
     } else {
         Ok(())
     }
@@ -233,12 +258,7 @@ fn render_filter(current: &[String], network: &PodNetwork) -> String {
 /// its own rules to the top of `FORWARD` when it starts, so its chain for other programs gets a jump too.
 fn render_forwarding(current: &[String], range: IpNet, services: IpNet, bridge: &str) -> String {
     // Docker has such rules for the bridge only in IPv4.
-    let outbound = if range.addr().is_ipv6() {
-        let responses = ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"].join(" ");
-        format!("-A {CHAIN} -i {bridge} -j ACCEPT\n-A {CHAIN} -o {bridge} {responses} -j ACCEPT\n")
-    } else {
-        String::new()
-    };
+    let outbound = if range.addr().is_ipv6() { render_outbound(CHAIN, bridge) } else { String::new() };
     let jumps = render_jump_deletions(current);
     let docker = if current.iter().any(|line| line == DOCKER_USER) {
         format!("-I DOCKER-USER -j {CHAIN}\n")
@@ -257,6 +277,12 @@ fn render_forwarding(current: &[String], range: IpNet, services: IpNet, bridge: 
          {outbound}\
          COMMIT\n"
     )
+}
+
+/// Renders the rules that accept connections from the bridge, and their responses.
+fn render_outbound(chain: &str, bridge: &str) -> String {
+    let responses = ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"].join(" ");
+    format!("-A {chain} -i {bridge} -j ACCEPT\n-A {chain} -o {bridge} {responses} -j ACCEPT\n")
 }
 
 /// Renders the transaction that exempts pods from the rules with which Docker 28 and later drop
@@ -281,7 +307,7 @@ fn render_removal(Table { name: table, .. }: Table, chain: &str, current: &[Stri
 /// Renders the commands that delete the jumps from built-in chains to Quorate's chain.
 fn render_jump_deletions(current: &[String]) -> String {
     let jumps = current.iter().filter_map(|rule| rule.strip_prefix("-A "));
-    let jumps = jumps.filter(|rule| !matches!(rule.split(' ').next(), Some(CHAIN | API_CHAIN)));
+    let jumps = jumps.filter(|rule| !matches!(rule.split(' ').next(), Some(CHAIN | API_CHAIN | EGRESS_CHAIN)));
     jumps.map(|rule| format!("-D {rule}\n")).collect()
 }
 

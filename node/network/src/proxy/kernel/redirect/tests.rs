@@ -106,6 +106,9 @@ async fn in_a_namespace_of_its_own() {
         assert!(filter.contains("-A QUORATE-PODS -d 10.214.0.0/16 ! -p tcp -j REJECT"), "{filter}");
         run("iptables", "-w -D INPUT -i quorate0 -j QUORATE-PODS");
     }
+    let installed = run("iptables", RULES);
+    assert!(installed.contains("! -o quorate0 -j MASQUERADE\n"), "{installed}");
+
     // A single node adopts the rules too, unless a different node left them.
     iptables::remove_stale(network.node_range).await.unwrap();
     assert_eq!(run("iptables", RULES), installed);
