@@ -32,6 +32,10 @@ use crate::{cache::local_overlay::LocalOverlay, peer::local_addresses, reconcile
 /// clients wait for an address that a tool such as `keepalived` moves here.
 const HOST_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
+/// Maximum pause between passes under churn. It is short because clients are routed to stale
+/// endpoints meanwhile.
+const MAX_SYNC_DELAY: Duration = Duration::from_millis(40);
+
 /// The sync task and its consumers.
 pub(crate) struct ServiceSync {
     /// This node's name.
@@ -85,7 +89,7 @@ impl ServiceSync {
     }
 
     async fn sync(&mut self, mut state: LocalOverlay) {
-        let (mut derived, mut duty) = (DerivedState::default(), DutyCycle::default());
+        let (mut derived, mut duty) = (DerivedState::default(), DutyCycle::with_max_delay(MAX_SYNC_DELAY));
         let (mut is_first, mut is_applied, mut poll_at) = (true, false, self.clock.now());
         loop {
             let mut has_drifted = false;

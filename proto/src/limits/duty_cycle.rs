@@ -3,7 +3,7 @@
 //! Without a delay, such a loop would run continuously under churn and take CPU time from the
 //! writers. With a delay, the next pass handles all accumulated changes at once.
 //!
-//! Invariant: short bursts of work cause no delay, and no delay exceeds [`MAX_DELAY`].
+//! Invariant: short bursts of work cause no delay, and no delay exceeds the maximum.
 
 use std::time::Duration;
 
@@ -15,21 +15,34 @@ const DUTY_DIVISOR: u32 = 10;
 /// Idle time credited in advance. It allows a burst of work one tenth as long.
 const CREDIT: Duration = Duration::from_millis(200);
 
-/// Maximum delay between passes.
-pub const MAX_DELAY: Duration = Duration::from_millis(150);
+/// Default for the maximum delay between passes.
+const DEFAULT_MAX_DELAY: Duration = Duration::from_millis(150);
 
 /// Tracks a loop's busy time and computes the delay that compensates for it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DutyCycle {
     /// The time at which all recorded work is compensated.
     balanced_at: Instant,
+    max_delay: Duration,
+}
+
+impl Default for DutyCycle {
+    fn default() -> Self {
+        Self::with_max_delay(DEFAULT_MAX_DELAY)
+    }
 }
 
 impl DutyCycle {
+    /// Creates a limit that delays no pass by more than `max_delay`. A loop whose passes would need
+    /// a longer delay exceeds its share of the time.
+    pub fn with_max_delay(max_delay: Duration) -> Self {
+        Self { balanced_at: Instant::default(), max_delay }
+    }
+
     /// Records one pass and returns the earliest start of the next, which may be in the past.
     pub fn record_work(&mut self, started: Instant, ended: Instant) -> Instant {
         let even = self.balanced_at.max(started) + ended.since(started) * DUTY_DIVISOR;
-        self.balanced_at = even.min(ended + CREDIT + MAX_DELAY);
+        self.balanced_at = even.min(ended + CREDIT + self.max_delay);
         self.balanced_at - CREDIT
     }
 }
@@ -58,7 +71,9 @@ mod tests {
     #[test]
     fn long_pass_delays_at_most_max_delay() {
         let mut duty = DutyCycle::default();
-        assert_eq!(duty.record_work(at(1000), at(9000)), at(9000) + MAX_DELAY);
+        assert_eq!(duty.record_work(at(1000), at(9000)), at(9000) + DEFAULT_MAX_DELAY);
         assert!(duty.record_work(at(9500), at(9510)) <= at(9510));
+        let mut duty = DutyCycle::with_max_delay(Duration::from_millis(40));
+        assert_eq!(duty.record_work(at(1000), at(9000)), at(9040));
     }
 }
