@@ -8,8 +8,9 @@ apiVersion: v1
 kind: Service
 metadata: {name: web}
 spec:
+  type: NodePort
   selector: {app: web}
-  ports: [{port: 80, targetPort: 8080}]
+  ports: [{port: 80, targetPort: 8080, nodePort: 30080}]
 ---
 # Needs 14 s of its 60 s grace period: 3 s for the hook, and 11 s after SIGTERM.
 apiVersion: v1
