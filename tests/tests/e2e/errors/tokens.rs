@@ -38,7 +38,7 @@ fn invalid_used_revoked_expired_or_foreign_token_is_rejected() {
 
     let (text, token) = create_token(&cluster, "");
     let at = text.len() / 2;
-    let mistyped = format!("{}{}{}", &text[..at], if &text[at..=at] == "A" { "B" } else { "A" }, &text[at + 1..]);
+    let mistyped = format!("{}{}{}", &text[..at], if &text[at..=at] == "a" { "b" } else { "a" }, &text[at + 1..]);
     join_expecting_failure(&cluster, &mistyped).assert_error(1, &["checksum mismatch", "quorate token create"]);
     join_expecting_failure(&cluster, &text[..40]).assert_error(1, &["token", "quorate token create"]);
     let guessed = Token { secret: Secret([7; 16]), ..token.clone() };
