@@ -125,10 +125,6 @@ fn add_nat_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, gateway }
         format!("{ip} daddr {pods} snat to {forwarder}"),
         format!("ct mark & {SERVICE_MARK_MASK:#x} == {SERVICE_MARK:#x} masquerade"),
     ]);
-    if family == Family::Ipv6 {
-        // Docker masquerades only the IPv4 traffic of pods.
-        source.push(format!("ip6 saddr {own} masquerade"));
-    }
     let jump = vec![format!("jump {}", ruleset.add_chain(TRANSLATE_CHAIN.to_owned(), || translate))];
     ruleset.add_base_chain("nat_prerouting", "type nat hook prerouting priority -105", jump.clone());
     ruleset.add_base_chain("nat_output", "type nat hook output priority -105", jump);

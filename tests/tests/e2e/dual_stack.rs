@@ -10,7 +10,7 @@ use quorate_tests::e2e::{
 use serde_json::{Value, json};
 
 use crate::{
-    pod_network::{PORT, assert_echoes, assert_routed, pod_manifest, restart_daemons, shell},
+    pod_network::{PORT, assert_echoes, assert_egress, assert_routed, pod_manifest, restart_daemons, shell},
     service_routing::{PROBE_TIMEOUT, apply_service, port_of, spread},
 };
 
@@ -81,8 +81,7 @@ fn pods_and_services_have_both_families() {
     // Pods reach other networks with their node's address.
     let mut server = Netns::outside();
     server.address = host(254, 0).ip();
-    server.serve(PORT);
-    assert_eq!(pods[0].tcp(server.port(PORT)).unwrap().client, host(1, 0).ip());
+    assert_egress(&cluster, "n1", host(1, 0).ip(), &pods[0], &server);
 
     let from = json!([{"ipBlock": {"cidr": "fd00:10:214::/112", "except": [format!("{}/128", pods[2].address)]}}]);
     let spec = json!({"ingress": [{"from": from}]});

@@ -2,7 +2,7 @@
 
 use std::{
     io::{Read as _, Write as _},
-    net::TcpStream,
+    net::{IpAddr, TcpStream},
     thread,
     time::Duration,
 };
@@ -74,6 +74,25 @@ pub(crate) fn assert_routed(client: &Netns, server: &Netns) {
     assert!(client.tcp(server.port(PORT + 1)).unwrap_err().ends_with("ConnectionRefused"));
 }
 
+/// Checks that a pod reaches `outside` with its host's address despite a default-deny firewall, and
+/// that an administrator's rule overrides that even after the node has reinstalled its own.
+pub(crate) fn assert_egress(cluster: &DevCluster, host: &str, host_address: IpAddr, pod: &Netns, outside: &Netns) {
+    let program = if host_address.is_ipv4() { "iptables" } else { "ip6tables" };
+    let iptables = |arguments: &str| shell(cluster, host, &format!("{program} -w {arguments}"));
+    let connect = || pod.tcp(outside.port(PORT));
+    outside.serve(PORT);
+    iptables("-P FORWARD DROP");
+    assert_eq!(wait_for("an outbound connection", WAIT_TIMEOUT, connect).client, host_address);
+
+    let block = format!("FORWARD -d {} -j DROP", outside.address);
+    iptables("-F FORWARD");
+    iptables(&format!("-I {block}"));
+    wait_for("the rules to return", WAIT_TIMEOUT, || ensure(iptables("-S FORWARD").contains("EGRESS"), "no jump"));
+    assert!(connect().is_err(), "{}", iptables("-S"));
+    iptables(&format!("-D {block}"));
+    assert_eq!(connect().unwrap().client, host_address);
+}
+
 #[test]
 fn pods_reach_each_other_without_translation() {
     let cluster = DevCluster::up();
@@ -120,10 +139,7 @@ fn pods_reach_each_other_without_translation() {
         ensure(shell(&cluster, "n2", "nft list tables").contains("quorate"), "no table")
     });
     // Docker's rules for outbound traffic are gone too, and Docker does not restore them.
-    let outside = Netns::outside();
-    outside.serve(PORT);
-    let greeting = wait_for("an outbound connection", WAIT_TIMEOUT, || pods[2].tcp(outside.port(PORT)));
-    assert_eq!(greeting.client, Netns::host("n2").address);
+    assert_egress(&cluster, "n2", Netns::host("n2").address, &pods[2], &Netns::outside());
 
     let state = || shell(&cluster, "n3", "nft list tables; ip link; ip route; iptables-save");
     let has_state = |state: &str| ["table ip quorate", "quoratetun", "QUORATE"].map(|name| state.contains(name));

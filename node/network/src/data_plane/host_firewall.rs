@@ -63,7 +63,7 @@ async fn sync(rules: &Mutex<Option<IptablesRules>>, network: &PodNetwork) -> Res
         if rules.is_none() {
             redirect::stop_redirecting(network.range).await?;
         }
-        rules.get_or_insert_default().sync_forwarding(network).await
+        rules.get_or_insert_default().allow_forwarded_traffic(network).await
     };
     match iptables.await {
         // Without iptables, no such rule drops pod traffic.

@@ -7,7 +7,7 @@
 //! Invariant: rules of other programs are never changed, and Quorate's rules are replaced in one
 //! transaction, so they are never absent.
 
-use std::net::SocketAddrV4;
+use std::{collections::BTreeMap, net::SocketAddrV4};
 
 use ipnet::{IpNet, Ipv4Net};
 use quorate_objects::dual_stack::Family;
@@ -27,14 +27,14 @@ const API_CHAIN: &str = "QUORATE-API";
 /// The chain that accepts and masquerades connections from pods to the outside.
 const EGRESS_CHAIN: &str = "QUORATE-EGRESS";
 
-/// The tables in use: `nat` redirects connections, and `filter` accepts them.
-const NAT: Table = Table::ipv4("nat");
-const FILTER: Table = Table::ipv4("filter");
-const RAW: Table = Table::ipv4("raw");
-const IPV6_FILTER: Table = Table { name: "filter", list: "ip6tables", restore: "ip6tables-restore" };
+const NAT: Table = Table::new(Family::Ipv4, "nat");
+const FILTER: Table = Table::new(Family::Ipv4, "filter");
+const RAW: Table = Table::new(Family::Ipv4, "raw");
+const IPV6_NAT: Table = Table::new(Family::Ipv6, "nat");
+const IPV6_FILTER: Table = Table::new(Family::Ipv6, "filter");
 
 /// A table, with the programs of its address family.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Table {
     name: &'static str,
     list: &'static str,
@@ -42,8 +42,11 @@ struct Table {
 }
 
 impl Table {
-    const fn ipv4(name: &'static str) -> Self {
-        Self { name, list: "iptables", restore: "iptables-restore" }
+    const fn new(family: Family, name: &'static str) -> Self {
+        match family {
+            Family::Ipv4 => Self { name, list: "iptables", restore: "iptables-restore" },
+            Family::Ipv6 => Self { name, list: "ip6tables", restore: "ip6tables-restore" },
+        }
     }
 
     /// Applies a transaction. It waits for the xtables lock, which other programs may hold.
@@ -55,70 +58,80 @@ impl Table {
 /// The line that declares Docker's chain for the rules of other programs.
 const DOCKER_USER: &str = "-N DOCKER-USER";
 
-/// The rules as iptables listed them after installation.
+/// Installs Quorate's chains, and reinstalls those that another program has changed.
 #[derive(Debug, Default)]
 pub(crate) struct IptablesRules {
-    nat: Option<Vec<String>>,
-    filter: Option<Vec<String>>,
-    raw: Option<Vec<String>>,
-    ipv6_filter: Option<Vec<String>>,
-    egress_nat: Option<Vec<String>>,
-    egress_filter: Option<Vec<String>>,
+    /// The rules of each chain, as iptables listed them after installation.
+    installed: BTreeMap<(Table, &'static str), Vec<String>>,
 }
 
 impl IptablesRules {
-    /// Installs the redirect rules, or reinstalls them if they have changed.
-    pub(crate) async fn sync_nat(&mut self, network: &PodNetwork, to: SocketAddrV4) -> Result<(), RedirectError> {
-        sync_table(&mut self.nat, NAT, CHAIN, |current| render_nat(current, network, to)).await
+    /// Syncs the rules that redirect connections for remote pods to the proxy.
+    pub(crate) async fn sync_redirect(&mut self, network: &PodNetwork, to: SocketAddrV4) -> Result<(), RedirectError> {
+        self.sync_chain(NAT, CHAIN, |current| render_nat(current, network, to)).await
     }
 
-    /// Installs or reinstalls the rules that let pods reach services, regardless of the rest of the
-    /// firewall.
-    pub(crate) async fn sync_filter(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
-        sync_table(&mut self.filter, FILTER, CHAIN, |current| render_filter(current, network)).await?;
-        self.sync_egress(network).await
+    /// Syncs the rules that let the pods of a relaying node reach Services and the outside.
+    pub(crate) async fn allow_relayed_traffic(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
+        self.sync_chain(FILTER, CHAIN, |current| render_filter(current, network)).await?;
+        self.allow_egress(Family::Ipv4, network).await
     }
 
-    /// Installs or reinstalls a copy of Docker's rules for outbound IPv4 traffic, because Docker does
-    /// not restore them after a flush. The copy is appended, so an administrator's rules come first.
-    async fn sync_egress(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
-        let PodNetwork { node_range, bridge, .. } = network;
-        let masquerade = format!("-A {EGRESS_CHAIN} -s {node_range} ! -o {bridge} -j MASQUERADE\n");
-        for (installed, table, hook, rules) in [
-            (&mut self.egress_nat, NAT, "POSTROUTING", masquerade),
-            (&mut self.egress_filter, FILTER, "FORWARD", render_outbound(EGRESS_CHAIN, bridge)),
-        ] {
-            let render = |current: &[String]| {
-                let (name, jumps) = (table.name, render_jump_deletions(current));
-                format!("*{name}\n:{EGRESS_CHAIN} - [0:0]\n{jumps}-A {hook} -j {EGRESS_CHAIN}\n{rules}COMMIT\n")
-            };
-            sync_table(installed, table, EGRESS_CHAIN, render).await?;
+    /// Syncs the rules that let the kernel data plane forward between pods, Services and the outside.
+    /// Docker sets the policy of `FORWARD` to `DROP`, and an accept in an nftables table does not
+    /// override that.
+    pub(crate) async fn allow_forwarded_traffic(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
+        for family in Family::ALL {
+            let ranges = network.in_family(family, network.range).zip(network.in_family(family, network.services));
+            let Some((pods, services)) = ranges else { continue };
+            let render = |current: &[String]| render_forwarding(current, pods, services, &network.bridge);
+            self.sync_chain(Table::new(family, "filter"), CHAIN, render).await?;
+            self.allow_egress(family, network).await?;
+        }
+        match self.sync_chain(RAW, CHAIN, |current| render_raw(current, network)).await {
+            // If the kernel lacks the table, Docker has no rules in it either.
+            Err(error @ RedirectError::CommandFailed { .. }) => {
+                tracing::debug!(%error, "failed to update the raw table");
+                Ok(())
+            }
+            synced => synced,
+        }
+    }
+
+    /// Syncs the rules that masquerade and accept connections to the outside. Docker has such rules
+    /// only for IPv4, and does not restore them after a flush.
+    async fn allow_egress(&mut self, family: Family, network: &PodNetwork) -> Result<(), RedirectError> {
+        let Some(own) = network.in_family(family, network.node_range) else { return Ok(()) };
+        let (bridge, responses) = (&network.bridge, ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"].join(" "));
+        let masquerade = vec![format!("-s {own} ! -o {bridge} -j MASQUERADE")];
+        let accept = vec![format!("-i {bridge} -j ACCEPT"), format!("-o {bridge} {responses} -j ACCEPT")];
+        for (table, hook, rules) in [("nat", "POSTROUTING", masquerade), ("filter", "FORWARD", accept)] {
+            let render = |current: &[String]| render_egress(current, table, hook, &rules);
+            self.sync_chain(Table::new(family, table), EGRESS_CHAIN, render).await?;
         }
         Ok(())
     }
 
-    /// Installs or reinstalls the rules that let the kernel data plane forward. Docker sets the policy
-    /// of `FORWARD` to `DROP`, and an accept in an nftables table does not override that.
-    pub(crate) async fn sync_forwarding(&mut self, network: &PodNetwork) -> Result<(), RedirectError> {
-        for (family, installed, table) in
-            [(Family::Ipv4, &mut self.filter, FILTER), (Family::Ipv6, &mut self.ipv6_filter, IPV6_FILTER)]
-        {
-            let ranges = network.in_family(family, network.range).zip(network.in_family(family, network.services));
-            if let Some((pods, services)) = ranges {
-                sync_table(installed, table, CHAIN, |current| {
-                    render_forwarding(current, pods, services, &network.bridge)
-                })
-                .await?;
-            }
+    /// Applies the transaction from `render`, unless the chain is as it was installed.
+    async fn sync_chain(
+        &mut self,
+        table: Table,
+        chain: &'static str,
+        render: impl Fn(&[String]) -> String,
+    ) -> Result<(), RedirectError> {
+        let current = list_rules(table, chain).await?;
+        match self.installed.get(&(table, chain)) {
+            Some(installed) if *installed == current => return Ok(()),
+            Some(_) => tracing::info!(
+                table = table.name,
+                chain,
+                "iptables rules for pod traffic were modified or removed, reinstalling them"
+            ),
+            None => {}
         }
-        match sync_table(&mut self.raw, RAW, CHAIN, |current| render_raw(current, network)).await {
-            // If the kernel lacks the table, Docker has no rules in it either.
-            Err(error @ RedirectError::CommandFailed { .. }) => {
-                tracing::debug!(%error, "failed to update the raw table");
-            }
-            synced => synced?,
-        }
-        self.sync_egress(network).await
+        table.apply(&render(&current)).await?;
+        self.installed.insert((table, chain), list_rules(table, chain).await?);
+        Ok(())
     }
 }
 
@@ -126,7 +139,7 @@ impl IptablesRules {
 /// Service's own port, 443, would keep web servers on the node from binding `0.0.0.0:443`.
 #[derive(Debug, Default)]
 pub struct ApiRedirect {
-    installed: Option<Vec<String>>,
+    rules: IptablesRules,
 }
 
 impl ApiRedirect {
@@ -149,38 +162,16 @@ impl ApiRedirect {
                 render_jump_deletions(current)
             )
         };
-        sync_table(&mut self.installed, NAT, API_CHAIN, render).await
+        self.rules.sync_chain(NAT, API_CHAIN, render).await
     }
-}
-
-async fn sync_table(
-    installed: &mut Option<Vec<String>>,
-    table: Table,
-    chain: &str,
-    render: impl Fn(&[String]) -> String,
-) -> Result<(), RedirectError> {
-    let current = list_rules(table, chain).await?;
-    if installed.as_ref() == Some(&current) {
-        return Ok(());
-    }
-    if installed.is_some() {
-        tracing::info!(
-            table = table.name,
-            chain,
-            "iptables rules for pod traffic were modified or removed, reinstalling them"
-        );
-    }
-    table.apply(&render(&current)).await?;
-    *installed = Some(list_rules(table, chain).await?);
-    Ok(())
 }
 
 /// Removes Quorate's rules, if present.
 pub(crate) async fn remove() -> Result<(), RedirectError> {
     remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN), (NAT, EGRESS_CHAIN), (FILTER, EGRESS_CHAIN)])
         .await?;
-    for table in [RAW, IPV6_FILTER] {
-        if let Err(error) = remove_chains(&[(table, CHAIN)]).await {
+    for (table, chain) in [(RAW, CHAIN), (IPV6_FILTER, CHAIN), (IPV6_FILTER, EGRESS_CHAIN), (IPV6_NAT, EGRESS_CHAIN)] {
+        if let Err(error) = remove_chains(&[(table, chain)]).await {
             tracing::debug!(table = table.name, %error, "failed to clean up a table, which the kernel may lack");
         }
     }
@@ -257,8 +248,6 @@ fn render_filter(current: &[String], network: &PodNetwork) -> String {
 /// Renders the transaction that accepts traffic between pods, and to and from Services. Docker moves
 /// its own rules to the top of `FORWARD` when it starts, so its chain for other programs gets a jump too.
 fn render_forwarding(current: &[String], range: IpNet, services: IpNet, bridge: &str) -> String {
-    // Docker has such rules for the bridge only in IPv4.
-    let outbound = if range.addr().is_ipv6() { render_outbound(CHAIN, bridge) } else { String::new() };
     let jumps = render_jump_deletions(current);
     let docker = if current.iter().any(|line| line == DOCKER_USER) {
         format!("-I DOCKER-USER -j {CHAIN}\n")
@@ -274,15 +263,16 @@ fn render_forwarding(current: &[String], range: IpNet, services: IpNet, bridge: 
          -A {CHAIN} -s {range} -d {range} -j ACCEPT\n\
          -A {CHAIN} -m connmark --mark {SERVICE_MARK:#x}/{SERVICE_MARK_MASK:#x} -j ACCEPT\n\
          -A {CHAIN} -d {services} -j ACCEPT\n\
-         {outbound}\
          COMMIT\n"
     )
 }
 
-/// Renders the rules that accept connections from the bridge, and their responses.
-fn render_outbound(chain: &str, bridge: &str) -> String {
-    let responses = ["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED"].join(" ");
-    format!("-A {chain} -i {bridge} -j ACCEPT\n-A {chain} -o {bridge} {responses} -j ACCEPT\n")
+/// Renders the transaction that replaces the egress rules of a table. The jump is appended to `hook`,
+/// so that an administrator's rules come first.
+fn render_egress(current: &[String], table: &str, hook: &str, rules: &[String]) -> String {
+    let jumps = render_jump_deletions(current);
+    let rules: String = rules.iter().map(|rule| format!("-A {EGRESS_CHAIN} {rule}\n")).collect();
+    format!("*{table}\n:{EGRESS_CHAIN} - [0:0]\n{jumps}-A {hook} -j {EGRESS_CHAIN}\n{rules}COMMIT\n")
 }
 
 /// Renders the transaction that exempts pods from the rules with which Docker 28 and later drop

@@ -142,11 +142,11 @@ pub(crate) async fn run(
                     *listening.insert(listen(&network, &dialler, &tasks, &shutdown).map_err(RedirectError::Listen)?)
                 }
             };
-            rules.sync_nat(&network, to).await?;
+            rules.sync_redirect(&network, to).await?;
             local_route::add_pod_route(network.range).await?;
             // This comes last because remote pods are reachable without it if the firewall accepts
             // all traffic.
-            rules.sync_filter(&network).await
+            rules.allow_relayed_traffic(&network).await
         };
         let Some(result) = shutdown.run_until_cancelled(sync_rules).await else { return };
         report_status(&report, result.err().map(|error| chain(&error)));
@@ -165,7 +165,7 @@ async fn allow_services_until(
 ) -> bool {
     let mut second_node = pin!(second_node);
     loop {
-        if let Err(error) = rules.sync_filter(network).await {
+        if let Err(error) = rules.allow_relayed_traffic(network).await {
             tracing::debug!(error = %chain(&error), "failed to update iptables rules, leaving them unchanged");
         }
         if let Ok(known) = timeout(RULES_POLL_INTERVAL, second_node.as_mut()).await {

@@ -69,7 +69,7 @@ async fn in_a_namespace_of_its_own() {
     let listener = TcpListener::bind((network.redirect_address, 0)).await.unwrap();
     let SocketAddr::V4(to) = listener.local_addr().unwrap() else { panic!() };
     let mut rules = IptablesRules::default();
-    rules.sync_nat(&network, to).await.unwrap();
+    rules.sync_redirect(&network, to).await.unwrap();
     // No route to remote pods exists, not even a default route.
     local_route::add_pod_route(network.range).await.unwrap();
     local_route::add_pod_route(network.range).await.unwrap();
@@ -84,7 +84,7 @@ async fn in_a_namespace_of_its_own() {
     let installed = run("iptables", RULES);
     for removal in ["-w -t nat -S", "-w -t nat -D OUTPUT 1", "-w -t nat -F"] {
         run("iptables", removal);
-        rules.sync_nat(&network, to).await.unwrap();
+        rules.sync_redirect(&network, to).await.unwrap();
         assert_eq!(redirected_destination(&listener, "10.214.3.1:22").await, "10.214.3.1:22", "after {removal}");
         if !removal.ends_with("-F") {
             assert_eq!(run("iptables", RULES), installed, "after {removal}");
@@ -93,12 +93,12 @@ async fn in_a_namespace_of_its_own() {
     run("iptables", "-w -t nat -A OUTPUT -d 192.0.2.1/32 -j RETURN");
 
     // A restarted node has no record of the rules and adopts them.
-    IptablesRules::default().sync_nat(&network, to).await.unwrap();
+    IptablesRules::default().sync_redirect(&network, to).await.unwrap();
     assert_eq!(run("iptables", RULES), installed);
 
     // Pods reach services despite a default-deny firewall, also after a firewall reload.
     for _ in 0..2 {
-        rules.sync_filter(&network).await.unwrap();
+        rules.allow_relayed_traffic(&network).await.unwrap();
         let filter = run("iptables", "-w -S");
         assert!(filter.contains("-A INPUT -i quorate0 -j QUORATE-PODS\n"), "{filter}");
         assert!(filter.contains("-A QUORATE-PODS -d 10.213.0.0/16 -j ACCEPT\n"), "{filter}");
@@ -106,8 +106,9 @@ async fn in_a_namespace_of_its_own() {
         assert!(filter.contains("-A QUORATE-PODS -d 10.214.0.0/16 ! -p tcp -j REJECT"), "{filter}");
         run("iptables", "-w -D INPUT -i quorate0 -j QUORATE-PODS");
     }
-    let installed = run("iptables", RULES);
+    let (redirects, installed) = (installed, run("iptables", RULES));
     assert!(installed.contains("! -o quorate0 -j MASQUERADE\n"), "{installed}");
+    assert!(installed.lines().filter(|rule| !rule.contains("QUORATE-EGRESS")).eq(redirects.lines()), "{installed}");
 
     // A single node adopts the rules too, unless a different node left them.
     iptables::remove_stale(network.node_range).await.unwrap();
