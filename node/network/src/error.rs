@@ -36,6 +36,18 @@ pub enum NetworkError {
 }
 
 impl NetworkError {
+    /// Returns whether the machine was only busy or short of memory, so that a retry may succeed.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        use io::ErrorKind::{Interrupted, OutOfMemory, ResourceBusy, TimedOut, WouldBlock};
+        let (Self::Tun(source) | Self::Kernel { source, .. } | Self::Command(RedirectError::Program { source, .. })) =
+            self
+        else {
+            return false;
+        };
+        matches!(source.kind(), Interrupted | OutOfMemory | ResourceBusy | TimedOut | WouldBlock)
+    }
+
     /// Returns a function that wraps the error of an operation.
     pub(crate) fn kernel(what: &'static str) -> impl Fn(io::Error) -> Self {
         move |source| Self::Kernel { what, source }

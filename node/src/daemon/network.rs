@@ -63,7 +63,14 @@ impl HostNetwork {
         local_route::add(services).await.map_err(|error| error.to_api_error())?;
         let device = match daemon.settings.pod_network {
             Mode::Relay => Err("the daemon runs with `--pod-network relay`".to_owned()),
-            Mode::Tunnel | Mode::Direct => quorate_network::probe(&network).await.map_err(|error| chain(&error)),
+            Mode::Tunnel | Mode::Direct => match quorate_network::probe(&network).await {
+                // Relaying would remove the policies of running pods, and last until the next restart.
+                Err(error) if error.is_transient() => {
+                    return Err(ApiError::new(Reason::Internal, NOT_STARTED, chain(&error))
+                        .hint("start the daemon again; if the error persists, use `--pod-network relay`"));
+                }
+                probed => probed.map_err(|error| chain(&error)),
+            },
         };
         if let Err(because) = &device {
             network.dual_stack = DualStack::default();

@@ -1,8 +1,10 @@
 //! Pod network tests: every pod reaches every pod by its own address, in each mode and through NAT.
 
 use std::{
+    env, fs,
     io::{Read as _, Write as _},
     net::{IpAddr, TcpStream},
+    os::unix::fs::PermissionsExt as _,
     thread,
     time::Duration,
 };
@@ -146,6 +148,31 @@ fn pods_reach_each_other_without_translation() {
     assert_eq!(has_state(&state()), [true; 3]);
     let _ = cluster.run_ok("leave n3");
     wait_for("the node to clean up", WAIT_TIMEOUT, || ensure(has_state(&state()) == [false; 3], state()));
+}
+
+#[test]
+fn only_a_permanent_nft_failure_selects_relay_mode() {
+    let cluster = DevCluster::without_hosts();
+    let _ = cluster.run_ok("dev up --nodes 1");
+    let tables = || shell(&cluster, "n1", "nft list tables");
+    wait_for("the ruleset", WAIT_TIMEOUT, || ensure(tables().contains("quorate"), "no table"));
+    let programs = tempfile::tempdir_in("/var/tmp").unwrap();
+    let (nft, path) =
+        (programs.path().join("nft"), format!("{}:{}", programs.path().display(), env::var("PATH").unwrap()));
+    let start_with = |failure: &str| {
+        fs::write(&nft, format!("#!/bin/sh\n[ \"$1\" = --check ] && {failure}\nexec /usr/sbin/nft \"$@\"\n")).unwrap();
+        fs::set_permissions(&nft, fs::Permissions::from_mode(0o755)).unwrap();
+        CommandOutput::capture(cluster.command("dev up --nodes 1").env("PATH", &path), b"")
+    };
+    process::terminate_or_kill(cluster.daemon_pid("n1"), Duration::from_secs(1));
+
+    for (failure, cause) in [("kill -KILL $$", "was killed"), ("exec sleep 600", "`nft`: timed out")] {
+        let stderr = start_with(failure).stderr;
+        assert!(stderr.contains("the daemon of n1 exited") && stderr.contains(cause), "{stderr}");
+        assert!(tables().contains("quorate"), "the ruleset must survive `{failure}`");
+    }
+    let _ = start_with("exit 1").expect_success();
+    let _ = cluster.run_ok("wait node/n1 --for condition=PodNetworkRelayed");
 }
 
 #[test]

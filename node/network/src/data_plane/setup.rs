@@ -33,7 +33,8 @@ const IPV6_OVERHEAD: u16 = 20;
 /// Checks that this machine supports the kernel data plane, and opens its TUN device.
 ///
 /// # Errors
-/// Names the missing program or kernel feature. The node must then relay.
+/// Names the missing program or kernel feature. The node must then relay, unless the error is
+/// [transient](NetworkError::is_transient).
 pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
     let address = SocketAddrV4::new(network.redirect_address, 1);
     let frontend = |protocol, affinity| {
@@ -58,10 +59,10 @@ pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
     }
     nft::check(&ruleset::script(&sample, None)).await?;
     if !Path::new(BRIDGE_SYSCTLS).exists()
-        && let Err(error) = command::run(("modprobe", &["br_netfilter"]), "").await
+        && let Err(error) = command::run(("modprobe", &["br_netfilter"]), "").await.map_err(NetworkError::from)
     {
         tracing::debug!(%error, "failed to load bridge netfilter");
-        return Err(NetworkError::BridgeNetfilterMissing);
+        return Err(if error.is_transient() { error } else { NetworkError::BridgeNetfilterMissing });
     }
     TunDevice::open().await
 }

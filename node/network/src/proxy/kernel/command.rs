@@ -1,6 +1,6 @@
 //! Runs the programs that manage firewall rules.
 
-use std::{env, io, path::PathBuf, process::Stdio, time::Duration};
+use std::{env, io, os::unix::process::ExitStatusExt as _, path::PathBuf, process::Stdio, time::Duration};
 
 use tokio::{io::AsyncWriteExt as _, process::Command, time::timeout};
 
@@ -9,8 +9,9 @@ use super::redirect::RedirectError;
 /// Directories that contain the programs. Debian's `su` omits them from `PATH`.
 const SBIN_PATH: &str = "/usr/sbin:/sbin";
 
-/// Timeout for each command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for each command. The first `nft` after boot loads kernel modules, which can take more
+/// than 10 s on a slow machine.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum length of the error output that is reported, in characters. `nft` repeats its input.
 const MAX_ERROR_OUTPUT: usize = 500;
@@ -39,6 +40,10 @@ pub(crate) async fn run((program, words): (&'static str, &[&str]), input: &str) 
     let output = output.map_err(|source| RedirectError::Program { program, source })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    if output.status.signal() == Some(nix::libc::SIGKILL) {
+        let source = io::Error::new(io::ErrorKind::Interrupted, "it was killed, possibly for lack of memory");
+        return Err(RedirectError::Program { program, source });
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stderr = stderr.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("; ");
