@@ -126,9 +126,9 @@ fn add_nat_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, gateway }
         format!("ct mark & {SERVICE_MARK_MASK:#x} == {SERVICE_MARK:#x} masquerade"),
     ]);
     let jump = vec![format!("jump {}", ruleset.add_chain(TRANSLATE_CHAIN.to_owned(), || translate))];
-    ruleset.add_base_chain("nat_prerouting", "type nat hook prerouting priority -105", jump.clone());
-    ruleset.add_base_chain("nat_output", "type nat hook output priority -105", jump);
-    ruleset.add_base_chain("nat_postrouting", "type nat hook postrouting priority 95", source);
+    ruleset.add_hook("nat", "prerouting", -105, jump.clone());
+    ruleset.add_hook("nat", "output", -105, jump);
+    ruleset.add_hook("nat", "postrouting", 95, source);
 }
 
 fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: Ranges, bridge: &str) {
@@ -138,7 +138,7 @@ fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: 
         // Policies name the public ports of DNS and the API server, not the private ones.
         format!("ct state new {port} @builtin_ports {ip} saddr vmap @egress_policies"),
     ];
-    ruleset.add_base_chain("filter_prerouting", "type filter hook prerouting priority -110", before_translation);
+    ruleset.add_hook("filter", "prerouting", -110, before_translation);
     let mut forward = vec![
         format!("oifname {TUN_DEVICE} tcp flags & syn == syn tcp option maxseg size set rt mtu"),
         "ct state established,related accept".to_owned(),
@@ -169,7 +169,7 @@ fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: 
         format!("{ip} saddr vmap @egress_policies"),
         format!("{ip} daddr vmap @ingress_policies"),
     ]);
-    ruleset.add_base_chain("filter_forward", "type filter hook forward priority -5", forward);
+    ruleset.add_hook("filter", "forward", -5, forward);
     input.extend([
         // The service range is local, so a port without endpoints would reach a host process that
         // listens on all addresses.
@@ -179,5 +179,5 @@ fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: 
         format!("{ip} daddr {services} meta l4proto != {icmp} reject"),
         format!("{ip} saddr vmap @egress_policies"),
     ]);
-    ruleset.add_base_chain("filter_input", "type filter hook input priority -5", input);
+    ruleset.add_hook("filter", "input", -5, input);
 }

@@ -17,14 +17,42 @@ use crate::{
         kernel::redirect::PodNetwork,
         netns::{run, run_in_netns},
     },
-    ruleset::{self, Frontend, Inputs, Ruleset},
+    ruleset::{self, Frontend, Frontends, Inputs, Ruleset},
 };
+
+mod concurrent_commit;
+
+fn network() -> PodNetwork {
+    let [range, node_range, services] =
+        ["10.214.0.0/16", "10.214.1.0/24", "10.213.0.0/16"].map(|range| range.parse().unwrap());
+    let ipv6 = Ipv6Ranges { services: "fd00:1::/112".parse().unwrap(), pods: "fd00:2::/112".parse().unwrap() };
+    PodNetwork {
+        range,
+        node_range,
+        services,
+        bridge: "quorate0".to_owned(),
+        dual_stack: DualStack::new(services, range, Some(ipv6)),
+        redirect_address: Ipv4Addr::new(10, 213, 0, 10),
+    }
+}
+
+fn build(local_pods: &BTreeSet<Ipv4Addr>, frontends: &Frontends, policies: &PolicyTable) -> Vec<Ruleset> {
+    let network = network();
+    ruleset::build(&Inputs {
+        network: &network,
+        nodes: &[],
+        local_pods,
+        frontends,
+        relayed: &BTreeSet::new(),
+        redirect: SocketAddrV4::new(network.redirect_address, 1),
+        builtin: &[],
+        policies,
+    })
+}
 
 /// Generates a ruleset from so few addresses that successive ones overlap.
 fn generate(random: &SeededRandom, family: Family) -> Vec<Ruleset> {
-    let range = |text: &str| text.parse().unwrap();
-    let ipv6 = Ipv6Ranges { services: "fd00:1::/112".parse().unwrap(), pods: "fd00:2::/112".parse().unwrap() };
-    let dual_stack = DualStack::new(range("10.213.0.0/16"), range("10.214.0.0/16"), Some(ipv6));
+    let dual_stack = network().dual_stack;
     let ip = |address| dual_stack.in_family(family, address).unwrap();
     let below = |limit: u8| u8::try_from(random.number() % u64::from(limit)).unwrap();
     let ipv4_pod = || Ipv4Addr::new(10, 214, 1, 2 + below(6));
@@ -48,24 +76,11 @@ fn generate(random: &SeededRandom, family: Family) -> Vec<Ruleset> {
     };
     let isolation =
         |direction| ((pod(), direction), Isolation { policies: Vec::new(), rules: (0..below(3)).map(rule).collect() });
-    let network = PodNetwork {
-        range: range("10.214.0.0/16"),
-        node_range: range("10.214.1.0/24"),
-        services: range("10.213.0.0/16"),
-        bridge: "quorate0".to_owned(),
-        dual_stack,
-        redirect_address: Ipv4Addr::new(10, 213, 0, 10),
-    };
-    ruleset::build(&Inputs {
-        network: &network,
-        nodes: &[],
-        local_pods: &[ipv4_pod(), ipv4_pod()].into(),
-        frontends: &(0..5).map(frontend).collect(),
-        relayed: &BTreeSet::new(),
-        redirect: SocketAddrV4::new(network.redirect_address, 1),
-        builtin: &[],
-        policies: &PolicyTable([Direction::Ingress, Direction::Egress, Direction::Ingress].map(isolation).into()),
-    })
+    build(
+        &[ipv4_pod(), ipv4_pod()].into(),
+        &(0..5).map(frontend).collect(),
+        &PolicyTable([Direction::Ingress, Direction::Egress, Direction::Ingress].map(isolation).into()),
+    )
 }
 
 /// Lists the table's objects, with the elements of each in order.

@@ -3,7 +3,7 @@
 //! Invariant: a script touches only what differs, so the kernel's work follows the size of the
 //! change, and dynamic sets keep their elements.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, iter::once, net::IpAddr};
 
 use quorate_objects::dual_stack::Family;
 
@@ -41,7 +41,7 @@ struct Set {
 /// A chain. Its hook never changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Chain {
-    hook: Option<&'static str>,
+    hook: Option<String>,
     rules: Vec<String>,
 }
 
@@ -85,9 +85,18 @@ impl Ruleset {
         name
     }
 
-    /// Adds a base chain whose `hook` is, for example, `type filter hook input priority 0`.
-    pub(super) fn add_base_chain(&mut self, name: &str, hook: &'static str, rules: Vec<String>) {
-        self.chains.insert(name.to_owned(), Chain { hook: Some(hook), rules });
+    /// Attaches idempotent `rules` to a hook twice, in base chains at `priority` and `priority + 1`.
+    /// `chain_type` is `filter` or `nat`.
+    ///
+    /// The kernel selects the generation of rules when a packet enters a base chain, but that of map
+    /// elements at each lookup. A packet that overlaps a commit can thus match neither generation,
+    /// and escape its translation or its policy. The second chain sees only the new generation.
+    pub(super) fn add_hook(&mut self, chain_type: &str, hook: &str, priority: i32, rules: Vec<String>) {
+        let recheck = once("ct state established,related accept".to_owned()).chain(rules.clone()).collect();
+        for (suffix, priority, rules) in [("", priority, rules), ("_recheck", priority + 1, recheck)] {
+            let declaration = format!("type {chain_type} hook {hook} priority {priority}");
+            self.chains.insert(format!("{chain_type}_{hook}{suffix}"), Chain { hook: Some(declaration), rules });
+        }
     }
 
     /// Returns the script that changes `installed` into this ruleset. Without `installed`, the
@@ -104,7 +113,7 @@ impl Ruleset {
             lines.push(format!("add {} {table} {name} {{ {}; }}", set.keyword(), set.declaration));
         }
         for (name, chain) in self.chains.iter().filter(|(name, _)| !old.chains.contains_key(*name)) {
-            let hook = chain.hook.map(|hook| format!(" {{ {hook}; }}")).unwrap_or_default();
+            let hook = chain.hook.as_ref().map(|hook| format!(" {{ {hook}; }}")).unwrap_or_default();
             lines.push(format!("add chain {table} {name}{hook}"));
         }
         let outdated = old.chains.iter().filter(|(name, chain)| self.chains.get(*name) != Some(chain));
