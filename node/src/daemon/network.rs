@@ -66,8 +66,10 @@ impl HostNetwork {
             Mode::Tunnel | Mode::Direct => match quorate_network::probe(&network).await {
                 // Relaying would remove the policies of running pods, and last until the next restart.
                 Err(error) if error.is_transient() => {
-                    return Err(ApiError::new(Reason::Internal, NOT_STARTED, chain(&error))
-                        .hint("start the daemon again; if the error persists, use `--pod-network relay`"));
+                    return Err(ApiError::new(Reason::Internal, NOT_STARTED, chain(&error)).hint(
+                        "start the daemon again; if the error persists, use `--pod-network relay`, which \
+                         enforces no NetworkPolicy",
+                    ));
                 }
                 probed => probed.map_err(|error| chain(&error)),
             },

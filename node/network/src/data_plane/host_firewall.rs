@@ -13,7 +13,7 @@ use crate::{
     kernel::firewalld,
     proxy::kernel::{
         IptablesRules,
-        redirect::{self, PodNetwork},
+        redirect::{self, PodNetwork, RedirectError},
     },
 };
 
@@ -66,8 +66,11 @@ async fn sync(rules: &Mutex<Option<IptablesRules>>, network: &PodNetwork) -> Res
         rules.get_or_insert_default().allow_forwarded_traffic(network).await
     };
     match iptables.await {
-        // Without iptables, no such rule drops pod traffic.
-        Err(error) if error.is_program_missing() => *rules = Some(IptablesRules::default()),
+        // Without iptables, no such rule drops pod traffic. A partial installation, such as one without
+        // `ip6tables`, is an error.
+        Err(error @ RedirectError::Program { program: "iptables", .. }) if error.is_program_missing() => {
+            *rules = Some(IptablesRules::default());
+        }
         synced => synced?,
     }
     firewalld::trust(network.pod_ranges()).await

@@ -130,7 +130,7 @@ pub(crate) async fn run(
         tracing::debug!(error = %chain(&error), "failed to check for iptables rules of a previous node");
     }
     let (mut rules, mut listening) = (IptablesRules::default(), None);
-    let second_node = allow_services_until(wait_for_second_node(dialler.pods.clone()), &mut rules, &network);
+    let second_node = allow_traffic_until(wait_for_second_node(dialler.pods.clone()), &mut rules, &network);
     if shutdown.run_until_cancelled(second_node).await != Some(true) {
         return;
     }
@@ -156,9 +156,9 @@ pub(crate) async fn run(
     }
 }
 
-/// Allows pods to reach services while the cluster has a single node. Such a node tunnels no
-/// connections and may lack `iptables`.
-async fn allow_services_until(
+/// Lets pods reach Services and the outside while the cluster has a single node. Such a node tunnels
+/// no connections and may lack `iptables`.
+async fn allow_traffic_until(
     second_node: impl Future<Output = bool>,
     rules: &mut IptablesRules,
     network: &PodNetwork,
