@@ -1,15 +1,27 @@
 //! Resource usage of an idle cluster.
 
-use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use quorate_tests::e2e::{
     cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
-    pods, process,
-    wait::{now, sleep_for, wait_for},
+    pods,
+    process::{self, Usage},
+    wait::{ensure, now, sleep_for, wait_for},
 };
 
 /// Duration of the idle period.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
+
+/// Time within which an idle period must begin. Other tests load the machine, and a daemon logs when
+/// it adapts its election timing to that. A write that recurs every minute interrupts every period.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Maximum resident memory of a daemon, in KiB. The leader uses about 69 MiB with the development
 /// binary. `make bench-store` measures the release binary.
@@ -31,32 +43,66 @@ fn idle_cluster_writes_nothing_and_uses_few_resources() {
     wait_for("three ready pods", WAIT_TIMEOUT, || pods::ready(&cluster, "web", 3, &HOSTS));
     cluster.settle();
 
-    let daemons = HOSTS.map(|host| cluster.daemon_pid(host));
-    let sample = || (HOSTS.map(|host| files(&cluster.data_dir(host))), daemons.map(process::usage));
-    let (started, revision) = (now(), cluster.revision());
-    let (files_before, before) = sample();
-    sleep_for(IDLE_PERIOD);
-    let (files_after, after) = sample();
-    let elapsed = started.elapsed().as_secs_f64();
+    let (before, after) = wait_for("a minute without writes", IDLE_TIMEOUT, || {
+        observe_idle_period(&cluster).inspect_err(|write| println!("restarting the idle period: {write}"))
+    });
 
-    for (index, host) in HOSTS.into_iter().enumerate() {
-        let (before, after) = (before[index], after[index]);
+    for (before, after) in before.iter().zip(&after) {
+        let (host, elapsed) = (after.host, (after.at - before.at).as_secs_f64());
+        let (before, after) = (before.usage, after.usage);
         let share = (after.cpu - before.cpu).as_secs_f64() / elapsed;
         let wakeups = after.wakeups.saturating_sub(before.wakeups) as f64 / elapsed;
-        let written = after.written - before.written;
         println!(
-            "{host} idle for {elapsed:.0} s: {written} bytes written, {:.1} MiB resident, {wakeups:.0} wakeups per \
-             second, {:.2} % of a core",
+            "{host} idle for {elapsed:.0} s: {:.1} MiB resident, {wakeups:.0} wakeups per second, {:.2} % of a core",
             after.memory as f64 / 1024.0,
             share * 100.0
         );
-        assert_eq!(written, 0, "{host} must not write while idle");
-        assert_eq!(files_after[index], files_before[index], "the files of {host} must not change");
         assert!(after.memory < MAX_MEMORY_KIB, "{host}: {} KiB resident", after.memory);
         assert!(wakeups < MAX_WAKEUPS_PER_SECOND, "{host} has {wakeups:.0} wakeups per second");
         assert!(share < MAX_CPU_SHARE, "{host} uses {:.0} % of a core", share * 100.0);
     }
-    assert_eq!(cluster.revision(), revision, "an idle cluster must not commit anything");
+}
+
+/// Samples every daemon before and after [`IDLE_PERIOD`], or describes the first write.
+fn observe_idle_period(cluster: &DevCluster) -> Result<([Sample; 3], [Sample; 3]), String> {
+    let daemons = HOSTS.map(|host| (host, cluster.daemon_pid(host)));
+    let sample = || daemons.map(|(host, pid)| Sample::take(cluster, host, pid));
+    let (revision, before, started) = (cluster.revision(), sample(), now());
+    loop {
+        sleep_for(SAMPLE_INTERVAL);
+        let (is_over, after) = (started.elapsed() >= IDLE_PERIOD, sample());
+        after.iter().zip(&before).try_for_each(|(after, before)| after.check_no_writes_since(before))?;
+        if is_over {
+            return ensure(cluster.revision() == revision, "the revision changed").map(|()| (before, after));
+        }
+    }
+}
+
+/// The state of one daemon.
+struct Sample {
+    host: &'static str,
+    at: Instant,
+    usage: Usage,
+    files: BTreeMap<String, String>,
+    log: String,
+}
+
+impl Sample {
+    fn take(cluster: &DevCluster, host: &'static str, pid: i32) -> Self {
+        let (data, usage) = (cluster.data_dir(host), process::usage(pid));
+        let log = fs::read_to_string(data.with_file_name("daemon.log")).unwrap();
+        Self { host, at: now(), usage, files: files(&data), log }
+    }
+
+    fn check_no_writes_since(&self, before: &Self) -> Result<(), String> {
+        let (written, logged) = (self.usage.written - before.usage.written, &self.log[before.log.len()..]);
+        let paths = self.files.keys().chain(before.files.keys());
+        let changed: BTreeSet<_> = paths.filter(|path| self.files.get(*path) != before.files.get(*path)).collect();
+        ensure(
+            written == 0 && changed.is_empty() && logged.is_empty(),
+            format!("{} wrote {written} bytes, changed the files {changed:?} and logged {logged:?}", self.host),
+        )
+    }
 }
 
 /// Lists every file under a directory with its size and modification time.
