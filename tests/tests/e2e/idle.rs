@@ -17,8 +17,8 @@ use quorate_tests::e2e::{
 /// Duration of the idle period.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
 
-/// Time within which an idle period must begin. Other tests load the machine, and a daemon logs when
-/// it adapts its election timing to that. A write that recurs every minute interrupts every period.
+/// Time within which an idle period must begin. Other tests load the machine, and the leader logs
+/// a heartbeat that is late as a result. A write that recurs every minute interrupts every period.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
