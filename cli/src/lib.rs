@@ -12,6 +12,7 @@ mod dev;
 mod dispatch;
 mod error;
 mod in_process;
+mod log_rate_limit;
 mod output;
 mod passphrase;
 mod resource;

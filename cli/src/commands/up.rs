@@ -17,13 +17,14 @@ use quorate_objects::dual_stack::Ipv6Ranges;
 use quorate_proto::error::{ApiError, Reason};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing_subscriber::{EnvFilter, filter::ParseError};
+use tracing_subscriber::{EnvFilter, filter::ParseError, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::autolock::daemon_passphrase;
 use crate::{
     args::{FlagValues, Global, Join, LogFormat, Node, Up},
     config::{self, Config, Context},
     error::CliError,
+    log_rate_limit::RaftWarningLimit,
     service::config_file::{self, ConfigFile},
     socket_url,
 };
@@ -66,9 +67,12 @@ pub(crate) fn join(arguments: Join) -> Result<(), CliError> {
 /// Initializes logging to stderr.
 pub(super) fn init_logging(node: &Node) -> Result<(), CliError> {
     let log = tracing_subscriber::fmt().with_env_filter(parse_log_filter(&node.log)?).with_writer(std::io::stderr);
+    let limit = RaftWarningLimit::default();
     match node.log_format {
-        LogFormat::Text => log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init(),
-        LogFormat::Json => log.json().flatten_event(true).with_span_list(false).init(),
+        LogFormat::Text => {
+            log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).finish().with(limit).init();
+        }
+        LogFormat::Json => log.json().flatten_event(true).with_span_list(false).finish().with(limit).init(),
     }
     Ok(())
 }
