@@ -15,3 +15,4 @@ pub mod seeds;
 pub mod sim;
 pub mod store_sim;
 pub mod stores;
+mod task_panics;

@@ -57,10 +57,7 @@ use quorate_proto::{
     random::Random as _,
 };
 use serde_json::{Value, json};
-use tokio::{
-    runtime::{RngSeed, UnhandledPanic},
-    time::timeout,
-};
+use tokio::{runtime::RngSeed, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use self::{
@@ -102,19 +99,16 @@ pub struct Sim {
 /// Runs a script in a new simulation.
 ///
 /// # Panics
-/// If the runtime cannot be built.
+/// If the runtime cannot be built, or any task panics.
 pub fn run<F: Future>(seed: u64, script: impl FnOnce(Sim) -> F) -> F::Output {
     crate::seeds::init_logging();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
-        .unhandled_panic(UnhandledPanic::ShutdownRuntime)
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
-        // A failed assertion in any task, including openraft's, fails the run.
-        .unhandled_panic(UnhandledPanic::ShutdownRuntime)
         .build()
         .expect("failed to build the single-threaded runtime");
-    runtime.block_on(async move { script(Sim::new(seed)).await })
+    crate::task_panics::block_on(&runtime, async move { script(Sim::new(seed)).await })
 }
 
 impl Sim {

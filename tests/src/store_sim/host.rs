@@ -9,11 +9,11 @@ use std::{sync::Arc, time::Duration};
 
 use quorate_proto::ids::{ClusterId, NodeId};
 use quorate_raft::{Config, DiskFault, LogLimits, MemoryEngine, Retention, Storage, Store, Timing};
-use tokio::runtime::{Builder, RngSeed, Runtime, UnhandledPanic};
+use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::network::{Body, Endpoint, Message, StoreNetwork};
-use crate::sim::clock::SimRandom;
+use crate::{sim::clock::SimRandom, task_panics::block_on};
 
 /// ID of the simulated cluster.
 const CLUSTER: ClusterId = ClusterId(7);
@@ -89,22 +89,20 @@ impl StoreHost {
             .enable_time()
             .start_paused(true)
             .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
-            // A failed assertion in any task, including openraft's, fails the run.
-            .unhandled_panic(UnhandledPanic::ShutdownRuntime)
             .build()
             .map_err(|error| error.to_string())?;
         let (tasks, port) = (TaskTracker::new(), Arc::new(Endpoint::new(self.id, wire)));
         let mut config = Config::new(CLUSTER, self.node, Timing::SIMULATED);
         (config.log, config.retention) = (self.limits, self.retention);
-        let store = runtime.block_on(Store::open(
+        let opening = Store::open(
             config,
             Storage::Memory(self.disk.clone()),
             Arc::clone(&port) as _,
             Arc::new(SimRandom::new(seed)),
             tasks.clone(),
             CancellationToken::new(),
-        ));
-        let store = store.map_err(|error| quorate_proto::error::chain(&error))?;
+        );
+        let store = block_on(&runtime, opening).map_err(|error| quorate_proto::error::chain(&error))?;
         self.incarnation += 1;
         self.may_fail = false;
         self.frozen = None;
@@ -152,7 +150,7 @@ impl StoreHost {
     /// Resumes a frozen host and advances its clock by the frozen time.
     pub(super) fn thaw(&mut self) {
         if let (Some(frozen), Some(running)) = (self.frozen.take(), &self.running) {
-            running.runtime.block_on(async { tokio::time::advance(Duration::from_millis(frozen)).await });
+            block_on(&running.runtime, async { tokio::time::advance(Duration::from_millis(frozen)).await });
         }
     }
 
@@ -167,7 +165,7 @@ impl StoreHost {
         let step = (micros / 1000).max(0);
         self.drift_remainder = micros - step * 1000;
         let step = Duration::from_millis(step.cast_unsigned());
-        running.runtime.block_on(async { tokio::time::sleep(step).await });
+        block_on(&running.runtime, async { tokio::time::sleep(step).await });
     }
 
     /// Returns a number that changes whenever the process starts or stops.
