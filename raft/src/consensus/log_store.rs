@@ -38,11 +38,13 @@ use crate::{
 };
 
 pub(crate) mod high_water_mark;
+mod purge_requests;
 mod size_index;
 mod writer;
 
 use self::{
     high_water_mark::HighWaterMark,
+    purge_requests::PurgeRequests,
     size_index::{SizeIndex, entry_size},
 };
 use writer::{Job, LogWriter};
@@ -102,9 +104,7 @@ struct Tail {
     bytes: usize,
     /// Bytes appended since the last snapshot was requested.
     grown: u64,
-    /// The highest index up to which a purge has been requested, and the one before it.
-    requested_purge: Option<u64>,
-    earlier_requested_purge: Option<u64>,
+    purge_requests: PurgeRequests,
     /// Entry sizes for the whole log.
     sizes: SizeIndex,
 }
@@ -189,10 +189,7 @@ impl LogStore {
 
     /// Records that openraft is asked to purge the log up to the index `upto`.
     pub(crate) fn record_purge_request(&self, upto: u64) {
-        let mut tail = self.tail();
-        if Some(upto) > tail.requested_purge {
-            tail.earlier_requested_purge = tail.requested_purge.replace(upto);
-        }
+        self.tail().purge_requests.record(upto);
     }
 
     /// Returns a function that reads the index of a purge that had still not happened when the next
@@ -202,7 +199,7 @@ impl LogStore {
         Arc::new(move || {
             let tail = tail.lock().unwrap_or_else(PoisonError::into_inner);
             let purged = tail.purged.map(|id| id.index);
-            tail.earlier_requested_purge.filter(|requested| Some(*requested) > purged)
+            tail.purge_requests.overdue(purged)
         })
     }
 

@@ -1,24 +1,16 @@
 //! Raft RPC client: implements openraft's network traits over [`Network`].
 //!
-//! Log entries are pipelined through a long-lived pipe. Heartbeats and votes use separate short
-//! calls, so a replication backlog cannot delay them. openraft waits indefinitely for
-//! acknowledgements, so this module times out stalled pipes.
+//! Log entries are pipelined through a long-lived [`pipe`]. Heartbeats and votes use separate short
+//! calls, so a replication backlog cannot delay them.
 //!
 //! Invariant: a delivery failure is always reported as an error, never as a grant.
 
-use std::{
-    io,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+mod pipe;
 
-use bytes::Bytes;
+use std::{io, pin::pin, sync::Arc, time::Duration};
+
 use futures_util::{
-    SinkExt, Stream, StreamExt,
+    Stream, StreamExt,
     future::BoxFuture,
     stream::{self, BoxStream},
 };
@@ -32,16 +24,12 @@ use openraft::{
     },
 };
 use quorate_proto::ids::NodeId;
-use tokio::{
-    sync::Notify,
-    time::{Instant, sleep_until, timeout, timeout_at},
-};
 
 use crate::{
     consensus::{
         log_store::{CommittedReader, OverduePurgeReader},
         snapshot_builder::LazySnapshot,
-        sync_latency::{InFlightTracker, PeerLatencies, STALL_THRESHOLD},
+        sync_latency::PeerLatencies,
         type_config::{self, LogId, Runtime, Snapshot, TypeConfig},
     },
     integrity::ack_history::{AckHistory, AckedState},
@@ -50,7 +38,7 @@ use crate::{
     storage::disk_space::PeerDiskSpace,
     testing::mutants::{self, Mutant},
     transport::{
-        MessagePriority, Network, NetworkError, Pipe,
+        MessagePriority, Network, NetworkError,
         rpc::{self, AppendRequest, AppendResult, Ballot, RpcRejection, RpcRequest, RpcResponse, SnapshotId},
     },
 };
@@ -67,20 +55,6 @@ const BLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for installing a snapshot. If installation takes longer, the request is repeated without
 /// resending any blocks.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Delay before a commit-only message is sent, in case entries follow that can carry the commit
-/// index. A message costs both sides about the same regardless of its size, and that cost delays
-/// the next write.
-const COMMIT_NOTIFY_DELAY: Duration = Duration::from_millis(1);
-
-/// Time for which entries are batched for a follower that is not needed for quorum. Under sustained
-/// writes, reads and watches on that follower lag by this much. If the faster follower stalls, one
-/// write is delayed by this much.
-const BATCH_DELAY: Duration = Duration::from_millis(4);
-
-/// Number of entries that amortises the cost of a message. After such a batch, the next waits only
-/// for [`COMMIT_NOTIFY_DELAY`].
-const LARGE_BATCH: usize = 32;
 
 /// Factory for per-peer RPC clients.
 pub(crate) struct PeerClientFactory {
@@ -261,112 +235,6 @@ impl PeerClient {
             }
         }
     }
-
-    /// Sends requests through a pipe and yields the responses.
-    ///
-    /// The pipe is opened only when the first request arrives. openraft's backoff waits inside
-    /// `input`, so opening earlier would busy-loop against an unreachable peer.
-    async fn replicate<'s, S>(&'s self, mut input: S, open_timeout: Duration) -> Result<AppendResults<'s>, RpcError>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        let failed_pipe = move |error: NetworkError| self.network_error(&error, RPCTypes::AppendEntries, open_timeout);
-        let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
-        let vote = first.vote;
-        let opened = timeout(open_timeout, self.network.open(self.target)).await;
-        let Pipe { mut send, receive } = opened.unwrap_or(Err(NetworkError::TimedOut)).map_err(failed_pipe)?;
-        // Abandon the pipe if a request stays unacknowledged for this long.
-        let outstanding = Arc::new(InFlightTracker::new(STALL_THRESHOLD));
-        let sent = Arc::clone(&outstanding);
-        let all_sent = Arc::new(AtomicBool::new(false));
-        let ended = Arc::clone(&all_sent);
-        // Index of the first unacknowledged entry.
-        let first_unacked = Arc::new(AtomicU64::new(0));
-        let first_unacked_reader = Arc::clone(&first_unacked);
-        // Ends the batching delay when this follower acknowledges an uncommitted entry. Another
-        // follower was slower and will batch instead. If both batched, writes would be delayed.
-        let needed = Arc::new(Notify::new());
-        let is_needed = Arc::clone(&needed);
-        let sending = async move {
-            let mut requests = stream::once(std::future::ready(first)).chain(input).fuse();
-            let (mut next, mut delayed_until) = (requests.next().await, None);
-            while let Some(request) = next {
-                let append = to_wire_append(&request);
-                let outside_quorum = is_outside_quorum(&append, first_unacked_reader.load(Ordering::Relaxed));
-                if append.entries.is_empty() {
-                    // This request carries only the commit index, which any later request carries
-                    // too.
-                    let until = *delayed_until.get_or_insert_with(|| Instant::now() + COMMIT_NOTIFY_DELAY);
-                    if outside_quorum {
-                        sleep_until(until).await;
-                    }
-                    if let Ok(Some(back_off)) = timeout_at(until, requests.next()).await {
-                        next = Some(back_off);
-                        continue;
-                    }
-                }
-                delayed_until = None;
-                let frame = rpc::encode(&append).map_err(|error| transport_error(&error))?;
-                sent.send();
-                send.send(frame).await.map_err(failed_pipe)?;
-                if outside_quorum && !append.entries.is_empty() {
-                    // openraft batches all entries written in the meantime into the next request.
-                    let delay = if append.entries.len() < LARGE_BATCH { BATCH_DELAY } else { COMMIT_NOTIFY_DELAY };
-                    let until = Instant::now() + delay;
-                    delayed_until = timeout_at(until, is_needed.notified()).await.is_err().then_some(until);
-                }
-                next = requests.next().await;
-            }
-            ended.store(true, Ordering::Relaxed);
-            send.close().await.map_err(failed_pipe)
-        };
-        // The sending half yields only its error. Results come from the receiving half.
-        let sending = stream::once(sending).filter_map(|sent| std::future::ready(sent.err().map(Err)));
-        // Share one timeout future between all responses. One per response would cost an extra
-        // wakeup and a timer for each request.
-        let waits = Arc::clone(&outstanding);
-        let overdue = Box::pin(async move { waits.overdue().await });
-        let receiving = stream::unfold(Some((receive, outstanding, all_sent, overdue)), move |pipe| async move {
-            let (mut receive, outstanding, all_sent, mut overdue) = pipe?;
-            let frame = tokio::select! {
-                frame = receive.next() => frame,
-                () = &mut overdue => Some(Err(NetworkError::TimedOut)),
-            };
-            let frame = match frame {
-                Some(Ok(frame)) => frame,
-                Some(Err(error)) => return Some((Err(failed_pipe(error)), None)),
-                None if all_sent.load(Ordering::Relaxed) => return None,
-                // Further requests would be dropped without an error.
-                None => {
-                    let error = NetworkError::Failed("the peer closed the replication stream".to_owned());
-                    return Some((Err(failed_pipe(error)), None));
-                }
-            };
-            if let Some(took) = outstanding.acknowledge() {
-                self.peer_latencies.record(self.target, took);
-            }
-            Some((decode_ack(&frame), Some((receive, outstanding, all_sent, overdue))))
-        });
-        let receiving = receiving.map(move |acknowledged| {
-            if let Ok(Ok(upto)) = acknowledged {
-                let upto = upto.map(record::LogId::from);
-                self.record_ack(vote, upto);
-                first_unacked.store(upto.map_or(0, |id| id.index + 1), Ordering::Relaxed);
-                if upto > (self.committed)() {
-                    needed.notify_waiters();
-                }
-                // openraft postpones a purge while any pipe needs the entries, so a follower that
-                // keeps lagging would fill the leader's disk. After a failure, openraft purges the
-                // log and sends that follower a snapshot.
-                if upto.map(|id| id.index) < (self.overdue_purge)() {
-                    let cause = "the follower lags by more than the retained log".to_owned();
-                    return Err(failed_pipe(NetworkError::Failed(cause)));
-                }
-            }
-            acknowledged
-        });
-        Ok(Box::pin(stream::select(receiving, Box::pin(sending))))
-    }
 }
 
 type AppendResults<'s> = BoxStream<'s, Result<Acknowledgement, RpcError>>;
@@ -406,7 +274,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             return stream_append_sequential(self, input, option);
         }
         let responses = stream::once(async move {
-            let responses = self.replicate(input, Runtime::scaled(option.soft_ttl())).await;
+            let responses = pipe::replicate(self, input, Runtime::scaled(option.soft_ttl())).await;
             responses.unwrap_or_else(|error| Box::pin(stream::once(std::future::ready(Err(error)))))
         });
         Box::pin(std::future::ready(Ok(Box::pin(responses.flatten()) as AppendResults<'s>)))
@@ -478,24 +346,12 @@ fn to_wire_append(request: &AppendEntriesRequest<TypeConfig>) -> AppendRequest {
     }
 }
 
-/// Returns whether the follower is not needed for quorum: the entry at `first_unacked` was
-/// committed without its acknowledgement. Returns false while the follower is catching up and has
-/// not been sent all committed entries.
-fn is_outside_quorum(append: &AppendRequest, first_unacked: u64) -> bool {
-    let sent = append.last();
-    append.committed.zip(sent).is_some_and(|(committed, sent)| (first_unacked..=sent.index).contains(&committed.index))
-}
-
 fn to_wire_vote(request: &VoteRequest<TypeConfig>) -> Ballot {
     Ballot {
         vote: request.vote.into(),
         last: request.last_log_id.map(record::LogId::from),
         transfer: request.leadership_transfer_from.is_some(),
     }
-}
-
-fn decode_ack(frame: &Bytes) -> Result<Acknowledgement, RpcError> {
-    to_acknowledgement(rpc::decode(frame).map_err(|error| transport_error(&error))?)
 }
 
 fn to_acknowledgement(result: AppendResult) -> Result<Acknowledgement, RpcError> {

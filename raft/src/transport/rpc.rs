@@ -234,6 +234,16 @@ mod tests {
     const ID: LogId = LogId { term: 3, node: NodeId(7), index: 9 };
     const VOTE: Vote = Vote { term: 1, node: NodeId(2), committed: true };
 
+    #[test]
+    fn transfer_overrides_only_the_lease_of_the_preceding_term() {
+        let ballot =
+            |term, transfer| Ballot { vote: Vote { term, node: NodeId(3), committed: false }, last: None, transfer };
+        assert!(ballot(2, true).is_transfer_from(VOTE));
+        assert!(!ballot(2, false).is_transfer_from(VOTE));
+        assert!(!ballot(1, true).is_transfer_from(VOTE), "a delayed request from an earlier transfer");
+        assert!(!ballot(3, true).is_transfer_from(VOTE), "a transfer by a leader that this node does not know");
+    }
+
     /// Asserts that each value encodes to the given bytes after the version byte, and decodes from
     /// them. The cases must cover every variant, in order.
     fn assert_encodings<T: Serialize + DeserializeOwned + PartialEq + Debug>(messages: &[(T, &[u8])]) {

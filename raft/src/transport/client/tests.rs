@@ -1,15 +1,23 @@
 //! Tests of the replication pipe: batching, wakeups and invalid requests.
 
 use std::{
-    sync::{Mutex, atomic::AtomicUsize},
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     task::{Context, Poll, Wake, Waker},
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::{FutureExt as _, sink};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-use super::*;
+use super::{
+    pipe::{BATCH_DELAY, COMMIT_NOTIFY_DELAY, LARGE_BATCH},
+    *,
+};
+use crate::transport::Pipe;
 
 /// Fake network with one pipe. It counts sent frames and yields the responses that the test
 /// supplies.
