@@ -35,7 +35,7 @@ use crate::{
     },
     pod::{BoundPod, observed},
     pod_stats::{self, PodStats},
-    runtime::{AvailableResources, Container, LogOptions, Runtime, RuntimeError, RuntimeInfo},
+    runtime::{AvailableResources, Container, LogOptions, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self,
         local_endpoints::LocalEndpoint,
@@ -282,7 +282,11 @@ impl Agent {
     /// # Errors
     /// Fails if the runtime does not respond.
     pub async fn usage(&self) -> Result<Vec<ContainerCounters>, RuntimeError> {
-        pod_stats::sample(&*self.shared.runtime, &*self.shared.clock, &self.shared.node).await.map(pod_stats::counters)
+        let mut containers = self.own_containers().await?;
+        // Measuring the sandboxes would double the work, for a result that is not reported.
+        containers.retain(|container| matches!(container.role, Role::Container { .. }));
+        let samples = pod_stats::sample(&*self.shared.runtime, &*self.shared.clock, containers).await?;
+        Ok(pod_stats::counters(samples))
     }
 
     /// Measures every pod that has a container on this node, in the order of namespace and name.
@@ -290,7 +294,16 @@ impl Agent {
     /// # Errors
     /// Fails if the runtime does not respond.
     pub async fn pod_stats(&self) -> Result<Vec<PodStats>, RuntimeError> {
-        pod_stats::sample(&*self.shared.runtime, &*self.shared.clock, &self.shared.node).await.map(pod_stats::by_pod)
+        let containers = self.own_containers().await?;
+        let samples = pod_stats::sample(&*self.shared.runtime, &*self.shared.clock, containers).await?;
+        Ok(pod_stats::by_pod(samples))
+    }
+
+    /// Lists this node's containers. Several nodes may share one runtime.
+    async fn own_containers(&self) -> Result<Vec<Container>, RuntimeError> {
+        let mut containers = self.shared.runtime.list().await?;
+        containers.retain(|container| container.node == self.shared.node);
+        Ok(containers)
     }
 
     /// Streams the log of a container on this node. The caller must have resolved the container

@@ -2,12 +2,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     rpc::metrics::ContainerCounters,
 };
 
 use crate::runtime::{Container, ContainerStats, Limits, NetworkStats, PodRef, Role, RunState, Runtime, RuntimeError};
+
+/// Without cgroup accounting, each read scans `/proc`, and a peer waits only 2 s for all of them.
+const MAX_CONCURRENT_READS: usize = 16;
 
 /// The usage of one pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,23 +54,28 @@ pub(crate) struct Sample {
     at: Instant,
 }
 
-/// Lists the containers of `node`, and measures those that are running.
-pub(crate) async fn sample(runtime: &dyn Runtime, clock: &dyn Clock, node: &str) -> Result<Vec<Sample>, RuntimeError> {
-    let mut samples = Vec::new();
-    for container in runtime.list().await?.into_iter().filter(|container| container.node == node) {
-        let mut stats = None;
-        if container.is_running() {
-            // A simulated runtime never waits, and may have thousands of containers.
-            tokio::task::coop::consume_budget().await;
-            stats = match runtime.container_stats(&container.id).await {
-                // The container has exited since the listing.
-                Err(RuntimeError::NotFound(_)) => None,
-                stats => Some(stats?),
-            };
-        }
-        samples.push(Sample { container, stats, at: clock.now() });
+/// Measures those `containers` that are running.
+pub(crate) async fn sample(
+    runtime: &dyn Runtime,
+    clock: &dyn Clock,
+    containers: Vec<Container>,
+) -> Result<Vec<Sample>, RuntimeError> {
+    let reads = stream::iter(containers).map(|container| measure(runtime, clock, container));
+    reads.buffered(MAX_CONCURRENT_READS).try_collect().await
+}
+
+async fn measure(runtime: &dyn Runtime, clock: &dyn Clock, container: Container) -> Result<Sample, RuntimeError> {
+    let mut stats = None;
+    if container.is_running() {
+        // A simulated runtime never waits, and may have thousands of containers.
+        tokio::task::coop::consume_budget().await;
+        stats = match runtime.container_stats(&container.id).await {
+            // The container has exited since the listing.
+            Err(RuntimeError::NotFound(_)) => None,
+            stats => Some(stats?),
+        };
     }
-    Ok(samples)
+    Ok(Sample { container, stats, at: clock.now() })
 }
 
 /// Groups samples by pod, in the order of namespace and name.

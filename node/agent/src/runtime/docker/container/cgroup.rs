@@ -61,7 +61,9 @@ pub(crate) fn root_memory_headroom(root: &Path) -> Option<u64> {
         let read = |file: &str| Counters::read(Some(directory), file);
         let limit = read(limit_file).number()?;
         let usage = read(usage_file).number()?;
-        let working_set = usage.saturating_sub(read("memory.stat").sum(inactive_key));
+        // Without this counter, the page cache would count as used and cause evictions.
+        let inactive = read("memory.stat").values(inactive_key).next()?;
+        let working_set = usage.saturating_sub(inactive);
         Some(limit.saturating_sub(working_set))
     };
     let v2 = headroom(root, "memory.max", "memory.current", "inactive_file");
@@ -82,11 +84,15 @@ impl Counters {
         self.0.trim().parse().ok()
     }
 
-    /// Sums the numbers that follow `key`, as in `key 1`, `8:0 key 1` and `8:0 key=1`.
-    fn sum(&self, key: &str) -> u64 {
+    /// Returns the numbers that follow `key`, as in `key 1`, `8:0 key 1` and `8:0 key=1`.
+    fn values(&self, key: &str) -> impl Iterator<Item = u64> {
         let words = || self.0.split([' ', '\n', '=']);
-        let values = words().zip(words().skip(1)).filter(|(word, _)| *word == key);
-        values.filter_map(|(_, value)| value.parse::<u64>().ok()).fold(0, u64::saturating_add)
+        let pairs = words().zip(words().skip(1)).filter(move |(word, _)| *word == key);
+        pairs.filter_map(|(_, value)| value.parse().ok())
+    }
+
+    fn sum(&self, key: &str) -> u64 {
+        self.values(key).fold(0, u64::saturating_add)
     }
 }
 
@@ -200,6 +206,8 @@ mod tests {
         };
         let v2 = |limit| [("memory.max", limit), ("memory.current", "900\n"), ("memory.stat", "inactive_file 200\n")];
         assert_eq!([headroom(v2("1000\n")), headroom(v2("max\n"))], [Some(300), None]);
+        let without_cache = [("memory.max", "1000\n"), ("memory.current", "900\n"), ("memory.stat", "")];
+        assert_eq!(headroom(without_cache), None);
         let v1 = [
             ("memory/memory.limit_in_bytes", "1000\n"),
             ("memory/memory.usage_in_bytes", "900\n"),
