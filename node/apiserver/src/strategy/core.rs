@@ -214,16 +214,21 @@ impl Strategy for ReplicationControllerStrategy {
     }
 
     fn validate(&self, object: &Object, errors: &mut Vec<FieldError>) {
-        if object.strings(&["spec", "selector"]).is_empty() {
-            let problem = FieldError::required("spec.selector", "must not be empty");
-            return errors.push(problem.hint("set it, or give the template labels"));
-        }
+        let selector = object.strings(&["spec", "selector"]);
         // Apart from the form of its selector, the spec is that of a ReplicaSet.
         let mut set = object.clone();
         set.set(&["apiVersion"], "apps/v1");
         set.set(&["kind"], "ReplicaSet");
-        set.set(&["spec", "selector"], serde_json::json!({"matchLabels": object.strings(&["spec", "selector"])}));
-        typed(&set, errors, validation::apps::replicaset);
+        set.set(&["spec", "selector"], serde_json::json!({"matchLabels": selector}));
+        let mut problems = Vec::new();
+        typed(&set, &mut problems, validation::apps::replicaset);
+        if selector.is_empty() {
+            // Kubernetes reports this selector as missing, but that of a ReplicaSet as invalid.
+            problems.retain(|problem| problem.field.as_deref() != Some("spec.selector"));
+            let problem = FieldError::required("spec.selector", "must not be empty");
+            errors.push(problem.hint("set it, or give the template labels"));
+        }
+        errors.extend(problems);
     }
 
     fn selectable_fields(&self) -> Vec<&str> {
@@ -557,5 +562,23 @@ fn restrict_spec_update(stored: &Object, next: &mut Object, fields: &[&str]) {
             Some(value) => next.set(&["spec", field], value),
             None => next.unset(&["spec", field]),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn missing_selector_of_replication_controller_hides_no_other_error() {
+        let template = json!({"spec": {"containers": [{"name": "web", "image": "web:1"}]}});
+        let controller = json!({"apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "web"},
+            "spec": {"replicas": -1, "template": template}});
+        let mut errors = Vec::new();
+        ReplicationControllerStrategy.validate(&Object::from_value(controller).unwrap(), &mut errors);
+        let fields: Vec<_> = errors.iter().filter_map(|error| error.field.as_deref()).collect();
+        assert_eq!(fields, ["spec.selector", "spec.replicas"]);
     }
 }
