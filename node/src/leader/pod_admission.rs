@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use quorate_apiserver::PodReviewError;
 use quorate_control::{ControllerManager, HeldProposal, Ticket};
 use quorate_proto::{clock::Instant, kv::txn::Txn};
 use tokio::sync::{Semaphore, mpsc};
@@ -16,7 +17,11 @@ use crate::task;
 /// Maximum number of workloads whose pods are under review at once.
 const MAX_REVIEWS: usize = 32;
 
-type Verdict = (Ticket, Result<(), String>);
+/// The outcome of one review.
+struct Verdict {
+    ticket: Ticket,
+    result: Result<(), PodReviewError>,
+}
 
 /// The reviews of one term. Each workload has at most one, which bounds the channel.
 pub(super) struct PodAdmission {
@@ -38,8 +43,9 @@ impl PodAdmission {
         let (leader, permits, sender) = (Arc::clone(leader), Arc::clone(&self.permits), self.sender.clone());
         let review = async move {
             let _permit = permits.acquire().await;
-            let verdict = review_and_commit(&leader, proposal.operations).await;
-            if sender.send((proposal.ticket, verdict)).is_ok() {
+            let result = review_and_commit(&leader, proposal.operations).await;
+            let verdict = Verdict { ticket: proposal.ticket, result };
+            if sender.send(verdict).is_ok() {
                 leader.trigger.fire();
             }
         };
@@ -50,19 +56,20 @@ impl PodAdmission {
 
     /// Resumes the workloads whose reviews have ended.
     pub(super) fn release_finished(&mut self, manager: &mut ControllerManager, now: Instant) {
-        while let Ok((ticket, verdict)) = self.verdicts.try_recv() {
-            manager.release(ticket, verdict, now);
+        while let Ok(verdict) = self.verdicts.try_recv() {
+            manager.release(verdict.ticket, verdict.result, now);
         }
     }
 }
 
-async fn review_and_commit(leader: &LeaderTasks, operations: Vec<Txn>) -> Result<(), String> {
+async fn review_and_commit(leader: &LeaderTasks, operations: Vec<Txn>) -> Result<(), PodReviewError> {
     let snapshot = Arc::clone(&leader.snapshots.borrow());
     let reviewer = leader.api.pod_reviewer(snapshot);
     let mut admitted = Vec::new();
     for txn in operations {
-        admitted.push(reviewer.review(txn).await.map_err(|error| error.to_string())?);
+        admitted.push(reviewer.review(txn).await?);
     }
+    // A failed commit is no denial. The workload is reconciled again after the delay.
     if leader.commit(admitted).await.is_err() {
         tokio::time::sleep(RETRY_DELAY).await;
     }

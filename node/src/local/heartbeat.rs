@@ -81,3 +81,14 @@ impl HeartbeatSender {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slower_timing_extends_node_grace_period() {
+        let timings = [Timing::QUICK, Timing::LAN, Timing::CAREFUL, Timing::EDGE];
+        assert_eq!(timings.map(|timing| lost_after(timing).as_secs()), [5, 6, 6, 20]);
+    }
+}
