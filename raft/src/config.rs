@@ -30,7 +30,7 @@ pub struct Config {
     /// Disk space to reserve, in bytes, and to release when the disk is nearly full:
     /// [`BALLAST`](crate::BALLAST) or 0.
     pub ballast: u64,
-    /// Receives the outcomes of physical compaction, the hash check and the disk space check.
+    /// Receives the outcomes of the store's background tasks.
     pub task_registry: TaskRegistry,
 }
 

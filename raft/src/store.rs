@@ -219,12 +219,19 @@ impl Store {
         let scaler = Arc::new(TimeScaler::new(config.timing));
         let raft = Runtime::scope(random.number(), Arc::clone(&scaler), starting).await;
         let raft = raft.map_err(|error| OpenError::from_startup(&error, &fence))?;
+        let register = |name| config.task_registry.register(name);
         if blocking {
             let (engine, snapshots, shutdown) = (Arc::clone(&engine), snapshots.clone(), shutdown.clone());
-            tasks.spawn(scrub::run(engine, snapshots, unclean_shutdown, tasks.clone(), shutdown));
+            tasks.spawn(scrub::run(
+                engine,
+                snapshots,
+                unclean_shutdown,
+                tasks.clone(),
+                register("store_scrub"),
+                shutdown,
+            ));
         }
         let ballast = Ballast::new(running.as_deref().and_then(Path::parent), config.ballast);
-        let register = |name| config.task_registry.register(name);
         tasks.spawn(disk_space::run(
             Arc::clone(&engine),
             ballast,
@@ -307,13 +314,17 @@ impl Store {
         };
         let inner = Arc::new(inner);
         tasks.spawn(proposal_batch::run(Arc::clone(&inner), groups, tasks.clone()));
-        tasks.spawn(rollback_check::run(Arc::clone(&inner)));
+        tasks.spawn(rollback_check::run(Arc::clone(&inner), register("store_rollback_check")));
         tasks.spawn(latency_monitor::run(Arc::clone(&inner)));
-        tasks.spawn(lease::run(Arc::clone(&inner)));
+        tasks.spawn(lease::run(Arc::clone(&inner), register("store_lease_expiry")));
         tasks.spawn(hash_check::run(Arc::clone(&inner), register("store_hash_check")));
         tasks.spawn(compaction::run_physical_compaction(Arc::clone(&inner), register("store_compaction")));
-        tasks.spawn(compaction::run_space_reclamation(Arc::clone(&inner)));
-        tasks.spawn(compaction::run_auto_compaction(Arc::clone(&inner), config.retention));
+        tasks.spawn(compaction::run_space_reclamation(Arc::clone(&inner), register("store_space_reclamation")));
+        tasks.spawn(compaction::run_auto_compaction(
+            Arc::clone(&inner),
+            config.retention,
+            register("store_auto_compaction"),
+        ));
         let store = Self { inner };
         tasks.spawn(read_index::run(store.clone(), waiting, shutdown));
         Ok(store)

@@ -8,7 +8,7 @@
 
 use std::{io, ops::ControlFlow, sync::Arc, time::Duration};
 
-use quorate_proto::kv::txn::Revision;
+use quorate_proto::{kv::txn::Revision, task_health::TaskHandle};
 use tokio::{runtime::Handle, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -68,6 +68,7 @@ pub(crate) async fn run(
     snapshots: SnapshotStore,
     mut unclean_shutdown: bool,
     tasks: TaskTracker,
+    task: TaskHandle,
     shutdown: CancellationToken,
 ) {
     let mut delay = if unclean_shutdown { Duration::ZERO } else { SCRUB_INTERVAL };
@@ -79,9 +80,22 @@ pub(crate) async fn run(
             .spawn_blocking(move || verify_all(&*engine, &snapshots, with_state, &mut rate_limited(shutdown)))
             .await;
         match read {
-            Ok(Ok(())) => tracing::info!("scrub completed without finding corruption"),
-            Ok(Err(error)) => tracing::warn!(%error, "scrub did not complete"),
-            Err(error) => tracing::warn!(%error, "scrub task failed"),
+            Ok(Ok(())) => {
+                tracing::info!("scrub completed without finding corruption");
+                task.succeeded();
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "scrub did not complete");
+                // The throttle interrupts a scrub on shutdown, which is not a failure.
+                if error.kind() != io::ErrorKind::Interrupted {
+                    task.failed(format!("failed to verify the stored data: {error}"));
+                }
+            }
+            Err(error) => {
+                tracing::warn!(%error, "scrub task failed");
+                // The text of a panic may quote stored data, so it goes only to the log.
+                task.failed("the scrub ended unexpectedly; see the daemon's log");
+            }
         }
     }
 }

@@ -17,7 +17,7 @@ use quorate_proto::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Inner, PROPOSE_TIMEOUT};
+use super::{Inner, PROPOSE_TIMEOUT, propose::background_failure};
 use crate::{
     config::Retention,
     consensus::snapshot_builder::{self, SnapshotBuilder},
@@ -113,11 +113,13 @@ impl RevisionTimeline {
 }
 
 /// Proposes compactions while this node is the leader. Runs until the store stops.
-pub(super) async fn run_auto_compaction(inner: Arc<Inner>, retention: Retention) {
+pub(super) async fn run_auto_compaction(inner: Arc<Inner>, retention: Retention, task: TaskHandle) {
     let (mut status, mut progress, mut limiting_disk) =
         (inner.status.clone(), inner.feed.progress(), inner.limiting_disk.clone());
     let (mut timeline, mut history_size, mut low_space) =
         (RevisionTimeline::new(retention), HistorySize::new(retention.bytes), LowSpacePolicy::new(retention.time));
+    // Writes wake this loop, so it reports being idle only at the start and after a compaction.
+    let mut should_report_idle = true;
     loop {
         status.mark_unchanged();
         limiting_disk.mark_unchanged();
@@ -133,15 +135,27 @@ pub(super) async fn run_auto_compaction(inner: Arc<Inner>, retention: Retention)
         };
         let leading = status.borrow().leading;
         if let (NextCompaction::Now(revision), true) = (due, leading) {
+            should_report_idle = true;
             let request = RequestId(u128::from(inner.random.number()) << 64 | u128::from(inner.random.number()));
             let Ok(command) = record::encode(&Command::Compact { request, revision }) else { return };
             let attempt = timeout(PROPOSE_TIMEOUT, inner.submit(command));
             match inner.shutdown.run_until_cancelled(attempt).await {
                 None => return,
-                Some(Ok(super::ProposalAttempt::Done(outcome))) => tracing::debug!(?outcome, "compacted"),
-                // Retry after the next change.
-                Some(_) => inner.wait_before_retry().await,
+                Some(Ok(super::ProposalAttempt::Done(outcome))) => {
+                    tracing::debug!(?outcome, "compacted");
+                    task.succeeded();
+                }
+                Some(attempt) => {
+                    if let Some(error) = background_failure(attempt) {
+                        task.failed(format!("failed to compact the history: {error}"));
+                    }
+                    // Retry after the next change.
+                    inner.wait_before_retry().await;
+                }
             }
+        } else if should_report_idle {
+            should_report_idle = false;
+            task.succeeded();
         }
         let wake = async {
             match due {
@@ -231,12 +245,16 @@ pub(super) async fn run_physical_compaction(inner: Arc<Inner>, task: TaskHandle)
 
 /// Reclaims the space of purged log entries and deleted state while the disk is low on space. Runs
 /// until the store stops.
-pub(super) async fn run_space_reclamation(inner: Arc<Inner>) {
+pub(super) async fn run_space_reclamation(inner: Arc<Inner>, task: TaskHandle) {
     let mut disk_space = inner.disk_space.clone();
     let mut defrag = DefragSchedule::new(Instant::now(), 0);
+    // Most passes do not defragment, and they must not clear the failure of one that did.
+    let mut is_defrag_failing = false;
     loop {
         if disk_space.borrow().shortage().is_none() {
             defrag = DefragSchedule::new(Instant::now(), inner.feed.outdated());
+            is_defrag_failing = false;
+            task.succeeded();
         }
         let short = async {
             let short = disk_space.wait_for(|disk_space| disk_space.shortage().is_some()).await.is_ok();
@@ -249,12 +267,23 @@ pub(super) async fn run_space_reclamation(inner: Arc<Inner>) {
         }
         let engine = Arc::clone(&inner.engine);
         // Deleting log files needs no disk space.
-        if let Err(error) = inner.snapshot_builder.run_blocking(move || engine.reclaim(Column::RaftLog)).await {
+        let deleted = inner.snapshot_builder.run_blocking(move || engine.reclaim(Column::RaftLog)).await;
+        if let Err(error) = &deleted {
             tracing::debug!(%error, "failed to delete unused log files");
+            task.failed(format!("failed to delete unused log files: {error}"));
         }
         if defrag.is_due(Instant::now(), inner.feed.outdated()) {
-            let written = inner.reclaim().await;
+            let reclaimed = inner.reclaim().await;
+            is_defrag_failing = reclaimed.is_err();
+            let written = reclaimed.unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to reclaim disk space of deleted data");
+                task.failed(format!("failed to reclaim disk space of deleted data: {error}"));
+                0
+            });
             defrag.record_attempt(Instant::now(), written);
+        }
+        if deleted.is_ok() && !is_defrag_failing {
+            task.succeeded();
         }
     }
 }
@@ -262,7 +291,7 @@ pub(super) async fn run_space_reclamation(inner: Arc<Inner>) {
 impl Inner {
     /// Defragments the state to reclaim the space of deleted rows. RocksDB does so on its own only
     /// under further writes, which are blocked now. Returns an upper bound on the bytes written.
-    async fn reclaim(&self) -> u64 {
+    async fn reclaim(&self) -> io::Result<u64> {
         let engine = Arc::clone(&self.engine);
         let reclaim = move || {
             let mut written = 0;
@@ -284,10 +313,7 @@ impl Inner {
             engine.persist_state()?;
             Ok(written)
         };
-        self.snapshot_builder.run_blocking(reclaim).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "failed to reclaim disk space of deleted data");
-            0
-        })
+        self.snapshot_builder.run_blocking(reclaim).await
     }
 }
 

@@ -21,11 +21,14 @@ use quorate_proto::{
         query::ReadConsistency,
         txn::{Command, CommandRejection},
     },
+    task_health::TaskHandle,
 };
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::expiry::{LeaseExpiry, LeaseLookup};
-use super::{CommandError, Inner, PROPOSE_TIMEOUT, ProposeError, ReadError, Store, read_index};
+use super::{
+    CommandError, Inner, PROPOSE_TIMEOUT, ProposeError, ReadError, Store, propose::background_failure, read_index,
+};
 use crate::{
     mvcc, record,
     storage::with_view,
@@ -132,7 +135,7 @@ impl Inner {
     }
 
     /// Revokes expired leases. Returns whether the caller can continue without a delay.
-    async fn revoke_expired(&self, term: u64) -> bool {
+    async fn revoke_expired(&self, term: u64, task: &TaskHandle) -> bool {
         // Confirm leadership first, so that a deposed leader revokes nothing.
         if !matches!(timeout(self.timing().leader_wait_timeout(), self.read_index()).await, Ok(Ok(_))) {
             return false;
@@ -145,15 +148,21 @@ impl Inner {
             };
             let attempt = timeout(PROPOSE_TIMEOUT, self.submit(command)).await;
             tracing::debug!(%lease, "revoking expired lease");
-            matches!(attempt, Ok(super::ProposalAttempt::Done(_)))
+            let is_done = matches!(attempt, Ok(super::ProposalAttempt::Done(_)));
+            if let Some(error) = background_failure(attempt) {
+                task.failed(format!("failed to revoke an expired lease: {error}"));
+            }
+            is_done
         });
         revocations.buffer_unordered(MAX_CONCURRENT_REVOKES).all(std::future::ready).await
     }
 }
 
 /// Revokes leases as they expire while this node is the leader. Runs until the store stops.
-pub(super) async fn run(inner: Arc<Inner>) {
+pub(super) async fn run(inner: Arc<Inner>, task: TaskHandle) {
     let (mut status, mut leases) = (inner.status.clone(), inner.feed.leases());
+    // Writes wake this loop, so it reports being idle only at the start and after a revocation.
+    let mut should_report_idle = true;
     loop {
         status.mark_unchanged();
         leases.mark_unchanged();
@@ -161,6 +170,10 @@ pub(super) async fn run(inner: Arc<Inner>) {
             let expiry = inner.lock_lease_expiry();
             (expiry.next_deadline(), expiry.term())
         };
+        if should_report_idle && next.is_none_or(|at| at > Instant::now()) {
+            should_report_idle = false;
+            task.succeeded();
+        }
         let expired = async {
             match next {
                 Some(at) => sleep_until(at).await,
@@ -172,8 +185,11 @@ pub(super) async fn run(inner: Arc<Inner>) {
             changed = status.changed() => if changed.is_err() { return },
             changed = leases.changed() => if changed.is_err() { return },
             () = expired => {
+                should_report_idle = true;
                 let ending = async {
-                    if !inner.revoke_expired(term.unwrap_or_default()).await {
+                    if inner.revoke_expired(term.unwrap_or_default(), &task).await {
+                        task.succeeded();
+                    } else {
                         inner.wait_before_retry().await;
                     }
                 };

@@ -19,7 +19,7 @@ use quorate_proto::{
 use thiserror::Error;
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, error::Elapsed, timeout, timeout_at},
 };
 
 use super::{Inner, PROPOSE_TIMEOUT, RETRY_DELAY, Store, forward};
@@ -101,6 +101,17 @@ pub(crate) enum ProposalAttempt {
         node: NodeId,
         because: String,
     },
+}
+
+/// Returns the error that a background task reports for an attempt with a timeout. A lost leadership
+/// and a shutdown are expected, so they have none.
+pub(super) fn background_failure(attempt: Result<ProposalAttempt, Elapsed>) -> Option<ProposeError> {
+    match attempt {
+        Ok(ProposalAttempt::DiskFull { node, free }) => Some(ProposeError::DiskFull { node, free }),
+        Ok(ProposalAttempt::Rejected { node, because }) => Some(ProposeError::Rejected { node, because }),
+        Ok(_) => None,
+        Err(_) => Some(ProposeError::Unknown),
+    }
 }
 
 /// Checks a transaction against the limits.

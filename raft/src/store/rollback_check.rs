@@ -24,7 +24,7 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
-use quorate_proto::ids::NodeId;
+use quorate_proto::{ids::NodeId, task_health::TaskHandle};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Inner, RETRY_DELAY};
@@ -55,7 +55,7 @@ pub(crate) struct RollbackCheck {
 
 /// Runs the startup check and enables elections. Then broadcasts the acknowledgement history after
 /// writes, until the store stops.
-pub(super) async fn run(inner: Arc<Inner>) {
+pub(super) async fn run(inner: Arc<Inner>, task: TaskHandle) {
     if inner.shutdown.run_until_cancelled(inner.query_all_members()).await.is_none() || inner.fence.fault().is_some() {
         return;
     }
@@ -63,6 +63,8 @@ pub(super) async fn run(inner: Arc<Inner>) {
     inner.rollback_check.send_modify(|check| check.finished = true);
     let mut progress = inner.feed.progress();
     loop {
+        // Neither the check nor a broadcast fails: a member may be down, and a rollback fences the store.
+        task.succeeded();
         let next = async {
             let moved = progress.changed().await.is_ok();
             // Under load, progress changes thousands of times a second.

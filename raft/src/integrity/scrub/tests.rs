@@ -167,6 +167,7 @@ async fn daily_scrub_fences_store_on_data_loss() {
             SnapshotStore::memory(MemoryEngine::new()),
             killed,
             tasks.clone(),
+            TaskHandle::default(),
             CancellationToken::new(),
         ));
         let fault = fence.subscribe().wait_for(Option::is_some).await.unwrap().clone();
