@@ -18,6 +18,7 @@ use hickory_proto::{
 };
 use ipnet::{IpNet, Ipv4Net};
 use quorate_objects::dual_stack::DualStack;
+use quorate_proto::task_health::TaskRegistry;
 use thiserror::Error;
 
 /// Configuration of the DNS server.
@@ -34,6 +35,8 @@ pub struct Config {
     pub clients: Vec<Ipv4Net>,
     /// Resource limits.
     pub limits: Limits,
+    /// Receives the health of the listeners.
+    pub task_registry: TaskRegistry,
 }
 
 /// Limits on the resources that clients can consume.

@@ -28,7 +28,7 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo, Server},
     zone_handler::MessageResponseBuilder,
 };
-use quorate_proto::random::Random;
+use quorate_proto::{random::Random, task_health::TaskHandle};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -66,13 +66,21 @@ pub fn start(
     let sockets: Vec<Sockets> =
         config.listen.iter().copied().map(|address| bind(address, bind_tcp)).collect::<Result<_, _>>()?;
     let limits = config.limits;
+    let registry = config.task_registry.clone();
     let responder = Responder::new(config, sockets.iter().map(|socket| socket.address).collect(), random);
     for Sockets { address, udp, tcp } in sockets {
         // Each socket has its own server, so that the exit of any one is detected.
         let mut over_udp = Server::new(Handler(responder.clone()));
         over_udp.register_socket(udp);
-        tasks.spawn(run(over_udp, address, shutdown.clone()));
-        tasks.spawn(tcp::serve(responder.clone(), tcp, limits, tasks.clone(), shutdown.clone()));
+        tasks.spawn(run(over_udp, address, registry.register("dns_udp"), shutdown.clone()));
+        tasks.spawn(tcp::serve(
+            responder.clone(),
+            tcp,
+            limits,
+            tasks.clone(),
+            registry.register("dns_tcp"),
+            shutdown.clone(),
+        ));
     }
     Ok(responder)
 }
@@ -118,11 +126,16 @@ fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-async fn run(mut server: Server<Handler>, address: SocketAddr, shutdown: CancellationToken) {
+async fn run(mut server: Server<Handler>, address: SocketAddr, task: TaskHandle, shutdown: CancellationToken) {
+    // Queries are not passes, because a report takes a lock.
+    task.succeeded();
     match shutdown.run_until_cancelled(server.block_until_done()).await {
         Some(ended) => {
             let error = ended.err().map(tracing::field::display);
             tracing::error!(%address, error, "DNS server stopped serving UDP");
+            task.failed(format!("stopped serving DNS over UDP on {address}; restart the daemon"));
+            // The fault lasts until the node restarts, and a task that has ended would not show it.
+            shutdown.cancelled().await;
         }
         None => {
             if let Err(error) = server.shutdown_gracefully().await {

@@ -125,9 +125,11 @@ fn if_changed<Work>(
 
 impl LeaderTasks {
     /// Runs the leader tasks whenever this node is the leader, until `shutdown` is cancelled.
-    pub(crate) async fn run(self, shutdown: CancellationToken) {
+    pub(crate) async fn run(self, task: TaskHandle, shutdown: CancellationToken) {
         let mut status = self.store.status();
         loop {
+            // Each change of role is a pass, which ends when the leader tasks have stopped or started.
+            task.succeeded();
             if !wait_for_role(&mut status, true, &shutdown).await {
                 return;
             }
@@ -139,6 +141,7 @@ impl LeaderTasks {
             }
             spawner.spawn("voters", |task| self.planner.clone().run(task, end.clone()));
             tasks.close();
+            task.succeeded();
             let lost = wait_for_role(&mut status, false, &shutdown).await;
             end.cancel();
             tasks.wait().await;
@@ -161,7 +164,7 @@ impl LeaderTasks {
         spawner.spawn("scheduler", |task| self.clone().run_scheduler(task, end.clone()));
         spawner.spawn("rebalance", |task| rebalance::run(self.clone(), task, end.clone()));
         // It registers one more task for each issuer, which reports the passes.
-        spawner.spawn("ingress_certificates", |_| ingress_certificates::run(self.clone(), end.clone()));
+        spawner.spawn("ingress_certificates", |task| ingress_certificates::run(self.clone(), task, end.clone()));
         spawner.spawn("token_secrets", |task| token_secrets::run(self.clone(), task, end.clone()));
         spawner.spawn("keys", |task| keys::run(self.clone(), task, end.clone()));
     }

@@ -226,7 +226,7 @@ impl Node {
             clock: Arc::clone(clock),
             random: Arc::clone(random),
         };
-        spawner.spawn("leader", |_| leader_tasks.run(shutdown.clone()));
+        spawner.spawn("leader", |task| leader_tasks.run(task, shutdown.clone()));
 
         let (beats, time, name) = (Arc::clone(&heartbeats), Arc::clone(clock), local.name.clone());
         let record_heartbeat = move || beats.record_heartbeat(&name, time.now());
@@ -285,7 +285,7 @@ impl Node {
             watch_limiter: WatchLimiter::new(MAX_WATCHES),
             frames: FrameCache::default(),
         };
-        spawner.spawn("workers", |_| services.clone().run_worker_hub(own, upstream.clone(), shutdown.clone()));
+        spawner.spawn("workers", |task| services.clone().run_worker_hub(own, upstream.clone(), task, shutdown.clone()));
         Ok(Self { services, snapshots, overlay, objects, upstream, member_state, rejected, agent })
     }
 }

@@ -140,6 +140,7 @@ pub(crate) fn start_mesh(
         build: "test".to_owned(),
         link: LinkClass::Lan,
         segmentation_offload: true,
+        task_registry: TaskRegistry::default(),
     };
     let (peer, data) = (Arc::clone(&handler), Arc::clone(&handler));
     let handlers = Handlers { peer, data, client: handler, doq: None, packets: None, admission: gate };

@@ -8,7 +8,10 @@ use hickory_proto::{
     rr::{Name, RData, Record, RecordType},
 };
 use quorate_objects::endpoints::{Endpoint, ServiceAddress};
-use quorate_proto::testing::ConstantRandom;
+use quorate_proto::{
+    task_health::TaskRegistry,
+    testing::{ConstantRandom, FakeClock},
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UdpSocket},
@@ -37,6 +40,7 @@ fn config(settings: Arc<Settings>, upstreams: &[SocketAddr]) -> Config {
         upstreams: upstreams.to_vec(),
         clients: vec![],
         limits: Limits::default(),
+        task_registry: TaskRegistry::default(),
     }
 }
 
@@ -475,6 +479,20 @@ async fn port_in_use_error_has_a_hint() {
     let api_error = error.to_api_error();
     assert_eq!(api_error.what, format!("failed to bind the DNS server to {taken} over UDP"));
     assert!(api_error.hint.unwrap().contains(&format!("sport = {}", taken.port())));
+}
+
+#[tokio::test]
+async fn listeners_report_success_without_a_query() {
+    let registry = TaskRegistry::new(Arc::new(FakeClock::default()));
+    let (_responder, _guard) = start(Config { task_registry: registry.clone(), ..config(settings(), &[]) });
+    let reported = async {
+        while registry.list().iter().any(|task| task.last_success.is_none()) {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(TEST_TIMEOUT, reported).await.unwrap();
+    let names: Vec<_> = registry.list().iter().map(|task| task.name).collect();
+    assert_eq!(names, ["dns_tcp", "dns_udp"]);
 }
 
 #[tokio::test]

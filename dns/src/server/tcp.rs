@@ -8,9 +8,9 @@
 //! Invariant: open connections never exceed the total and per-client limits. An excess connection
 //! is closed immediately, without affecting open connections or UDP queries.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{future::poll_fn, net::SocketAddr, task::Poll, time::Duration};
 
-use quorate_proto::limits::fair_share::FairShareLimiter;
+use quorate_proto::{limits::fair_share::FairShareLimiter, task_health::TaskHandle};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
@@ -36,18 +36,12 @@ pub(crate) async fn serve(
     listener: TcpListener,
     limits: Limits,
     tasks: TaskTracker,
+    task: TaskHandle,
     shutdown: CancellationToken,
 ) {
     let limiter = FairShareLimiter::new(limits.connections).with_max_per_address(limits.connections_per_client);
-    while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
-        let (stream, source) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept DNS connection");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            }
-        };
+    task.succeeded();
+    while let Some((stream, source)) = shutdown.run_until_cancelled(accept(&listener, &task)).await {
         let Some(permit) = limiter.try_acquire(source.ip()) else {
             tracing::debug!(from = %source, "closed DNS connection: connection limit reached");
             continue;
@@ -59,6 +53,33 @@ pub(crate) async fn serve(
                 tracing::debug!(from = %source, %error, "DNS connection failed");
             }
         });
+    }
+}
+
+/// Returns the next connection, and retries after errors. It reports only errors and the recovery
+/// from them, because a report takes a lock and most connections carry a single query.
+async fn accept(listener: &TcpListener, task: &TaskHandle) -> (TcpStream, SocketAddr) {
+    let mut is_failing = false;
+    loop {
+        let accepted = poll_fn(|context| {
+            let polled = listener.poll_accept(context);
+            // An empty queue also ends the failure, because the next client may be hours away.
+            if is_failing && !matches!(polled, Poll::Ready(Err(_))) {
+                is_failing = false;
+                task.succeeded();
+            }
+            polled
+        })
+        .await;
+        match accepted {
+            Ok(connection) => return connection,
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept DNS connection");
+                task.failed(format!("failed to accept a connection: {error}"));
+                is_failing = true;
+            }
+        }
+        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
     }
 }
 

@@ -22,6 +22,7 @@ use quorate_proto::{
     limits::fair_share::FairShareLimiter,
     random::Random,
     rpc::{cluster::NodeRole, handshake::Epoch},
+    task_health::TaskHandle,
 };
 use tokio::{
     runtime::Handle,
@@ -324,13 +325,23 @@ impl QuicListener {
 
     /// Accepts connections until shutdown, then closes them all, waits up to one second for peers
     /// to receive the close, and releases the port.
-    pub(crate) async fn accept(self: Arc<Self>, dispatcher: Arc<Dispatcher>, shutdown: CancellationToken) {
+    pub(crate) async fn accept(
+        self: Arc<Self>,
+        dispatcher: Arc<Dispatcher>,
+        task: TaskHandle,
+        shutdown: CancellationToken,
+    ) {
+        // Connection attempts are not passes, because a report takes a lock and any packet can be one.
+        task.succeeded();
         loop {
             let incoming = tokio::select! {
                 () = shutdown.cancelled() => break,
                 incoming = self.endpoint.accept() => incoming,
             };
-            let Some(incoming) = incoming else { break };
+            let Some(incoming) = incoming else {
+                task.failed("the QUIC endpoint has stopped, so this node accepts no connections; restart the daemon");
+                break;
+            };
             let waiting = dispatcher.handshakes.in_use();
             if waiting >= RETRY_THRESHOLD && incoming.may_retry() && !incoming.remote_address_validated() {
                 // `retry` fails only for an address that is already validated.
@@ -360,6 +371,8 @@ impl QuicListener {
         timeout(Duration::from_secs(1), self.endpoint.wait_idle()).await.unwrap_or_default();
         self.sealed_socket.iter().for_each(|socket| socket.close());
         self.socket.load().close();
+        // A stopped endpoint lasts until the node restarts, and a task that has ended would not show it.
+        shutdown.cancelled().await;
     }
 
     /// Completes the handshake of an inbound connection.

@@ -24,6 +24,7 @@ use quorate_proto::{
     limits::fair_share::FairShareLimiter,
     random::Random,
     rpc::{cluster::NodeRole, handshake::Epoch},
+    task_health::TaskRegistry,
 };
 use tokio::{
     runtime::Handle,
@@ -90,6 +91,8 @@ pub struct Config {
     /// Enables generic segmentation offload (GSO). It triples throughput but is broken on some NICs
     /// and tunnels.
     pub segmentation_offload: bool,
+    /// Receives the health of the accept loop.
+    pub task_registry: TaskRegistry,
 }
 
 /// The current state of a peer.
@@ -269,7 +272,7 @@ impl Mesh {
             shutdown: shutdown.clone(),
         });
         inner.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
-        inner.tasks.spawn(port.accept(dispatcher, shutdown));
+        inner.tasks.spawn(port.accept(dispatcher, config.task_registry.register("mesh_listener"), shutdown));
         if let Some((path, sink)) = inner.fast_path.clone().zip(inner.handlers.packets.clone()) {
             inner.spawn_on_packet_runtime(path.receive(sink));
         }

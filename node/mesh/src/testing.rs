@@ -8,6 +8,7 @@ use quorate_proto::{
     codec::cap,
     ids::{ClusterId, NodeId},
     rpc::handshake::Epoch,
+    task_health::TaskRegistry,
     testing::{FakeClock, SeededRandom},
 };
 use tokio::sync::watch;
@@ -129,6 +130,7 @@ impl TestNodeBuilder {
             build: "test".to_owned(),
             link: LinkClass::Lan,
             segmentation_offload: true,
+            task_registry: TaskRegistry::default(),
         };
         let handlers = Handlers {
             packets: self.packets,

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::ids::NodeId;
+use quorate_proto::{ids::NodeId, task_health::TaskHandle};
 use ring::digest::{SHA256, digest};
 use tokio::{
     sync::watch,
@@ -45,7 +45,7 @@ pub(crate) struct Announcer {
 
 impl Announcer {
     /// Runs until the sender of `candidates` is dropped. Sends nothing while there is no address.
-    pub(crate) async fn run(self, mut candidates: watch::Receiver<Candidates>) {
+    pub(crate) async fn run(self, mut candidates: watch::Receiver<Candidates>, task: TaskHandle) {
         let (mut known_since, mut held) = (BTreeMap::new(), BTreeMap::new());
         let (mut election, mut announce_until, mut was_failing) = (None, Instant::now(), false);
         loop {
@@ -68,6 +68,11 @@ impl Announcer {
                 announce_until = now + ANNOUNCE_PERIOD;
             }
             let result = self.hold(&won, &mut held, now < announce_until).await;
+            match &result {
+                Err(error) if !current.is_empty() => task.failed(format!("failed to hold a floating address: {error}")),
+                // Without candidates nothing is retried, and an address that was not released expires.
+                Ok(()) | Err(_) => task.succeeded(),
+            }
             if let (false, Err(error)) = (mem::replace(&mut was_failing, result.is_err()), result) {
                 tracing::warn!(%error, "failed to take over a floating address; will retry");
             }

@@ -219,11 +219,11 @@ pub(super) async fn start(
     }
     spawner.spawn("peer_rejections", |task| mesh::watch_rejections(mesh.clone(), rejected, task, stop.clone()));
     let raft = (replica.as_ref().map(|(store, _)| store.status()), upstream.clone());
-    spawner.spawn("peer_maintenance", |_| {
-        mesh::maintain_peers(mesh.clone(), links, raft, snapshots.clone(), stop.clone())
+    spawner.spawn("peer_maintenance", |task| {
+        mesh::maintain_peers(mesh.clone(), links, raft, snapshots.clone(), task, stop.clone())
     });
-    spawner.spawn("seed_probe", |_| {
-        mesh::probe_seeds(mesh.clone(), daemon.settings.peers.clone(), upstream.clone(), stop.clone())
+    spawner.spawn("seed_probe", |task| {
+        mesh::probe_seeds(mesh.clone(), daemon.settings.peers.clone(), upstream.clone(), task, stop.clone())
     });
     let discovery = MdnsDiscovery {
         cluster: record.cluster.cluster_id,
@@ -384,6 +384,7 @@ fn start_dns(
         upstreams: upstreams.clone(),
         clients: Vec::new(),
         limits: quorate_dns::Limits::default(),
+        task_registry: spawner.registry.clone(),
     };
     let responder = quorate_dns::server::start(config, &*daemon.random, &spawner.tracker, stop).map_err(|error| {
         ApiError::new(Reason::Invalid, NOT_STARTED, chain(&error)).hint(
@@ -434,6 +435,7 @@ fn start_mesh(
         build: env!("CARGO_PKG_VERSION").to_owned(),
         link: LinkClass::Lan,
         segmentation_offload: true,
+        task_registry: handles.task_registry.clone(),
     };
     let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
     let peers = record.peers.iter().map(|peer| peer.node).collect();

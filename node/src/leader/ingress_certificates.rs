@@ -22,6 +22,7 @@ use quorate_proto::{
     clock::{Instant, Timestamp},
     error::chain,
     limits::backoff::Backoff,
+    task_health::TaskHandle,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -39,14 +40,17 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Minimum interval between passes, which bounds their cost under a high write rate.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Issues certificates until `end` is cancelled.
-pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
+/// Issues certificates until `end` is cancelled. `task` reports that the issuers' loops have started or
+/// that no Ingress needs them. Each loop reports its certificates as a task of its own.
+pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
     let loops = async {
         let mut snapshots = leader.snapshots.clone();
+        task.succeeded();
         while snapshots.wait_for(|snapshot| has_ingress(snapshot)).await.is_ok() {
             if !leader.confirm_leadership(&end).await || snapshots.has_changed().is_err() {
                 return;
             }
+            task.succeeded();
             let acme = Box::pin(reconcile(&leader, Issuer::Acme, DecisionSource::AcmeCertificates, ACME_BACKOFF));
             let local = Box::pin(reconcile(&leader, Issuer::ClusterCa, DecisionSource::CaCertificates, CA_BACKOFF));
             tokio::select! {
@@ -54,6 +58,7 @@ pub(super) async fn run(leader: LeaderTasks, end: CancellationToken) {
                 () = acme => {}
                 () = local => {}
             }
+            task.succeeded();
         }
     };
     end.run_until_cancelled(loops).await;

@@ -29,10 +29,10 @@ use quorate_objects::{
 use quorate_proto::{error::chain, kv::txn::Revision, random::Random};
 use thiserror::Error;
 use tokio::{runtime::Handle, sync::watch, time::timeout};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use super::LocalNode;
-use crate::{cache::Snapshots, membership::registration, peer::proxy_tunnel::LinkTunnel};
+use crate::{cache::Snapshots, membership::registration, peer::proxy_tunnel::LinkTunnel, task::Spawner};
 
 /// The node condition that publishes a node's [`Mode`]. It is false if the kernel forwards.
 pub(crate) const POD_NETWORK_RELAYED: &str = "PodNetworkRelayed";
@@ -87,9 +87,10 @@ impl NetworkSetup {
         local: &LocalNode,
         streams: LinkTunnel,
         random: Arc<dyn Random>,
-        tasks: &TaskTracker,
+        spawner: &Spawner,
         shutdown: &CancellationToken,
     ) -> io::Result<(DataPlane, Proxy, NetworkStatus)> {
+        let Spawner { tracker: tasks, registry } = spawner;
         let network = self.network.clone();
         let services = ServiceConfig {
             node: local.name.clone(),
@@ -101,12 +102,13 @@ impl NetworkSetup {
             ],
         };
         let config = proxy::Config { services, limits: proxy::Limits::default() };
-        let proxy = Proxy::start(config, Arc::new(streams), random, tasks, shutdown);
+        let proxy =
+            Proxy::start(config, Arc::new(streams), random, tasks, registry.register("proxy_listeners"), shutdown);
         match self.kernel.clone() {
             Ok(KernelSetup { mode, tunnel, runtime, listeners }) => {
                 let redirect = proxy.listen_for_redirects(&network, tasks)?;
                 let backend = KernelBackend::new(local.node, network, self.mtu, tunnel, redirect, listeners);
-                backend.spawn(local.addresses.first().map(SocketAddr::ip), &runtime, tasks, shutdown);
+                backend.spawn(local.addresses.first().map(SocketAddr::ip), &runtime, tasks, registry, shutdown);
                 let data_plane = DataPlane::new(proxy.clone(), Some(backend));
                 let status = NetworkStatus { mode: Ok(mode), failure: data_plane.failure() };
                 Ok((data_plane, proxy, status))

@@ -137,6 +137,7 @@ mod tests {
             upstreams: read_nameservers(&file),
             clients: Vec::new(),
             limits: Limits::default(),
+            task_registry: TaskRegistry::default(),
         };
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let names = quorate_dns::server::start(config, &SystemRandom, &tasks, &stop).unwrap();

@@ -188,10 +188,11 @@ pub(crate) async fn maintain_peers(
     links: Arc<dyn PeerTransport>,
     (raft, upstream): (Option<watch::Receiver<Status>>, Upstream),
     snapshots: Snapshots,
+    task: TaskHandle,
     shutdown: CancellationToken,
 ) {
     let allow_list = OptionFuture::from(raft.map(|raft| allow_list::run(&mesh, &*links, raft, &snapshots)));
-    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), upstream, snapshots.clone(), shutdown.clone());
+    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), upstream, snapshots.clone(), task, shutdown.clone());
     tokio::join!(shutdown.run_until_cancelled(allow_list), lookups);
 }
 
@@ -206,8 +207,11 @@ async fn look_up_peers(
     links: Arc<dyn PeerTransport>,
     mut upstream: Upstream,
     snapshots: Snapshots,
+    task: TaskHandle,
     shutdown: CancellationToken,
 ) {
+    // There is nothing to do until the leader is lost.
+    task.succeeded();
     loop {
         let leaderless = upstream.wait_for(Option::is_none);
         if !matches!(shutdown.run_until_cancelled(leaderless).await, Some(Ok(_))) {
@@ -229,13 +233,23 @@ async fn look_up_peers(
             }
         });
         shutdown.run_until_cancelled(futures_util::future::join_all(calls)).await;
+        // A peer that is down is expected here, so it does not fail the pass.
+        task.succeeded();
         shutdown.run_until_cancelled(tokio::time::sleep(LOOKUP_INTERVAL)).await;
     }
 }
 
 /// Probes the operator-supplied seed addresses while there is no leader. Nodes that have all moved
 /// can thus find each other on networks without multicast.
-pub(crate) async fn probe_seeds(mesh: Mesh, seeds: Vec<String>, mut upstream: Upstream, shutdown: CancellationToken) {
+pub(crate) async fn probe_seeds(
+    mesh: Mesh,
+    seeds: Vec<String>,
+    mut upstream: Upstream,
+    task: TaskHandle,
+    shutdown: CancellationToken,
+) {
+    // There is nothing to do without seeds, or until the leader is lost.
+    task.succeeded();
     while !seeds.is_empty() {
         let leaderless = upstream.wait_for(Option::is_none);
         if !matches!(shutdown.run_until_cancelled(leaderless).await, Some(Ok(_))) {
@@ -243,6 +257,8 @@ pub(crate) async fn probe_seeds(mesh: Mesh, seeds: Vec<String>, mut upstream: Up
         }
         let lookup = seeds.iter().map(|seed| mesh.probe_endpoint(seed));
         shutdown.run_until_cancelled(futures_util::future::join_all(lookup)).await;
+        // A seed that is down does not fail the pass. Its name may not even resolve meanwhile.
+        task.succeeded();
         shutdown.run_until_cancelled(tokio::time::sleep(SEED_PROBE_INTERVAL)).await;
     }
 }

@@ -1,7 +1,7 @@
 //! A member's services for workers: subscriptions, heartbeats and the tokens of their pods.
 
 use quorate_apiserver::ObjectStore as _;
-use quorate_proto::{codec::cap, ids::NodeId, kv::query::ReadConsistency};
+use quorate_proto::{codec::cap, ids::NodeId, kv::query::ReadConsistency, task_health::TaskHandle};
 use tokio_util::sync::CancellationToken;
 
 use super::{Services, respond};
@@ -16,8 +16,14 @@ use crate::{
 impl Services {
     /// Derives the views of subscribed workers and forwards their heartbeats, until `shutdown` is
     /// cancelled.
-    pub(crate) async fn run_worker_hub(self, own: NodeId, leader: Upstream, shutdown: CancellationToken) {
-        let views = self.workers.derive_views(self.snapshots.clone(), &*self.clock);
+    pub(crate) async fn run_worker_hub(
+        self,
+        own: NodeId,
+        leader: Upstream,
+        task: TaskHandle,
+        shutdown: CancellationToken,
+    ) {
+        let views = self.workers.derive_views(self.snapshots.clone(), &*self.clock, &task);
         let heartbeats =
             self.workers.forward_heartbeats(own, &*self.links, leader, |heard| self.record_worker_heartbeats(heard));
         shutdown.run_until_cancelled(futures_util::future::join(views, heartbeats)).await;

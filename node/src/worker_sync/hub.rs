@@ -17,6 +17,7 @@ use quorate_objects::snapshot::Snapshot;
 use quorate_offload::offload;
 use quorate_proto::{
     clock::Clock, codec::cap, error::chain, ids::NodeId, kv::txn::Revision, limits::duty_cycle::DutyCycle,
+    task_health::TaskHandle,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -330,8 +331,10 @@ impl WorkerHub {
     }
 
     /// Derives the views from each new snapshot, for as long as it is polled.
-    pub(crate) async fn derive_views(&self, mut snapshots: Snapshots, clock: &dyn Clock) {
+    pub(crate) async fn derive_views(&self, mut snapshots: Snapshots, clock: &dyn Clock, task: &TaskHandle) {
         loop {
+            // Without subscriptions there is nothing to do.
+            task.succeeded();
             self.0.subscribed.notified().await;
             let mut builder = ViewBuilder::default();
             let mut duty = DutyCycle::default();
@@ -339,6 +342,7 @@ impl WorkerHub {
                 let snapshot = Arc::clone(&snapshots.borrow_and_update());
                 let begun = clock.now();
                 offload(|| self.publish(&mut builder, &snapshot));
+                task.succeeded();
                 sleep_until(clock, Some(duty.record_work(begun, clock.now()))).await;
                 tokio::select! {
                     changed = snapshots.changed() => if changed.is_err() { return },

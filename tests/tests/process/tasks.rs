@@ -34,6 +34,39 @@ fn backup_metric(machines: &LoopbackCluster, name: &str) -> f64 {
 }
 
 #[test]
+fn idle_tasks_of_a_healthy_cluster_have_a_last_success() {
+    let mut machines = LoopbackCluster::new();
+    // The only member is the leader, so it also runs the leader's tasks.
+    machines.start("n1", None);
+    machines.wait_until_ready("n1", "n1");
+
+    // Simulated pods need no DNS listener and no pod network, so their tasks do not run here.
+    for name in [
+        "ingress_certificates",
+        "leader",
+        "mesh_listener",
+        "peer_maintenance",
+        "seed_probe",
+        "store_auto_compaction",
+        "store_lease_expiry",
+        "store_rollback_check",
+        "store_space_reclamation",
+        "workers",
+    ] {
+        let reported = wait_for(&format!("a success of the task {name}"), WAIT_TIMEOUT, || {
+            let task = task(&machines, "n1", "n1", name)?;
+            ensure(task.last_success_time.is_some(), format!("{task:?}"))?;
+            Ok(task)
+        });
+        assert_eq!(reported.errors, 0, "{reported:?}");
+    }
+
+    // The first scrub is a day away.
+    let scrub = task(&machines, "n1", "n1", "store_scrub").unwrap();
+    assert!(scrub.running && scrub.errors == 0, "{scrub:?}");
+}
+
+#[test]
 fn failing_task_is_shown_on_other_nodes_until_it_recovers() {
     let mut machines = LoopbackCluster::new();
     machines.start("n1", None);

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::{error::chain, ids::NodeId};
+use quorate_proto::{error::chain, ids::NodeId, task_health::TaskRegistry};
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -89,16 +89,30 @@ impl KernelBackend {
 
     /// Starts forwarding packets and announcing floating addresses, on a runtime that nothing else
     /// depends on. `address` is the node's own.
-    pub fn spawn(&self, address: Option<IpAddr>, runtime: &Handle, tasks: &TaskTracker, shutdown: &CancellationToken) {
+    pub fn spawn(
+        &self,
+        address: Option<IpAddr>,
+        runtime: &Handle,
+        tasks: &TaskTracker,
+        registry: &TaskRegistry,
+        shutdown: &CancellationToken,
+    ) {
         let tunnel = Arc::clone(&self.tunnel);
         let announcer = Announcer { node: self.planner.node, node_address: address, tunnel: Arc::clone(&tunnel) };
+        let announce = announcer.run(self.floating.subscribe(), registry.register("floating_addresses"));
+        let task = registry.register("pod_tunnel");
         let forward = async move {
+            // Packets are not passes, because a report takes a lock.
+            task.succeeded();
             if let Err(error) = tunnel.forward().await {
                 tracing::error!(%error, "the tunnel has stopped, so pods cannot reach other nodes; restart the daemon");
+                task.failed(format!("the tunnel to other nodes has stopped: {error}; restart the daemon"));
+                // The fault lasts until the node restarts, and a task that has ended would not show it.
+                std::future::pending::<()>().await;
             }
         };
         tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(forward), runtime);
-        tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(announcer.run(self.floating.subscribe())), runtime);
+        tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(announce), runtime);
     }
 
     /// Plans the changes to the kernel, and returns the ports that are left to the proxy.

@@ -14,6 +14,7 @@ use std::{
 };
 
 use quorate_objects::endpoints::Protocol;
+use quorate_proto::task_health::TaskHandle;
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
@@ -111,6 +112,7 @@ pub(crate) async fn run(
     listeners: Arc<Listeners>,
     health: watch::Sender<ProxyHealth>,
     tasks: TaskTracker,
+    task: TaskHandle,
     shutdown: CancellationToken,
 ) {
     let mut table = listeners.dialler.table.clone();
@@ -124,6 +126,11 @@ pub(crate) async fn run(
         }
         let mut failed = listeners.bind(&desired, &tasks, &shutdown);
         failed.extend(listeners.sync_open_ports());
+        // A port that the table rejects is invalid input, not a failure of this task.
+        match failed.first_key_value() {
+            Some((listen, because)) => task.failed(format!("failed to listen on {listen}: {because}")),
+            None => task.succeeded(),
+        }
         let retry = !failed.is_empty();
         let mut unbound: BTreeMap<_, _> =
             desired.rejected.iter().map(|(listen, rejection)| (*listen, rejection.to_string())).collect();

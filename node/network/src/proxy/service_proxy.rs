@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use quorate_proto::{limits::fair_share::FairShareLimiter, random::Random};
+use quorate_proto::{limits::fair_share::FairShareLimiter, random::Random, task_health::TaskHandle};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -63,13 +63,14 @@ struct Inner {
 }
 
 impl Proxy {
-    /// Starts the proxy with an empty table.
+    /// Starts the proxy with an empty table. `task` reports whether it can listen on the ports.
     #[must_use]
     pub fn start(
         config: Config,
         tunnel: Arc<dyn Tunnel>,
         random: Arc<dyn Random>,
         tasks: &TaskTracker,
+        task: TaskHandle,
         shutdown: &CancellationToken,
     ) -> Self {
         let config = Arc::new(config);
@@ -86,7 +87,7 @@ impl Proxy {
         });
         let owned_listeners = Arc::new(Listeners::new(Arc::clone(&dialler)));
         let listeners = Arc::downgrade(&owned_listeners);
-        tasks.spawn(listeners::run(owned_listeners, report, tasks.clone(), shutdown.clone()));
+        tasks.spawn(listeners::run(owned_listeners, report, tasks.clone(), task, shutdown.clone()));
         let inner = Inner {
             config,
             dialler,

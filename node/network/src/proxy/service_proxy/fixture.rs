@@ -16,7 +16,7 @@ use ipnet::Ipv4Net;
 use quorate_objects::endpoints::{
     Endpoint, HostPort, LoadBalancer, PodPort, PortEndpoints, Protocol, Routing, ServiceAddress, ServiceEndpoints,
 };
-use quorate_proto::testing::SeededRandom;
+use quorate_proto::{task_health::TaskHandle, testing::SeededRandom};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex},
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
@@ -151,7 +151,7 @@ impl TestCluster {
         let config = Config { services, limits: self.limits };
         let wire = MemoryTunnel { from: name.to_owned(), nodes: Arc::clone(&self.nodes), tasks: self.tasks.clone() };
         let random = Arc::new(SeededRandom::new(1));
-        let proxy = Proxy::start(config, Arc::new(wire), random, &self.tasks, &self.shutdown);
+        let proxy = Proxy::start(config, Arc::new(wire), random, &self.tasks, TaskHandle::default(), &self.shutdown);
         let node = TestNode { proxy, inputs: Arc::default() };
         self.nodes.lock().unwrap().insert(name.to_owned(), node.clone());
         node
