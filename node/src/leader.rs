@@ -163,7 +163,6 @@ impl LeaderTasks {
         spawner.spawn("certificate_signer", |task| certificate_signer::run(self.clone(), task, end.clone()));
         spawner.spawn("scheduler", |task| self.clone().run_scheduler(task, end.clone()));
         spawner.spawn("rebalance", |task| rebalance::run(self.clone(), task, end.clone()));
-        // It registers one more task for each issuer, which reports the passes.
         spawner.spawn("ingress_certificates", |task| ingress_certificates::run(self.clone(), task, end.clone()));
         spawner.spawn("token_secrets", |task| token_secrets::run(self.clone(), task, end.clone()));
         spawner.spawn("keys", |task| keys::run(self.clone(), task, end.clone()));
