@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use hyper::{
     Request, Response, StatusCode, Version,
     body::{Body as _, Incoming},
@@ -258,10 +259,12 @@ impl Connection {
             })
         });
         let mut http = pin!(self.server.http.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        // The set has a waker of its own, so the wakeups of requests poll no timer and take no lock.
+        let mut closable = FuturesUnordered::from_iter([self.until_closable()]);
         tokio::select! {
             biased;
             result = &mut http => return result,
-            () = self.until_closable() => {}
+            _ = closable.next() => {}
         }
         http.as_mut().graceful_shutdown();
         tokio::select! {

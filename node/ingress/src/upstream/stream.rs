@@ -123,6 +123,10 @@ impl AsyncWrite for BackendStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // Most requests have no body, and `send` is cheaper than `writev`.
+        if let [slice] = slices {
+            return self.poll_write(context, slice);
+        }
         let this = self.get_mut();
         let polled = Pin::new(&mut this.inner).poll_write_vectored(context, slices);
         this.record_write(context, &polled);
