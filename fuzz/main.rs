@@ -15,11 +15,12 @@ use quorate_objects::{
     network_settings::{NetworkSettings, parse_hosts_file},
     object::Object,
 };
+use quorate_plugins::grpc::fuzz as grpc;
 use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static NON_STORE_TARGETS: [Target; 18] = [
+static NON_STORE_TARGETS: [Target; 19] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "versions", run: readers::read_version, seeds: readers::version_seeds },
@@ -36,6 +37,7 @@ static NON_STORE_TARGETS: [Target; 18] = [
     Target { name: "packets", run: network::salvage_packet, seeds: network::packet_seeds },
     Target { name: "offers", run: decode_advertisement, seeds: advertisement_seeds },
     Target { name: "netlink", run: network::read_notifications, seeds: network::notification_seeds },
+    Target { name: "grpc", run: grpc::read_call, seeds: grpc::call_seeds },
     Target { name: "packages", run: node::read_package, seeds: node::package_seeds },
     Target { name: "secrets", run: node::open_secret, seeds: node::secret_seeds },
 ];

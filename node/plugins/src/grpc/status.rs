@@ -1,0 +1,186 @@
+//! The outcome of a call, and its encoding in the headers `grpc-status` and `grpc-message`.
+
+use http::{HeaderMap, HeaderValue};
+use thiserror::Error;
+
+const STATUS_HEADER: &str = "grpc-status";
+const MESSAGE_HEADER: &str = "grpc-message";
+
+/// Maximum length of a status message. A longer one is truncated.
+pub(super) const MAX_TEXT_BYTES: usize = 2048;
+
+/// The status code of a failed call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Code {
+    /// The caller gave up.
+    Cancelled = 1,
+    /// The error has no other code.
+    Unknown = 2,
+    /// The request is invalid in any state.
+    InvalidArgument = 3,
+    /// The call timed out. It may still take effect.
+    DeadlineExceeded = 4,
+    /// The object does not exist.
+    NotFound = 5,
+    /// The object exists already.
+    AlreadyExists = 6,
+    /// The caller may not make this call.
+    PermissionDenied = 7,
+    /// A quota or a size limit is exceeded.
+    ResourceExhausted = 8,
+    /// The request is invalid in the current state.
+    FailedPrecondition = 9,
+    /// The call conflicts with another one.
+    Aborted = 10,
+    /// A value is outside the supported range.
+    OutOfRange = 11,
+    /// The server does not have this method.
+    Unimplemented = 12,
+    /// The peer has a fault, or broke the protocol.
+    Internal = 13,
+    /// The server is unreachable, or the connection was lost. The call may still take effect.
+    Unavailable = 14,
+    /// Data is lost or corrupt.
+    DataLoss = 15,
+    /// The caller has no valid credentials.
+    Unauthenticated = 16,
+}
+
+impl Code {
+    const ALL: [Self; 16] = [
+        Self::Cancelled,
+        Self::Unknown,
+        Self::InvalidArgument,
+        Self::DeadlineExceeded,
+        Self::NotFound,
+        Self::AlreadyExists,
+        Self::PermissionDenied,
+        Self::ResourceExhausted,
+        Self::FailedPrecondition,
+        Self::Aborted,
+        Self::OutOfRange,
+        Self::Unimplemented,
+        Self::Internal,
+        Self::Unavailable,
+        Self::DataLoss,
+        Self::Unauthenticated,
+    ];
+}
+
+/// The error of a call. It is displayed as in the kubelet's events, which drivers' manuals quote.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("rpc error: code = {code:?} desc = {message}")]
+pub struct Status {
+    /// The class of the error. A failure of the transport is [`Code::Unavailable`].
+    pub code: Code,
+    /// The cause, for people.
+    pub message: String,
+}
+
+impl Status {
+    /// Creates a status.
+    #[must_use]
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+}
+
+/// Converts a failure of the HTTP/2 connection or stream.
+pub(super) fn transport_failure(error: &h2::Error) -> Status {
+    Status::new(Code::Unavailable, format!("the connection failed: {error}"))
+}
+
+/// Reads the outcome of a call. Returns `None` if the headers have none.
+pub(super) fn from_headers(headers: &HeaderMap) -> Option<Result<(), Status>> {
+    let number = headers.get(STATUS_HEADER)?.to_str().ok().and_then(|text| text.parse::<u16>().ok());
+    if number == Some(0) {
+        return Some(Ok(()));
+    }
+    let code = Code::ALL.into_iter().find(|code| Some(*code as u16) == number).unwrap_or(Code::Unknown);
+    let mut message = headers.get(MESSAGE_HEADER).map(|value| percent_decode(value.as_bytes())).unwrap_or_default();
+    message.truncate(message.floor_char_boundary(MAX_TEXT_BYTES));
+    Some(Err(Status { code, message }))
+}
+
+/// Writes the outcome of a call. `None` is success.
+pub(super) fn to_headers(failure: Option<&Status>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    headers.insert(STATUS_HEADER, HeaderValue::from(failure.map_or(0, |status| status.code as u16)));
+    if let Some(Status { message, .. }) = failure {
+        let encoded = percent_encode(&message[..message.floor_char_boundary(MAX_TEXT_BYTES)]);
+        // The encoded text has only visible ASCII characters, so it is always a valid value.
+        if let Ok(value) = HeaderValue::from_str(&encoded) {
+            headers.insert(MESSAGE_HEADER, value);
+        }
+    }
+    headers
+}
+
+/// Also encodes spaces, because HTTP/2 forbids them at either end of a value.
+fn percent_encode(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_graphic() && byte != b'%' {
+            encoded.push(char::from(byte));
+        } else {
+            encoded.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    encoded
+}
+
+/// Keeps invalid escapes as they are, because gRPC forbids discarding such a message.
+fn percent_decode(mut encoded: &[u8]) -> String {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+    let mut decoded = Vec::new();
+    while let [first, rest @ ..] = encoded {
+        if let [b'%', high, low, after @ ..] = encoded
+            && let (Some(high), Some(low)) = (digit(high), digit(low))
+        {
+            decoded.push(high * 16 + low);
+            encoded = after;
+        } else {
+            decoded.push(*first);
+            encoded = rest;
+        }
+    }
+    String::from_utf8_lossy(&decoded).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statuses_of_other_implementations_are_read() {
+        for (number, message, expected) in [
+            ("0", "ignored", Ok(())),
+            ("5", "no volume \"a\"", Err(Status::new(Code::NotFound, "no volume \"a\""))),
+            ("13", "caf%C3%a9%0Aexit%2032", Err(Status::new(Code::Internal, "café\nexit 32"))),
+            ("8", "100% full %+1 %4", Err(Status::new(Code::ResourceExhausted, "100% full %+1 %4"))),
+            ("17", "%FF", Err(Status::new(Code::Unknown, "\u{fffd}"))),
+            ("ok", "", Err(Status::new(Code::Unknown, ""))),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(STATUS_HEADER, HeaderValue::from_static(number));
+            headers.insert(MESSAGE_HEADER, HeaderValue::from_static(message));
+            assert_eq!(from_headers(&headers), Some(expected));
+        }
+        assert_eq!(from_headers(&HeaderMap::new()), None);
+    }
+
+    #[test]
+    fn every_code_is_written_with_its_number() {
+        for (index, code) in Code::ALL.into_iter().enumerate() {
+            let headers = to_headers(Some(&Status::new(code, " 5% é\r\n")));
+            assert_eq!(headers[STATUS_HEADER], (index + 1).to_string());
+            assert_eq!(headers[MESSAGE_HEADER], "%205%25%20%C3%A9%0D%0A");
+        }
+    }
+
+    #[test]
+    fn long_message_is_cut_between_characters() {
+        let headers = to_headers(Some(&Status::new(Code::Internal, "€".repeat(1000))));
+        assert_eq!(from_headers(&headers), Some(Err(Status::new(Code::Internal, "€".repeat(682)))));
+    }
+}
