@@ -3,6 +3,8 @@
 //! Starts the agent's tasks, exposes its health, reads container logs and resolves the targets of
 //! streaming connections. Only the sync loop creates and removes containers.
 
+mod plugins;
+
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
 use bytes::Bytes;
@@ -22,9 +24,10 @@ use quorate_proto::{
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::plugins::Plugins;
 use crate::{
     config::Config,
-    device::DeviceAllocations,
+    device::{DeviceAllocations, manager::DeviceManager},
     eviction::{
         evictor::{Evictor, Resource},
         node_pressure::{self, NodePressure},
@@ -53,6 +56,7 @@ use crate::{
         plan_cache::PlanCache,
         sandbox_health,
     },
+    volume::plugin::Volumes,
 };
 
 /// Capacity of the channel from actions and probes to the sync loop.
@@ -78,6 +82,8 @@ struct Shared {
     available: watch::Receiver<AvailableResources>,
     node_shutdown: watch::Sender<NodeShutdown>,
     attach_gate: Arc<AttachGate>,
+    volumes: Volumes,
+    device_manager: Arc<DeviceManager>,
     /// Wakes the sync loop.
     changed: Arc<Notify>,
     /// Cancelled when the agent stops.
@@ -151,6 +157,8 @@ impl Agent {
     /// containers keep running.
     #[must_use]
     pub fn start(parts: AgentDependencies, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
+        let changed = Arc::new(Notify::new());
+        let Plugins { volumes, device_manager } = Plugins::start(&parts, &changed, tasks, shutdown);
         let AgentDependencies {
             config,
             runtime,
@@ -172,7 +180,6 @@ impl Agent {
         let samples = watch::Sender::new(AvailableResources::default());
         let (messages, inbox) = mpsc::channel(MESSAGE_QUEUE_CAPACITY);
         let outbox = Arc::new(Outbox::default());
-        let changed = Arc::new(Notify::new());
         let inventory = Inventory::new();
         let beyond = Arc::new(ClusterHandles { peers: Arc::clone(&peers), reporter: Arc::clone(&reporter) });
         let full = Arc::new(Notify::new());
@@ -203,6 +210,8 @@ impl Agent {
             available: samples.subscribe(),
             node_shutdown: watch::Sender::new(NodeShutdown::NotRequested),
             attach_gate: Arc::clone(&attach_gate),
+            volumes: volumes.clone(),
+            device_manager: Arc::clone(&device_manager),
             changed: Arc::clone(&changed),
             stopped: shutdown.clone(),
         };
@@ -237,6 +246,8 @@ impl Agent {
             withdrawal,
             network_gate,
             attach_gate,
+            volumes,
+            device_manager: Arc::clone(&device_manager),
             messages,
             parallel_starts: config.parallel_starts,
         });
@@ -259,6 +270,7 @@ impl Agent {
             plans: PlanCache::default(),
             verify_incremental,
             devices: DeviceAllocations::default(),
+            device_manager,
             removals: BTreeMap::new(),
             observed: None,
             wall_steps: sync::wall_steps::WallSteps::default(),
