@@ -13,6 +13,7 @@ mod disk;
 mod down;
 mod host;
 pub(crate) mod init;
+mod kubelet_dir;
 mod leftovers;
 mod network;
 mod power;

@@ -12,7 +12,7 @@ use std::{
     io,
     net::{SocketAddr, UdpSocket},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use ipnet::Ipv4Net;
@@ -61,6 +61,7 @@ mod degraded;
 mod erasure;
 mod initial_state;
 mod join;
+pub mod kubelet_dir;
 pub mod maintenance;
 mod named_certificates;
 mod network;
@@ -106,6 +107,9 @@ pub enum Engine {
 pub struct Settings {
     /// The data directory. Default `/var/lib/quorate`.
     pub data: PathBuf,
+    /// The directory of plugins and CSI volumes. Default `/var/lib/kubelet`. A simulated node and a
+    /// witness do not use it.
+    pub kubelet_dir: PathBuf,
     /// Whether `quorate upgrade` may replace this node's program. Default `true`.
     pub allow_upgrades: bool,
     /// The listen address, for UDP and for `kubectl` over TCP. Default `[::]:7443`.
@@ -202,6 +206,8 @@ pub async fn join(settings: Settings, token: &str, fresh: bool, shutdown: Cancel
 struct Daemon {
     settings: Settings,
     data_dir: Arc<DataDir>,
+    /// Set once the node has claimed it, and then held across the node's restarts in this process.
+    kubelet_dir: OnceLock<kubelet_dir::KubeletDir>,
     name: String,
     addresses: Vec<SocketAddr>,
     clock: Arc<dyn Clock>,
@@ -221,6 +227,7 @@ impl Daemon {
             Arc::new(ClusterClock::new(Arc::new(SystemClock::start()), last_known::load(data_dir.path())));
         let daemon = Self {
             data_dir: Arc::new(data_dir),
+            kubelet_dir: OnceLock::new(),
             name,
             addresses,
             clock: Arc::clone(&cluster_clock) as _,

@@ -77,6 +77,8 @@ pub struct NodeDeps {
     pub simulated: bool,
     /// Maximum number of concurrent container starts.
     pub parallel_starts: usize,
+    /// The kubelet directory, if the daemon holds it. Without it, the node has no plugins.
+    pub kubelet_dir: Option<std::path::PathBuf>,
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
     /// the simulator can afford this.
     pub verify_incremental: bool,

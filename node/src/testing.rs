@@ -95,6 +95,7 @@ impl SingleNode {
             runtime: Arc::new(Arc::new(Simulated::new(runtime, Arc::clone(&clock)))),
             simulated: true,
             parallel_starts: 1,
+            kubelet_dir: None,
             verify_incremental: true,
             dns: None,
             pod_network: None,

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 use ipnet::{Ipv4Net, Ipv6Net};
-use quorate_node::cluster_config::MAX_VOTERS;
+use quorate_node::{cluster_config::MAX_VOTERS, daemon::kubelet_dir};
 
 use super::{
     LogFormat, PODS, PodNetwork, SERVICES, WithExplicit, user,
@@ -17,6 +17,9 @@ pub(crate) struct Node {
     /// Store the node's state in this directory
     #[arg(long, value_name = "DIR", default_value = "/var/lib/quorate")]
     pub(crate) data_dir: PathBuf,
+    /// Keep the sockets of plugins and the mounts of CSI volumes in this directory
+    #[arg(long, value_name = "DIR", default_value = kubelet_dir::DEFAULT_PATH)]
+    pub(crate) kubelet_dir: PathBuf,
     /// Listen on this address, over UDP and TCP; `[::]` stands for all IPv4 and IPv6 addresses
     #[arg(long, value_name = "ADDRESS", default_value = "[::]:7443")]
     pub(crate) listen: SocketAddr,

@@ -81,6 +81,9 @@ pub(crate) struct Reset {
     /// Remove the node in this directory [default: from the config file, or /var/lib/quorate]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
+    /// Unmount the CSI volumes in this directory [default: from the config file, or /var/lib/kubelet]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) kubelet_dir: Option<PathBuf>,
     /// Connect to the Docker Engine at this socket [default: from the config file, or
     /// unix:///var/run/docker.sock]
     #[arg(long, value_name = "URL")]

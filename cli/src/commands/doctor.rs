@@ -1,12 +1,13 @@
 //! `quorate doctor`: check whether this machine can be a node, or why its node is unhealthy.
 //!
-//! This module gathers the facts, and `checks` and `firewall` evaluate them without I/O. The only
+//! This module gathers the facts, and `checks`, `firewall` and `plugins` evaluate them. The only
 //! change to the machine is an unnamed temporary file that measures the disk. Warnings do not
 //! affect the exit code.
 
 mod checks;
 mod finding;
 mod firewall;
+mod plugins;
 
 use std::{
     fs,
@@ -24,7 +25,7 @@ use nix::{
     unistd::geteuid,
 };
 use quorate_node::daemon::{
-    Engine, PodNetworkMode, Settings, maintenance,
+    Engine, PodNetworkMode, Settings, kubelet_dir, maintenance,
     setup::{self, StoredNode},
 };
 use quorate_proto::rpc::{Request, Response, cluster::NodeRole, cluster_status::ClusterHealth};
@@ -89,6 +90,7 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
     });
     let health = local_node::health(&settings.socket).await;
     let is_running = !matches!(health, Health::Unreachable(_));
+    let has_started = is_running && !matches!(health, Health::Degraded(_));
     if findings.is_empty() {
         findings.push(checks::node(node.as_ref(), health));
     }
@@ -107,6 +109,9 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
         if is_running && is_member {
             findings.extend(checks::host(Box::pin(maintenance::host_violations(settings)).await));
         }
+        let state = kubelet_dir::inspect(&settings.kubelet_dir, &settings.data, has_started);
+        findings.push(plugins::kubelet_dir(&settings.kubelet_dir, state, has_started));
+        findings.extend(plugins::cni(plugins::file_names(Path::new(plugins::CNI_DIRECTORY))));
         let has_nft = stdout("nft", &["--version"]).await.is_ok();
         if !has_nft {
             let message = "cannot run nft, so the node relays pod traffic and enforces no network policies";

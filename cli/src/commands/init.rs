@@ -37,7 +37,7 @@ use crate::{
     output::{Console, progress::Progress},
     passphrase,
     service::{
-        config_file::{ConfigFile, DATA_DIR, PASSPHRASE_FILE},
+        config_file::{ConfigFile, DATA_DIR, KUBELET_DIR, PASSPHRASE_FILE},
         systemd::{self, JOURNAL_HINT, Systemd},
     },
     socket_url,
@@ -217,8 +217,10 @@ impl Plan {
             let hint = "run the node in the foreground with `quorate up` or `quorate join TOKEN`";
             return Err(ApiError::new(Reason::Invalid, what, "this machine does not run systemd").hint(hint).into());
         }
-        for path in explicit.get_mut(DATA_DIR).into_iter().flatten() {
-            *path = std::path::absolute(&*path)?.into();
+        for key in [DATA_DIR, KUBELET_DIR] {
+            for path in explicit.get_mut(key).into_iter().flatten() {
+                *path = std::path::absolute(&*path)?.into();
+            }
         }
         // Standard input is not a source that the service could use, so it is not saved.
         let reads_stdin = explicit.get(PASSPHRASE_FILE).is_some_and(|paths| *paths == [passphrase::STDIN]);
@@ -288,7 +290,7 @@ impl Plan {
     /// Saves the configuration, starts the service and waits until the node is Ready.
     async fn start(&self, timeout: Duration, console: &mut Console<'_>) -> Result<(), CliError> {
         self.file.write()?;
-        self.systemd.install(self.local_unit.as_deref(), &self.settings.data).await?;
+        self.systemd.install(self.local_unit.as_deref(), &[&self.settings.data, &self.settings.kubelet_dir]).await?;
         let progress = Progress::spinner("Starting the node");
         self.systemd.enable_and_start().await?;
         let name = self.wait_until_ready(timeout, &progress).await?;

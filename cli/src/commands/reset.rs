@@ -25,7 +25,7 @@ use crate::{
     error::CliError,
     output::{Console, progress::Progress},
     service::{
-        config_file::{ConfigFile, DATA_DIR},
+        config_file::{ConfigFile, DATA_DIR, KUBELET_DIR},
         systemd::{self, Systemd},
     },
 };
@@ -39,6 +39,7 @@ pub(crate) async fn run(
     init::require_root(RESET_FAILED)?;
     let mut explicit = FlagValues::new();
     explicit.extend(arguments.data_dir.iter().map(|path| (DATA_DIR.to_owned(), vec![path.into()])));
+    explicit.extend(arguments.kubelet_dir.iter().map(|path| (KUBELET_DIR.to_owned(), vec![path.into()])));
     explicit.extend(arguments.docker.iter().map(|url| ("docker".to_owned(), vec![url.into()])));
     let file = ConfigFile::read(None)?;
     let mut settings = up::bootstrap_settings(file.resolve(&explicit)?)?;

@@ -159,6 +159,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
     let engine = if node.simulated { Engine::Simulated } else { Engine::Docker(engine_socket(&node.docker)?) };
     Ok(Settings {
         data: node.data_dir,
+        kubelet_dir: node.kubelet_dir,
         allow_upgrades: node.allow_upgrades,
         listen: supported_listen_address(node.listen),
         advertise: node.advertise,

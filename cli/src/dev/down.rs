@@ -11,7 +11,7 @@ use quorate_proto::error::{ApiError, Reason};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    format_elapsed,
+    format_elapsed, kubelet_dir,
     leftovers::{self, Leftovers},
     network, processes,
     state_dir::StateDir,
@@ -47,6 +47,10 @@ pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<
         network::remove().await?;
         remove_control_groups().await?;
         unmount(&state_dir.base)?;
+        kubelet_dir::remove_mount_point(&state_dir.base).map_err(|error| {
+            let because = format!("failed to remove the mount point of the hosts' kubelet directories: {error}");
+            ApiError::new(Reason::Internal, DOWN_FAILED, because)
+        })?;
     }
     remove_context(contexts, if simulated { topology::SIMULATED_CONTEXT } else { topology::CONTEXT })?;
     match fs::remove_dir_all(&state_dir.base) {

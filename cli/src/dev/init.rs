@@ -1,9 +1,9 @@
 //! The init process (PID 1) of a dev host.
 //!
-//! It sets the hostname, mounts a private `/run` and `/var/log`, and then reaps children. It
-//! runs in new PID, mount and UTS namespaces, inside the host's network namespace. Every process of
-//! the host descends from it or enters these namespaces. Killing it therefore simulates a power
-//! failure: the kernel kills them all and removes their mounts.
+//! It sets the hostname, mounts a private `/run`, `/var/log` and `/var/lib/kubelet`, and then reaps
+//! children. It runs in new PID, mount and UTS namespaces, inside the host's network namespace. Every
+//! process of the host descends from it or enters these namespaces. Killing it therefore simulates a
+//! power failure: the kernel kills them all and removes their mounts.
 
 use std::{
     fs, io,
@@ -18,6 +18,7 @@ use nix::{
 use quorate_proto::error::{ApiError, Reason};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::{kubelet_dir, state_dir::REAL_BASE};
 use crate::args::DevInit;
 
 /// The file that the init process creates last, relative to its root directory. Unlike `/run/lock`,
@@ -47,6 +48,10 @@ fn prepare(host: &str) -> io::Result<()> {
     // The daemon links its containers' logs here, and recreates the links when it starts.
     fs::create_dir_all("/var/log")?;
     mount(Some("tmpfs"), "/var/log", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;
+    kubelet_dir::mount_own(Path::new(REAL_BASE), host)?;
+    // As under systemd, mounts propagate between the host and its containers. `unshare` has made
+    // every mount private, so each gets a new peer group, and nothing propagates to the machine.
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?;
     populate_run(Path::new("/"), resolver)
 }
 

@@ -17,6 +17,9 @@ use super::{
     topology::{Host, Topology},
 };
 
+/// The state directory of the cluster with real hosts.
+pub(super) const REAL_BASE: &str = "/var/lib/quorate-dev";
+
 /// The directory that holds all state of a dev cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct StateDir {
@@ -52,7 +55,7 @@ impl StateDir {
             )
             .hint("use sudo, or --simulated, which needs neither root nor Docker"));
         }
-        Ok(Self { base: PathBuf::from("/var/lib/quorate-dev"), simulated })
+        Ok(Self { base: PathBuf::from(REAL_BASE), simulated })
     }
 
     /// Returns the state directory of whichever cluster exists, even partly. Prefers the real one.

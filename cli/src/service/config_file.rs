@@ -28,6 +28,9 @@ pub(crate) const DEFAULT_PATH: &str = "/etc/quorate/config.toml";
 /// The key of the data directory.
 pub(crate) const DATA_DIR: &str = "data-dir";
 
+/// The key of the kubelet directory.
+pub(crate) const KUBELET_DIR: &str = "kubelet-dir";
+
 /// The key of the file with the autolock passphrase.
 pub(crate) const PASSPHRASE_FILE: &str = "autolock-passphrase-file";
 
@@ -242,7 +245,7 @@ fn flag_values(flag: &Arg, value: &Value) -> Result<Vec<OsString>, InvalidValue>
     };
     flags().try_get_matches_from(command_line(flag, &values)).map_err(InvalidValue::Rejected)?;
     // The service and the CLI have different working directories.
-    if matches!(flag.get_long(), Some(DATA_DIR | PASSPHRASE_FILE))
+    if matches!(flag.get_long(), Some(DATA_DIR | KUBELET_DIR | PASSPHRASE_FILE))
         && !values.iter().all(|path| Path::new(path).is_absolute())
     {
         return Err(InvalidValue::RelativePath);

@@ -24,7 +24,7 @@ const SHUTDOWN_UNIT: &str = "quorate-shutdown.service";
 const PACKAGED_SHUTDOWN_UNIT: &str = include_str!("../../packaging/quorate-shutdown.service");
 const LOCAL_SHUTDOWN_UNIT: &str = "/etc/systemd/system/quorate-shutdown.service";
 
-/// The drop-in that starts the service only after its data directory is mounted.
+/// The drop-in that starts the service only after its data and kubelet directories are mounted.
 const MOUNT_DROP_IN: &str = "/etc/systemd/system/quorate.service.d/data-dir.conf";
 
 /// The hint for a service that does not run as expected.
@@ -99,9 +99,10 @@ impl Systemd {
         })
     }
 
-    /// Installs `local_unit` if there is one, and orders the service after the mount of `data_dir`.
-    pub(crate) async fn install(&self, local_unit: Option<&str>, data_dir: &Path) -> Result<(), ApiError> {
-        let drop_in = quote(data_dir).map(|path| format!("[Unit]\nRequiresMountsFor={path}\n"));
+    /// Installs `local_unit` if there is one, and orders the service after the mounts of `directories`.
+    pub(crate) async fn install(&self, local_unit: Option<&str>, directories: &[&Path]) -> Result<(), ApiError> {
+        let paths: Vec<String> = directories.iter().copied().filter_map(quote).collect();
+        let drop_in = (!paths.is_empty()).then(|| format!("[Unit]\nRequiresMountsFor={}\n", paths.join(" ")));
         // The main unit comes after the shutdown unit, because its presence marks both as installed.
         let shutdown_unit = local_unit.map(|_| PACKAGED_SHUTDOWN_UNIT);
         for (path, text) in

@@ -4,6 +4,7 @@
 
 use std::{
     net::{Ipv4Addr, Ipv6Addr},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -30,6 +31,9 @@ pub struct Config {
     pub drain: Duration,
     /// Maximum number of concurrent container starts.
     pub parallel_starts: usize,
+    /// The absolute path of the kubelet directory, which this agent has to itself. `None` if the node
+    /// is simulated or another program uses the directory. No plugin can register then.
+    pub kubelet_dir: Option<PathBuf>,
 }
 
 /// The IPv6 addresses of a node and its pods. The default has none.

@@ -300,6 +300,7 @@ impl RunningAgent {
             zone: "cluster.local".to_owned(),
             drain: Duration::from_secs(60),
             parallel_starts: 3,
+            kubelet_dir: None,
         };
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let reporter: Arc<dyn Reporter> = Arc::new(Arc::clone(store));

@@ -26,7 +26,7 @@ use quorate_proto::{
     rpc::cluster::NodeRole,
 };
 
-use super::{BRIDGE, DEFAULT_MTU, Engine, NETWORK, Settings, contains_node, network, setup};
+use super::{BRIDGE, DEFAULT_MTU, Engine, NETWORK, Settings, contains_node, kubelet_dir, network, setup};
 use crate::{
     clock::SystemClock,
     data_dir::{self, DataDir, ORIGINAL_SYSCTLS},
@@ -172,7 +172,7 @@ pub fn persistent_volumes(data: &Path) -> Result<Vec<String>, ApiError> {
     maintenance::persistent_volumes(&pods_dir(data)).map_err(|error| file_error(&pods_dir(data), &error))
 }
 
-/// Removes a stopped node's containers, routes, firewall rules and files, and the persistent
+/// Removes a stopped node's containers, mounts, routes, firewall rules and files, and the persistent
 /// volumes in `volumes`. `settings` must hold the cluster's address ranges. Idempotent.
 ///
 /// # Errors
@@ -204,6 +204,7 @@ pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -
                 )
             })?;
         }
+        kubelet_dir::release(&settings.kubelet_dir).map_err(|error| file_error(&settings.kubelet_dir, &error))?;
         // Only the cluster's ranges matter here, so the node's record may be lost.
         let network = PodNetwork {
             range: settings.pod_range,

@@ -5,7 +5,11 @@
 mod replica;
 mod worker;
 
-use std::{net::SocketAddr, path::Path, sync::Arc};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use futures_util::future::BoxFuture;
 use quorate_agent::Agent;
@@ -31,6 +35,7 @@ use super::{
     credentials::{CredentialKeeper, Keys},
     degraded::stale_epoch::EpochMonitor,
     fatal_error,
+    kubelet_dir::KubeletDir,
     network::{self, HostNetwork},
     node_marker,
     node_shutdown::ShutdownTarget,
@@ -303,6 +308,7 @@ async fn prepare(
         true => None,
         false => Some(Box::pin(HostNetwork::prepare(daemon, record, Arc::clone(&deferred.mesh))).await?),
     };
+    let kubelet_dir = if host.is_some() { claim_kubelet_dir(daemon) } else { None };
     let (responder, dns_settings) = start_dns(
         daemon,
         record,
@@ -337,6 +343,7 @@ async fn prepare(
         } else {
             quorate_agent::Config::parallel_starts(cores)
         },
+        kubelet_dir,
         verify_incremental: false,
         dns: Some((responder, dns_settings)),
         pod_network,
@@ -350,6 +357,26 @@ async fn prepare(
         random: Arc::clone(&daemon.random),
     };
     Ok(Launch { mesh, deferred, listeners, deps })
+}
+
+/// Returns the kubelet directory, unless the node cannot have it. That keeps only pods that need a
+/// plugin from running. They and `quorate doctor` report it.
+fn claim_kubelet_dir(daemon: &Daemon) -> Option<PathBuf> {
+    let directory = &daemon.settings.kubelet_dir;
+    let claimed = match daemon.kubelet_dir.get() {
+        Some(claimed) => claimed,
+        None => match KubeletDir::claim(directory, daemon.data_dir.path()) {
+            Ok(claimed) => daemon.kubelet_dir.get_or_init(|| claimed),
+            Err(error) => {
+                tracing::warn!(%error, ?directory, "failed to claim the kubelet directory, so plugins cannot register");
+                return None;
+            }
+        },
+    };
+    if let Err(error) = claimed.make_shared() {
+        tracing::warn!(%error, ?directory, "failed to make the kubelet directory a shared mount for CSI drivers");
+    }
+    Some(claimed.path.clone())
 }
 
 /// Starts to serve the Unix socket and the HTTPS listeners.

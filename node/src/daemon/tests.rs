@@ -39,6 +39,7 @@ const TABLE: [(&str, ExpectedOutcome); 3] = [
 pub(super) fn settings(data: &Path) -> Settings {
     Settings {
         data: data.to_owned(),
+        kubelet_dir: data.join("kubelet"),
         allow_upgrades: true,
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: Vec::new(),

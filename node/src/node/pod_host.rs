@@ -191,6 +191,7 @@ impl NodeDeps {
             zone: self.settings.zone.clone(),
             drain: quorate_agent::Config::DRAIN_TIMEOUT,
             parallel_starts: self.parallel_starts,
+            kubelet_dir: self.kubelet_dir.clone(),
         }
     }
 }

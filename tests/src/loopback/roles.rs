@@ -41,6 +41,7 @@ impl LoopbackCluster {
         let port = self.port(name);
         let mut command = launch::daemon_without_runtime(self.directory(), name, port, verb, &self.launch).unwrap();
         command.args(["--docker", &format!("unix://{}", self.directory().join("missing.sock").display())]);
+        command.arg("--kubelet-dir").arg(self.directory().join(format!("{name}-kubelet")));
         self.running.insert(name.to_owned(), Process::start(&mut command).unwrap());
     }
 

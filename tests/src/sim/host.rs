@@ -276,6 +276,7 @@ impl Host {
             simulated: true,
             // A fixed core count makes runs identical across machines.
             parallel_starts: quorate_agent::Config::parallel_starts(CPUS as usize),
+            kubelet_dir: None,
             verify_incremental: true,
             dns: None,
             pod_network: None,

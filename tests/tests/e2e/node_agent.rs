@@ -29,6 +29,22 @@ spec:
     )
 }
 
+/// A pod that mounts a file system in the kubelet directory, as a CSI driver does.
+const MOUNTER: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: mounter}
+spec:
+  nodeName: n2
+  volumes: [{name: plugins, hostPath: {path: /var/lib/kubelet/plugins, type: Directory}}]
+  containers:
+    - name: main
+      image: shop/hello:1
+      command: [sh, -c, 'mkdir /plugins/mounted && busybox mount -t tmpfs tmpfs /plugins/mounted && sleep 600']
+      securityContext: {privileged: true}
+      volumeMounts: [{name: plugins, mountPath: /plugins, mountPropagation: Bidirectional}]
+";
+
 /// Limits the memory of the sandbox's root cgroup, which contains all pods but no daemon.
 fn limit_sandbox_memory(bytes: u64) {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -52,6 +68,15 @@ fn logs_are_linked_and_memory_hog_is_evicted() {
         ensure(expected.iter().all(|prefix| files.contains(prefix)), files)
     });
     assert_eq!(files_with_log("n1"), "", "each host should have its own /var/log");
+
+    cluster.apply(MOUNTER);
+    wait_for("a driver's mount on its host", WAIT_TIMEOUT, || {
+        let mounts = cluster.exec_on("n2", "cat /proc/mounts").stdout;
+        ensure(mounts.contains(" /var/lib/kubelet/plugins/mounted "), mounts)
+    });
+    assert!(!cluster.exec_on("n1", "ls /var/lib/kubelet/plugins").expect_success().contains("mounted"));
+    assert!(!fs::read_to_string("/proc/self/mounts").unwrap().contains("/plugins/mounted"));
+    assert!(!Path::new("/var/lib/kubelet/plugins").exists(), "no host may use the machine's directory");
 
     cluster.apply(&pod("hog", "dd if=/dev/zero of=/ram/data bs=1M count=440"));
     wait_for("the eviction", WAIT_TIMEOUT, || {

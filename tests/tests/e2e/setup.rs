@@ -101,6 +101,7 @@ fn machines_are_set_up_and_reset_with_one_command() {
         machine.succeed(&reset);
         assert_eq!(machine.leftovers(), "");
         assert!(!cluster.data_dir(machine.name).exists());
+        assert_eq!(machine.succeed("ls /var/lib/kubelet"), "plugins\n");
     }
     let report = n1.succeed(&format!("quorate doctor {}", n1.flags));
     assert!(report.contains("not a node yet") && report.contains("live restore is off"), "{report}");

@@ -94,6 +94,7 @@ fn errors_name_the_line_and_the_key() {
         ("name = ['a']", "expected a string or an integer, found array", "--name"),
         ("max-voters = 4", "invalid value for `max-voters`", "--max-voters"),
         ("data-dir = 'data'", "expected an absolute path", "--data-dir"),
+        ("kubelet-dir = 'kubelet'", "expected an absolute path", "--kubelet-dir"),
         ("name = 'a'\nname = 'b'", "config.toml:2: duplicate key", "a line of TOML"),
         ("listen: 0.0.0.0:1", "config.toml:1: ", "a line of TOML"),
     ] {

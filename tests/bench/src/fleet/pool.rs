@@ -79,6 +79,7 @@ fn settings(directory: &Path, index: usize) -> Result<Settings, BoxError> {
     let data = directory.join(worker_name(index));
     Ok(Settings {
         socket: data.join("api.sock"),
+        kubelet_dir: data.join("kubelet"),
         data,
         allow_upgrades: false,
         listen: ([127, 0, 0, 1], worker_port(index)?).into(),

@@ -17,6 +17,7 @@ fn config() -> Config {
         zone: "cluster.local".into(),
         drain: Config::DRAIN_TIMEOUT,
         parallel_starts: 1,
+        kubelet_dir: None,
     }
 }
 

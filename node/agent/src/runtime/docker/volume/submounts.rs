@@ -5,9 +5,7 @@
 //! deleted. Its source stays mounted.
 
 use std::{
-    ffi::OsString,
     fs, io,
-    os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
 };
 
@@ -15,6 +13,7 @@ use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags},
 };
+use quorate_fs::mount_table;
 
 use super::if_exists;
 
@@ -62,25 +61,13 @@ fn set_propagation(mount_point: &Path, how: MsFlags) -> nix::Result<()> {
 
 /// Parses the mount points from `mountinfo` lines such as `36 35 98:0 /root /mnt rw …`.
 fn parse_mount_points(listed: &[u8]) -> Vec<PathBuf> {
-    let fields = listed.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
-    fields.map(|field| OsString::from_vec(unescaped(field)).into()).collect()
-}
-
-/// Unescapes a `mountinfo` field, in which whitespace and backslashes are written as `\` and three
-/// octal digits.
-fn unescaped(mut field: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    while let [byte, rest @ ..] = field {
-        let digits = rest.get(..3).filter(|_| *byte == b'\\').and_then(|digits| std::str::from_utf8(digits).ok());
-        let written = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        bytes.push(written.unwrap_or(*byte));
-        field = if written.is_some() { &rest[3..] } else { rest };
-    }
-    bytes
+    mount_table::parse(listed).into_iter().map(|mount| mount.mount_point).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::ffi::OsStringExt as _;
+
     use super::*;
 
     #[test]
