@@ -40,7 +40,7 @@ spec:
   containers:
     - name: main
       image: shop/hello:1
-      command: [sh, -c, 'mkdir /plugins/mounted && busybox mount -t tmpfs tmpfs /plugins/mounted && sleep 600']
+      command: [sh, -c, 'cd /plugins; busybox mkdir mounted; busybox mount -t tmpfs tmpfs mounted; sleep 600']
       securityContext: {privileged: true}
       volumeMounts: [{name: plugins, mountPath: /plugins, mountPropagation: Bidirectional}]
 ";
