@@ -49,7 +49,16 @@ impl Plugins {
             clock: Arc::clone(clock),
         });
         let csi_task = Arc::clone(&csi).run(task_registry.register("csi_volumes"));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(csi_task));
+        let stopped = shutdown.clone().cancelled_owned();
+        tasks.spawn(async move {
+            // The task must start even if the agent has already stopped. It takes the reporter, which
+            // would otherwise outlive the agent and keep the store open.
+            tokio::select! {
+                biased;
+                () = csi_task => {}
+                () = stopped => {}
+            }
+        });
 
         let device_manager = DeviceManager::new(DeviceInputs {
             node: config.node.clone(),
