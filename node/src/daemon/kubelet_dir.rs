@@ -35,8 +35,8 @@ const MAX_LOCK_FILE_BYTES: u64 = 4096;
 const SUBDIRECTORIES: [&str; 5] = ["plugins", "plugins_registry", "pods", "device-plugins", "pod-resources"];
 
 /// What a reset deletes. The rest of `plugins` belongs to drivers, which may keep data there.
-const DELETED_BY_RESET: [&str; 5] =
-    ["pods", "plugins/kubernetes.io", "plugins_registry", "device-plugins", "pod-resources"];
+const DELETED_BY_RESET: [&str; 6] =
+    ["pods", "plugins/kubernetes.io", "csi-records", "plugins_registry", "device-plugins", "pod-resources"];
 
 /// Checkpoints that every kubelet writes when it starts.
 const KUBELET_CHECKPOINTS: [&str; 2] = ["cpu_manager_state", "memory_manager_state"];
