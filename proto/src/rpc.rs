@@ -17,6 +17,7 @@ pub mod login;
 pub mod metrics;
 pub mod nodes;
 pub mod problem;
+pub mod storage;
 pub mod streaming;
 pub mod upgrade;
 pub mod user;
@@ -29,6 +30,7 @@ use self::{
     cluster::ClusterRequest,
     image::{ImageRequest, ImageResponse, TemplateImage},
     kv::{KvRequest, KvResponse},
+    storage::{CsiDriverReport, ExpansionStep},
     streaming::Connect,
     user::UserRequest,
     write::WriteRequest,
@@ -473,6 +475,25 @@ pub enum StatusUpdate {
         image: Box<TemplateImage>,
         /// The pin whose image is gone.
         gone: Box<TemplateImage>,
+    },
+    /// All CSI drivers that are registered on the node. Members read it from release 0.3 on.
+    CsiDrivers {
+        /// The drivers. An empty list creates the node's CSINode too.
+        #[serde(deserialize_with = "bounded_vec::at_most::<1024, _, _>")]
+        drivers: Vec<CsiDriverReport>,
+    },
+    /// The node's step of expanding a claim that one of its pods uses. Members read it from release 0.3 on.
+    ClaimExpansion {
+        /// The claim's namespace.
+        namespace: String,
+        /// The claim's name.
+        claim: String,
+        /// The claim's UID.
+        uid: String,
+        /// The new size in bytes.
+        capacity: u64,
+        /// The progress.
+        step: ExpansionStep,
     },
 }
 

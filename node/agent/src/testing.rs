@@ -243,7 +243,10 @@ impl Reporter for Arc<FakeStore> {
                 StatusUpdate::ImageReplaced { name, container, image, gone, .. } => {
                     self.pin_image(name, container, image, Some(&**gone));
                 }
-                StatusUpdate::Event { .. } | StatusUpdate::Node { .. } => {}
+                StatusUpdate::Event { .. }
+                | StatusUpdate::Node { .. }
+                | StatusUpdate::CsiDrivers { .. }
+                | StatusUpdate::ClaimExpansion { .. } => {}
             }
         }
         // Wake the tests that are waiting for an event.

@@ -51,6 +51,7 @@ use quorate_proto::{
         handshake::{Epoch, Hello, PeerInfo},
         image::{ImageQuery, ImageRequest, ImageResponse, LoadedImage, TemplateImage},
         kv::{KvRequest, KvResponse},
+        storage::{CsiDriverReport, ExpansionStep},
         streaming::{Connect, Input, StreamKind, TerminalSize},
         write::{DeleteOptions, Patch, PatchType, Preconditions, WriteOperation, WriteRequest},
     },
@@ -368,6 +369,14 @@ fn request_encoding_is_stable() {
         &[("objects", OutputFormat::Objects), ("table", OutputFormat::Table), ("both", OutputFormat::Both)],
     );
     golden.variants("fact", &status_updates());
+    golden.variants(
+        "expansion-step",
+        &[
+            ("started", ExpansionStep::Started),
+            ("finished", ExpansionStep::Finished),
+            ("failed", ExpansionStep::Failed { message: "m".into(), is_final: true }),
+        ],
+    );
     golden.variants("store-request", &store_requests());
     golden.variants("image-request", &image_requests());
     golden.variants(
@@ -390,7 +399,7 @@ fn request_encoding_is_stable() {
     golden.close();
 }
 
-fn status_updates() -> [(&'static str, StatusUpdate); 7] {
+fn status_updates() -> [(&'static str, StatusUpdate); 9] {
     let (namespace, name, uid) = ("shop".to_owned(), "web-1".to_owned(), "u-1".to_owned());
     let status = document("{\"phase\":\"Running\"}");
     let source = Some("docker.io/library/web@sha256:1b".to_owned());
@@ -419,6 +428,27 @@ fn status_updates() -> [(&'static str, StatusUpdate); 7] {
                 container: "app".into(),
                 image: Box::new(TemplateImage { id: "sha256:2c".into(), ..image.clone() }),
                 gone: Box::new(image),
+            },
+        ),
+        (
+            "csi-drivers",
+            StatusUpdate::CsiDrivers {
+                drivers: vec![CsiDriverReport {
+                    name: "d".into(),
+                    node_id: "n".into(),
+                    topology: BTreeMap::from([("k".into(), "v".into())]),
+                    max_volumes: Some(8),
+                }],
+            },
+        ),
+        (
+            "claim-expansion",
+            StatusUpdate::ClaimExpansion {
+                namespace: "shop".into(),
+                claim: "c".into(),
+                uid: "u-1".into(),
+                capacity: 9,
+                step: ExpansionStep::Finished,
             },
         ),
     ]

@@ -329,7 +329,9 @@ fn size(update: &StatusUpdate) -> usize {
         StatusUpdate::PodTerminated { .. }
         | StatusUpdate::VolumeRemoved { .. }
         | StatusUpdate::Image { .. }
-        | StatusUpdate::ImageReplaced { .. } => 0,
+        | StatusUpdate::ImageReplaced { .. }
+        | StatusUpdate::CsiDrivers { .. }
+        | StatusUpdate::ClaimExpansion { .. } => 0,
     }
 }
 
