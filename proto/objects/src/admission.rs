@@ -17,7 +17,8 @@ use thiserror::Error;
 
 use crate::{
     accessors::Container,
-    kinds::{Kind, LIMITRANGES, NAMESPACES, PODS, RESOURCEQUOTAS},
+    csi,
+    kinds::{Kind, LIMITRANGES, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS, RESOURCEQUOTAS},
     object::Object,
     pod_security::Violations,
     security_settings::SecuritySettings,
@@ -88,6 +89,9 @@ impl<'a> Admission<'a> {
             service_account::admit(object, self.snapshot)?;
             runtime_class::admit(object, self.snapshot).map_err(AdmissionError::RuntimeClass)?;
             self.check_pod_security(object)?;
+        } else if kind == &PERSISTENTVOLUMECLAIMS {
+            // A claim that a controller builds from a template has not been defaulted.
+            csi::mirror_data_source(object);
         }
         limit_range::check(&self.ranges, kind, object)?;
         resource_quota::charge(&mut self.quotas, kind, None, object).map_err(AdmissionError::Quota)

@@ -10,6 +10,7 @@ pub mod addresses;
 pub mod admission;
 pub mod claims;
 pub mod compose;
+pub mod csi;
 pub mod dns_names;
 pub mod dual_stack;
 pub mod endpoints;

@@ -36,6 +36,10 @@ pub const MAX_CLAIMS: usize = 16;
 /// The annotation of a volume with the uid of the node that has it.
 pub const NODE_UID: &str = "quorate.dev/node-uid";
 
+/// The end of the warning about the size of a claim that the built-in provisioner serves.
+pub const SIZE_NOT_ENFORCED: &str = "is stored but not honoured: the size is recorded and displayed but not \
+    enforced, because a volume is a directory on its node";
+
 /// Returns the built-in StorageClass object.
 #[must_use]
 pub fn class() -> Value {

@@ -18,6 +18,7 @@ mod node;
 pub mod pod;
 pub mod service;
 mod settings;
+pub mod volume;
 mod warnings;
 pub mod workload;
 
@@ -45,6 +46,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     node::report(inspector, &mut report);
     workload::report(inspector, &Warnings::collect(snapshot, now), &mut report);
     claim::report(inspector, &mut report);
+    volume::report(inspector, &mut report);
     service::report(inspector, &mut report);
     ingress::report(inspector, &mut report);
     settings::report(inspector, &mut report);

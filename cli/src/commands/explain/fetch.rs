@@ -3,10 +3,12 @@
 //! Invariant: a kind that cannot be read is recorded in the context, and does not fail the command.
 
 use quorate_objects::{
+    csi,
     ingress::{Issuer, Options, annotation_config_maps, annotation_secrets, tls_entries},
     kinds::{
-        CONFIGMAPS, CUSTOMRESOURCEDEFINITIONS, EVENTS, INGRESSCLASSES, INGRESSES, Kind, NAMESPACES, NETWORKPOLICIES,
-        NODES, PERSISTENTVOLUMECLAIMS, PODS, SECRETS, SERVICES, STORAGECLASSES,
+        CONFIGMAPS, CSINODES, CUSTOMRESOURCEDEFINITIONS, EVENTS, INGRESSCLASSES, INGRESSES, Kind, NAMESPACES,
+        NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, SECRETS, SERVICES, STORAGECLASSES,
+        VOLUMEATTACHMENTS,
     },
     meta::finalizers::{FOREGROUND, ORPHAN},
     object::Object,
@@ -89,16 +91,27 @@ impl Fetcher<'_, '_> {
         }
         let mut has_unscheduled_pod = false;
         let mut has_pending_pod = false;
+        let mut may_wait_for_volume = false;
         for stored in self.context.objects.list(&PODS) {
             let pod = stored.object.as_pod();
             has_unscheduled_pod |= pod.is_active() && pod.node_name().is_none();
-            has_pending_pod |= pod.status().phase() == Some("Pending");
+            let is_pending = pod.status().phase() == Some("Pending");
+            has_pending_pod |= is_pending;
+            if is_pending && pod.node_name().is_some() {
+                may_wait_for_volume |= !csi::claim_names(&stored.object).is_empty();
+                may_wait_for_volume |= csi::inline_drivers(&stored.object).next().is_some();
+            }
         }
         self.list(&NODES, None).await?;
-        if has_unscheduled_pod {
+        if has_unscheduled_pod || may_wait_for_volume {
             self.list(&PERSISTENTVOLUMECLAIMS, namespace).await?;
-            if self.context.inspector().knows(&NODES) {
-                self.pods_of_other_namespaces().await;
+        }
+        if has_unscheduled_pod && self.context.inspector().knows(&NODES) {
+            self.pods_of_other_namespaces().await;
+        }
+        if may_wait_for_volume {
+            for kind in [&PERSISTENTVOLUMES, &CSINODES, &VOLUMEATTACHMENTS] {
+                self.list(kind, None).await?;
             }
         }
         if has_pending_pod {

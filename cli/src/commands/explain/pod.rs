@@ -6,7 +6,7 @@ use quorate_objects::{
     accessors::{ContainerStateTerminated, ContainerStatus},
     kinds::NODES,
     object::Object,
-    problems::pod as checks,
+    problems::{pod as checks, volume},
 };
 
 use super::{
@@ -79,6 +79,9 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
             return explanation.line(depth + 1, &format!("node {node_name} no longer exists"));
         }
         _ => {}
+    }
+    if let Some(finding) = volume::check_pod(context.inspector(), pod) {
+        explanation.finding(depth + 1, &finding);
     }
     let mut restarted = false;
     for (containers, statuses) in

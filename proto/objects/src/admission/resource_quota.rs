@@ -181,9 +181,9 @@ fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceLi
         }
     }
     if kind == &PERSISTENTVOLUMECLAIMS {
-        let requested = ResourceList::from_quantities(object.at(&["spec", "resources", "requests"]))
-            .get("storage")
-            .unwrap_or_default();
+        let size = |path: &[&str]| ResourceList::from_quantities(object.at(path)).get("storage").unwrap_or_default();
+        // Lowering a request frees nothing while the driver may still allocate the earlier one.
+        let requested = size(&["spec", "resources", "requests"]).max(size(&["status", "allocatedResources"]));
         amounts.add("requests.storage", requested);
         if let Some(class) = object.text(&["spec", "storageClassName"]) {
             amounts.add(&format!("{class}{STORAGE_CLASS_INFIX}requests.storage"), requested);
@@ -240,9 +240,15 @@ pub fn is_quota_resource(name: &str) -> bool {
         || name.strip_prefix("count/").and_then(|name| name.split_once('.')).is_some_and(|(_, group)| !is_reserved_group(group))
 }
 
-/// Returns whether the resource `name` is valid for a quota scope. Scopes match only pods.
+/// The only scope that matches claims. All others match pods.
+const ATTRIBUTES_CLASS_SCOPE: &str = "VolumeAttributesClass";
+
+/// Returns whether the resource `name` is valid for a quota scope.
 #[must_use]
 pub fn is_valid_for_scope(scope: &str, name: &str) -> bool {
+    if scope == ATTRIBUTES_CLASS_SCOPE {
+        return is_storage(name) || ["persistentvolumeclaims", "count/persistentvolumeclaims"].contains(&name);
+    }
     let of_pods = is_compute(name) || ["pods", "count/pods"].contains(&name);
     of_pods && !(scope == "BestEffort" && ["cpu", "memory"].contains(&base_resource(name)))
 }
@@ -261,24 +267,39 @@ fn unspecified_resource(hard: &ResourceList, kind: &Kind, pod: &Object) -> Optio
     bounded.cloned()
 }
 
-/// Returns whether a quota applies to an object. A scoped quota applies only to matching pods.
+/// Returns whether a quota applies to an object. A scoped quota applies only to matching pods or claims.
 fn in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
-    let scopes = quota.items(&["spec", "scopes"]);
-    let expressions = quota.items(&["spec", "scopeSelector", "matchExpressions"]);
+    let has_scope = |scope: &Value| scope_values(scope, kind, object).is_some_and(|values| !values.is_empty());
     let selects = |expression: &Value| {
-        let value = scope_value(&expression["scopeName"], object);
-        let is_listed = || expression["values"].as_array().into_iter().flatten().any(|listed| listed.as_str() == value);
+        let Some(values) = scope_values(&expression["scopeName"], kind, object) else { return false };
+        let listed = expression["values"].as_array().map_or(&[][..], Vec::as_slice);
+        let is_listed = |value: &&str| listed.iter().any(|item| item.as_str() == Some(*value));
         match expression["operator"].as_str() {
-            Some("In") => is_listed(),
-            Some("NotIn") => !is_listed(),
-            Some("DoesNotExist") => value.is_none(),
-            _ => value.is_some(),
+            Some("In") => values.iter().any(is_listed),
+            Some("NotIn") => values.is_empty() || !values.iter().all(is_listed),
+            Some("DoesNotExist") => values.is_empty(),
+            _ => !values.is_empty(),
         }
     };
-    scopes.is_empty() && expressions.is_empty()
-        || kind == &PODS
-            && scopes.iter().all(|scope| scope_value(scope, object).is_some())
-            && expressions.iter().all(selects)
+    quota.items(&["spec", "scopes"]).iter().all(has_scope)
+        && quota.items(&["spec", "scopeSelector", "matchExpressions"]).iter().all(selects)
+}
+
+/// Returns the values that an object has in a scope, or `None` if the scope is for another kind.
+fn scope_values<'a>(scope: &Value, kind: &Kind, object: &'a Object) -> Option<Vec<&'a str>> {
+    if scope.as_str() != Some(ATTRIBUTES_CLASS_SCOPE) {
+        return (kind == &PODS).then(|| Vec::from_iter(scope_value(scope, object)));
+    }
+    if kind != &PERSISTENTVOLUMECLAIMS {
+        return None;
+    }
+    // A claim counts towards both classes while its volume is being modified.
+    let classes = [
+        object.text(&["spec", "volumeAttributesClassName"]),
+        object.text(&["status", "currentVolumeAttributesClassName"]),
+        object.text(&["status", "modifyVolumeStatus", "targetVolumeAttributesClassName"]),
+    ];
+    Some(classes.into_iter().flatten().filter(|class| !class.is_empty()).collect())
 }
 
 /// Returns `None` if a pod is outside a scope. Only the scope `PriorityClass` has a non-empty value.

@@ -2,9 +2,9 @@
 
 use super::{Entry, Location, Writer};
 use crate::kinds::{
-    CLUSTERROLEBINDINGS, CLUSTERROLES, DEPLOYMENTS, ENDPOINTS, ENDPOINTSLICES, INGRESSCLASSES, INGRESSES, JOBS,
-    NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, ROLEBINDINGS, ROLES, SECRETS,
-    SERVICES, STORAGECLASSES,
+    CLUSTERROLEBINDINGS, CLUSTERROLES, CSIDRIVERS, CSINODES, DEPLOYMENTS, ENDPOINTS, ENDPOINTSLICES, INGRESSCLASSES,
+    INGRESSES, JOBS, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, ROLEBINDINGS,
+    ROLES, SECRETS, SERVICES, STORAGECLASSES, VOLUMEATTACHMENTS,
 };
 
 /// The entries, in the order of the reference page.
@@ -102,6 +102,27 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The scheduler prefers nodes that have a pod's images.",
     },
     Entry {
+        key: "status.volumesAttached",
+        kinds: &[&NODES],
+        location: Location::Field,
+        writer: Writer::Cluster,
+        effect: "The CSI volumes that the node may use.",
+    },
+    Entry {
+        key: "status.volumesInUse",
+        kinds: &[&NODES],
+        location: Location::Field,
+        writer: Writer::Cluster,
+        effect: "The CSI volumes that the node may have staged, and that no other node can take from it.",
+    },
+    Entry {
+        key: "csi.volume.kubernetes.io/nodeid",
+        kinds: &[&NODES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "The node's ID for each CSI driver, for sidecars that do not read its CSINode.",
+    },
+    Entry {
         key: "spec.unschedulable",
         kinds: &[&NODES],
         location: Location::Field,
@@ -120,7 +141,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&NODES],
         location: Location::Taint,
         writer: Writer::Editors,
-        effect: "Removes the pods of an unreachable node without its confirmation.",
+        effect: "Removes the pods and detaches the CSI volumes of an unreachable node without its confirmation.",
     },
     Entry {
         key: "metadata.labels",
@@ -402,6 +423,48 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::ClusterAndEditors,
         effect: "The node for which an external provisioner creates the volume.",
+    },
+    Entry {
+        key: "volume.kubernetes.io/storage-provisioner",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "The external provisioner that creates the volume.",
+    },
+    Entry {
+        key: "pv.kubernetes.io/",
+        kinds: &[&PERSISTENTVOLUMES, &PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "Whether a binding is complete, who made it, and which provisioner deletes the volume.",
+    },
+    Entry {
+        key: "spec.csi",
+        kinds: &[&PERSISTENTVOLUMES],
+        location: Location::Field,
+        writer: Writer::Other("The volume's creator"),
+        effect: "The driver and the storage of the volume, and the Secrets that its pods' nodes receive.",
+    },
+    Entry {
+        key: "spec.tokenRequests",
+        kinds: &[&CSIDRIVERS],
+        location: Location::Field,
+        writer: Writer::Editors,
+        effect: "The tokens that the driver receives for the pods that use its volumes.",
+    },
+    Entry {
+        key: "spec.drivers",
+        kinds: &[&CSINODES],
+        location: Location::Field,
+        writer: Writer::ClusterAndEditors,
+        effect: "The node's CSI drivers, with their topology keys and volume limits.",
+    },
+    Entry {
+        key: "status.attached",
+        kinds: &[&VOLUMEATTACHMENTS],
+        location: Location::Field,
+        writer: Writer::Other("Clients with `volumeattachments/status`"),
+        effect: "Lets the cluster grant the volume to the node.",
     },
     Entry {
         key: "kubernetes.io/pvc-protection",

@@ -226,6 +226,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The node that has the volume's data, and that may report its removal.",
     },
     Entry {
+        key: "quorate.dev/attached-node",
+        kinds: &[&PERSISTENTVOLUMES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "The one node that may use a single-node CSI volume.",
+    },
+    Entry {
         key: "quorate.dev/data",
         kinds: &[&PERSISTENTVOLUMES],
         location: Location::Finalizer,

@@ -10,6 +10,7 @@ use super::{
     Finding, Inspector, Warnings,
     finding::{SHORT_GRACE, START_GRACE, changed, created, enumerate, message, parse_time, seconds_between},
     inspector::Lookup,
+    volume,
 };
 use crate::{
     accessors::{Container, ContainerStateTerminated, ContainerStatus},
@@ -68,6 +69,9 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     }
     if pod.is_terminating() {
         return None;
+    }
+    if let Some(finding) = volume::check_pod(inspector, pod) {
+        return Some(finding);
     }
     // An init container that fails keeps the others waiting.
     for container in status.init_container_statuses().chain(status.container_statuses()) {

@@ -11,6 +11,8 @@ use crate::{
     object::Object,
 };
 
+mod volumes;
+
 const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 86_400;
 

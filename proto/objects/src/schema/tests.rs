@@ -413,8 +413,8 @@ fn field_list_stops_at_unsupported_fields() {
     assert_eq!(listed["spec.containers"].type_name, "[Container]");
     assert!(listed["spec.containers"].required);
     assert_eq!(listed["spec.os.name"].unless, ["linux"]);
-    assert_eq!(listed["spec.containers[].volumeDevices"].reason, "raw block volumes are not implemented");
-    assert!(!listed.contains_key("spec.containers[].volumeDevices[].name"));
+    assert_eq!(listed["spec.volumes[].gitRepo"].reason, "this volume type is not implemented");
+    assert!(!listed.contains_key("spec.volumes[].gitRepo.repository"));
     assert_eq!(listed["metadata.labels[pod-security.kubernetes.io/enforce…]"].label, SupportLevel::Refused);
     for kind in kinds() {
         assert!(fields(kind).iter().any(|field| field.path == "metadata.name"), "{}", kind.kind);
