@@ -174,7 +174,9 @@ fn authorize_status_update(
         | StatusUpdate::PodTerminated { namespace, name, uid }
         | StatusUpdate::Image { namespace, name, uid, .. }
         | StatusUpdate::ImageReplaced { namespace, name, uid, .. } => pod(namespace, name, uid),
-        StatusUpdate::Node { .. } => Ok(()),
+        StatusUpdate::Node { .. } | StatusUpdate::CsiDrivers { .. } => Ok(()),
+        // The claim's pod may just have been removed, so planning refuses this update alone.
+        StatusUpdate::ClaimExpansion { .. } => Ok(()),
         StatusUpdate::VolumeRemoved { volume, uid } => {
             let found = snapshot.find(&PERSISTENTVOLUMES, None, volume).filter(|stored| stored.object.uid() == uid);
             let node = caller_node(caller, snapshot, cluster);

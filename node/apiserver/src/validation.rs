@@ -21,6 +21,7 @@ pub(crate) mod names;
 pub(crate) mod pod;
 mod pod_failure_policy;
 pub(crate) mod pod_status;
+mod pod_storage;
 pub(crate) mod pod_update;
 pub(crate) mod policy;
 pub(crate) mod quota;

@@ -2,9 +2,10 @@
 
 use quorate_compose::{ONE_OFF_LABEL, PROJECT_LABEL, Project, Resource, Service};
 use quorate_objects::{
-    kinds::{CONFIGMAPS, INGRESSES, JOBS, Kind, PERSISTENTVOLUMECLAIMS, Registry, SECRETS},
+    kinds::{CONFIGMAPS, INGRESSES, JOBS, Kind, Registry, SECRETS},
     manifest::ManifestObject,
     object::Object,
+    persistent_volume::SIZE_NOT_ENFORCED,
     pod_security::ENFORCE,
 };
 use quorate_proto::{
@@ -218,11 +219,8 @@ async fn must_recreate(session: &Session<'_>, stored: &Object, manifest: &Manife
 async fn send(session: &mut Session<'_>, mode: WriteMode, manifest: &ManifestObject) -> Result<Object, CliError> {
     let WriteResult { change, object, warnings } =
         apply::write(session, Registry::builtin(), mode, manifest, false).await?;
-    // The only field warning of a claim is about its size, which a Compose file does not choose.
-    let is_about_size = |warning: &String| {
-        object.kind() == PERSISTENTVOLUMECLAIMS.kind && manifest.warnings.iter().any(|it| it.message == *warning)
-    };
-    for warning in warnings.iter().filter(|warning| !is_about_size(warning)) {
+    // A Compose file does not choose the size of a claim.
+    for warning in warnings.iter().filter(|warning| !warning.ends_with(SIZE_NOT_ENFORCED)) {
         writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
     }
     if change != ChangeKind::Unchanged {

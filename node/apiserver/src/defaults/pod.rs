@@ -3,7 +3,7 @@
 use quorate_objects::pod::resources::default_requests_to_limits;
 use serde_json::{Map, Value, json};
 
-use super::{inner, items, remove_empty, set_if_missing};
+use super::{core, inner, items, remove_empty, set_if_missing};
 
 /// Default mode of files from config maps and secrets.
 const FILE_MODE: u32 = 0o644;
@@ -82,6 +82,12 @@ fn volume(volume: &mut Map<String, Value>) {
     }
     if let Some(host) = inner(volume, "hostPath") {
         set_if_missing(host, "type", "");
+    }
+    if let Some(ephemeral) = inner(volume, "ephemeral")
+        && let Some(template) = inner(ephemeral, "volumeClaimTemplate")
+        && let Some(claim) = inner(template, "spec")
+    {
+        core::claim(claim);
     }
     if volume.len() == 1 && volume.contains_key("name") {
         set_if_missing(volume, "emptyDir", json!({}));

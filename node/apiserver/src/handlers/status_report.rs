@@ -1,4 +1,4 @@
-//! Status reports: turns a node's updates into pod status, node status and events.
+//! Status reports: turns a node's updates into pod status, node status, CSINodes, claim status and events.
 //!
 //! Merging a status is idempotent, so a report can be retried. A repeated event increments its
 //! count. The reports of workers and witnesses are validated field by field. Those of members are not,
@@ -8,8 +8,10 @@
 //! terminal phase.
 
 mod addresses;
+mod csi_node;
 mod events;
 mod fields;
+mod volumes;
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +19,7 @@ use std::{
 };
 
 use quorate_objects::{
-    kinds::{EVENTS, Kind, NAMESPACES, NODES, PERSISTENTVOLUMES, PODS},
+    kinds::{EVENTS, Kind, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS},
     node_role::{self, NodeRole},
     object::{MAX_OBJECT_WITH_STATUS, Object},
     persistent_volume,
@@ -162,10 +164,12 @@ fn plan_update(
     context: ReportContext<'_>,
 ) -> Result<Vec<(Key, PendingWrite)>, ApiError> {
     let mut refusals = Vec::new();
-    let mut changed = apply_update(update, snapshot, pending, context, &mut refusals)?.map(encode);
+    let changed = apply_update(update, snapshot, pending, context, &mut refusals)?;
+    let mut writes: Vec<_> = changed.into_iter().map(encode).collect();
     let about = match update {
         StatusUpdate::Pod { namespace, name, .. } => {
-            if changed.take_if(|(_, write)| write.size > MAX_OBJECT_WITH_STATUS).is_some() {
+            if writes.iter().any(|(_, write)| write.size > MAX_OBJECT_WITH_STATUS) {
+                writes.clear();
                 let because = format!("the pod would exceed {MAX_OBJECT_WITH_STATUS} bytes (1472 KiB)");
                 refusals.push(Refusal::new(STATUS_TOO_LARGE, because));
             }
@@ -173,7 +177,6 @@ fn plan_update(
         }
         _ => authorization::caller_node(context.caller, snapshot, context.cluster),
     };
-    let mut writes = Vec::from_iter(changed);
     for event in about.map(|about| events::for_refusals(about, &refusals)).unwrap_or_default() {
         let Some((key, event)) = record_event(&event, snapshot, &|_| None, context)? else { continue };
         // A node repeats what was refused. Counting that would be a write, which wakes the node again.
@@ -184,17 +187,19 @@ fn plan_update(
     Ok(writes)
 }
 
-/// Returns the key that an update changes and the resulting object, or `None` if it changes
-/// nothing. Adds the parts that it leaves out to `refusals`.
+/// Returns the keys that an update changes, each with the resulting object or `None` if it is deleted.
+/// Adds the parts that it leaves out to `refusals`.
 fn apply_update(
     update: &StatusUpdate,
     snapshot: &Snapshot,
     pending: &BTreeMap<Key, PendingWrite>,
     context: ReportContext<'_>,
     refusals: &mut Vec<Refusal>,
-) -> Result<Option<(Key, Option<Object>)>, ApiError> {
+) -> Result<Vec<(Key, Option<Object>)>, ApiError> {
     // The sender may have been deleted since its report was authorized.
-    let Some(sender) = authorization::caller_node(context.caller, snapshot, context.cluster) else { return Ok(None) };
+    let Some(sender) = authorization::caller_node(context.caller, snapshot, context.cluster) else {
+        return Ok(Vec::new());
+    };
     let is_trusted = node_role::role(sender) == NodeRole::Member;
     let present = |key: &Key| match pending.get(key) {
         Some(write) => write.after.as_ref().map(|(object, _)| object.clone()),
@@ -212,10 +217,10 @@ fn apply_update(
         let holder = pod.and_then(|(_, pod)| image_pin::record(&pod, report, snapshot, &present, context));
         Ok(holder.map(|(key, holder)| (key, Some(holder))))
     };
-    match update {
+    let changed = match update {
         StatusUpdate::Pod { namespace, name, uid, status } => {
             let mut patch = status_patch(status)?;
-            let Some((key, pod)) = find(&PODS, Some(namespace), name, uid) else { return Ok(None) };
+            let Some((key, pod)) = find(&PODS, Some(namespace), name, uid) else { return Ok(Vec::new()) };
             if !is_trusted {
                 fields::remove_invalid(&PODS, &pod, &mut patch, refusals);
                 addresses::remove_foreign_pod_addresses(&pod, sender, &mut patch, snapshot, refusals);
@@ -234,7 +239,8 @@ fn apply_update(
         }
         StatusUpdate::Node { status } => {
             let mut patch = status_patch(status)?;
-            let Some((key, mut node)) = find(&NODES, None, sender.name(), sender.uid()) else { return Ok(None) };
+            let Some((key, mut node)) = find(&NODES, None, sender.name(), sender.uid()) else { return Ok(Vec::new()) };
+            volumes::move_volumes_in_use(&mut patch, &mut node, refusals);
             if !is_trusted {
                 fields::remove_invalid(&NODES, &node, &mut patch, refusals);
                 addresses::remove_foreign_node_addresses(&node, &mut patch, snapshot, refusals);
@@ -248,7 +254,7 @@ fn apply_update(
         }
         StatusUpdate::Event { event } if is_trusted => record_event(event, snapshot, &present, context),
         StatusUpdate::Event { event } => {
-            let Some(event) = events::rebuild(event, sender, snapshot, refusals) else { return Ok(None) };
+            let Some(event) = events::rebuild(event, sender, snapshot, refusals) else { return Ok(Vec::new()) };
             let recorded = record_event(&event, snapshot, &present, context)?;
             Ok(recorded.filter(|(key, _)| events::is_within_limit(key, snapshot)))
         }
@@ -258,7 +264,22 @@ fn apply_update(
         StatusUpdate::ImageReplaced { namespace, name, uid, container, image, gone } => {
             pin(find(&PODS, Some(namespace), name, uid), PinReport { container, image, gone: Some(&**gone) })
         }
-    }
+        StatusUpdate::CsiDrivers { drivers } => {
+            let Some((key, mut node)) = find(&NODES, None, sender.name(), sender.uid()) else { return Ok(Vec::new()) };
+            let accepted = csi_node::register(drivers, &mut node, snapshot, refusals);
+            let (csi_node_key, csi_node) = csi_node::build(&accepted, &node, &present, context)?;
+            return Ok(vec![(key, Some(node)), (csi_node_key, Some(csi_node))]);
+        }
+        StatusUpdate::ClaimExpansion { namespace, claim: name, uid, capacity, step } => {
+            let Some((key, claim)) = find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name, uid) else {
+                return Ok(Vec::new());
+            };
+            let report =
+                volumes::ExpansionReport { node: sender.name(), capacity: *capacity, step, wall: context.wall };
+            Ok(volumes::record_expansion(claim, &report, snapshot, refusals).map(|claim| (key, Some(claim))))
+        }
+    };
+    changed.map(Vec::from_iter)
 }
 
 /// Returns whether a reported image can be stored in an annotation and parsed back.

@@ -13,6 +13,7 @@ pub(crate) mod isolation;
 pub(crate) mod networking;
 pub(crate) mod node_capacity;
 mod pod_security;
+pub(crate) mod storage;
 
 use quorate_objects::{
     admission::{Admission, AdmissionError},
@@ -140,7 +141,8 @@ pub(crate) fn warnings(
         return of_service;
     }
     let insecure = pod_security::workload_warning(after, snapshot);
-    insecure.into_iter().chain(strategy.warning(after)).chain(of_service).collect()
+    let of_claims = storage::warnings(before, after, snapshot);
+    insecure.into_iter().chain(strategy.warning(after)).chain(of_service).chain(of_claims).collect()
 }
 
 /// Sets a new pod's priority from its priority class.

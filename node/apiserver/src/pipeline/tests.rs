@@ -13,6 +13,7 @@ use crate::testing::{
 };
 
 mod claims;
+mod csi;
 mod defaults;
 mod file_modes;
 mod ineffective_fields;

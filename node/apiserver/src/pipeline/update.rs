@@ -91,6 +91,7 @@ pub(crate) fn plan(
         return Err(subject.invalid(&problems));
     }
     admission::container_options::check(subject, Some(&known), &next, snapshot)?;
+    admission::storage::check(subject, Some(&known), &next, snapshot)?;
     admission::check_single_default_class(kind, subject, &next, snapshot)?;
     warnings.extend(admission::isolation::check(kind, subject, Some(&known), &next, snapshot, context)?);
     metadata::bump_generation(strategy, kind, &known, &mut next);

@@ -2,6 +2,7 @@
 
 use quorate_objects::{
     accessors::EXTENDED_RESOURCES,
+    csi,
     network_settings::{self, NetworkSettings},
     object::Object,
     persistent_volume,
@@ -441,6 +442,7 @@ pub(super) struct PersistentVolumeClaimStrategy;
 impl Strategy for PersistentVolumeClaimStrategy {
     fn set_defaults(&self, object: &mut Object) {
         edit(object, "spec", defaults::core::claim);
+        csi::mirror_data_source(object);
     }
 
     fn prepare_for_create(&self, object: &mut Object) {
@@ -453,16 +455,6 @@ impl Strategy for PersistentVolumeClaimStrategy {
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
         validation::storage::claim_change(stored, next, errors);
-    }
-
-    fn warning(&self, claim: &Object) -> Option<String> {
-        let is_local = claim.text(&["spec", "storageClassName"]).is_none_or(|class| class == persistent_volume::CLASS);
-        let needs_provisioning = is_local && claim.text(&["spec", "volumeName"]).is_none_or(str::is_empty);
-        (needs_provisioning && persistent_volume::is_shared(claim)).then(|| {
-            "the class `local` cannot provision a volume for several nodes: create a PersistentVolume, for example \
-             with `nfs`"
-                .to_owned()
-        })
     }
 
     fn delete_returns_object(&self) -> bool {

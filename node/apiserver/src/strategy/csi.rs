@@ -1,7 +1,9 @@
-//! Strategies of the CSI kinds in the `storage.k8s.io` group. Their objects are stored, but have no
-//! effect.
+//! Strategies of the CSI kinds in the `storage.k8s.io` group.
 
-use quorate_objects::object::Object;
+use quorate_objects::{
+    identity::token::{MAX_LIFETIME_SECONDS, MIN_LIFETIME_SECONDS},
+    object::Object,
+};
 use serde_json::json;
 
 use super::Strategy;
@@ -11,8 +13,6 @@ use crate::{
     printers::{Column, columns},
     validation::{SyntaxError, UnionReasons, field::check, immutable_field, immutable_field_as, names},
 };
-
-const NOT_IMPLEMENTED: &str = "nodes do not call CSI drivers";
 
 pub(super) struct CsiDriverStrategy;
 
@@ -35,7 +35,10 @@ impl Strategy for CsiDriverStrategy {
             driver.get("spec.fsGroupPolicy").one_of(&["None", "File", "ReadWriteOnceWithFSType"]);
             driver.each("spec.volumeLifecycleModes").iter().for_each(|mode| mode.one_of(&["Persistent", "Ephemeral"]));
             driver.unique("spec.tokenRequests", "audience");
-            driver.each("spec.tokenRequests").iter().for_each(|token| token.get("expirationSeconds").at_least(600));
+            for token in driver.each("spec.tokenRequests") {
+                token.get("expirationSeconds").between(MIN_LIFETIME_SECONDS as i64..=MAX_LIFETIME_SECONDS as i64);
+            }
+            driver.get("spec.nodeAllocatableUpdatePeriodSeconds").at_least(10);
         });
     }
 
@@ -43,10 +46,6 @@ impl Strategy for CsiDriverStrategy {
         for field in ["attachRequired", "volumeLifecycleModes"] {
             immutable_field(stored, next, &["spec", field], errors);
         }
-    }
-
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
     }
 
     fn delete_returns_object(&self) -> bool {
@@ -84,12 +83,21 @@ impl Strategy for CsiNodeStrategy {
                 driver.get("name").required().syntax(names::driver);
                 driver.get("nodeID").required().reported_as(FieldReason::Invalid).max_len(256);
                 driver.get("allocatable.count").at_least(0);
+                driver.each("topologyKeys").iter().for_each(|key| key.required().syntax(names::qualified));
             }
         });
     }
 
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        let known = stored.items(&["spec", "drivers"]);
+        for (index, driver) in next.items(&["spec", "drivers"]).iter().enumerate() {
+            let Some(before) = known.iter().find(|before| before["name"] == driver["name"]) else { continue };
+            // Attachments and volumes refer to both.
+            if before["nodeID"] != driver["nodeID"] || before["topologyKeys"] != driver["topologyKeys"] {
+                let message = "cannot change its `nodeID` or `topologyKeys`";
+                errors.push(FieldError::immutable(FieldReason::Invalid, &format!("spec.drivers[{index}]"), message));
+            }
+        }
     }
 
     fn delete_returns_object(&self) -> bool {
@@ -115,10 +123,6 @@ impl Strategy for CsiStorageCapacityStrategy {
         for field in ["storageClassName", "nodeTopology"] {
             immutable_field(stored, next, &[field], errors);
         }
-    }
-
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
     }
 
     fn columns(&self) -> Vec<Column> {
@@ -151,10 +155,6 @@ impl Strategy for VolumeAttachmentStrategy {
         immutable_field(stored, next, &["spec"], errors);
     }
 
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
-    }
-
     fn delete_returns_object(&self) -> bool {
         true
     }
@@ -185,10 +185,6 @@ impl Strategy for VolumeAttributesClassStrategy {
         for field in ["driverName", "parameters"] {
             immutable_field_as(FieldReason::Forbidden, stored, next, &[field], errors);
         }
-    }
-
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
     }
 
     fn delete_returns_object(&self) -> bool {

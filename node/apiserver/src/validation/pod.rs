@@ -10,7 +10,7 @@ use quorate_objects::k8s::api::core::v1::{
 use super::{
     UnionReasons, affinity, container,
     field::Field,
-    labels, names,
+    labels, names, pod_storage,
     rules::{exactly_one, not_negative, one_of, pod_field, profiles, relative_path, required_or_invalid},
 };
 use crate::errors::{FieldError, FieldReason, truncate};
@@ -19,6 +19,7 @@ use crate::errors::{FieldError, FieldReason, truncate};
 const MAX_NAMESERVERS: usize = 3;
 
 pub(crate) fn object(pod: &Pod, errors: &mut Vec<FieldError>) {
+    pod_storage::ephemeral_claim_names(pod, errors);
     match &pod.spec {
         Some(spec) => self::spec("spec", spec, errors),
         None => errors.push(FieldError::required("spec", "is missing: a pod requires containers")),
@@ -97,6 +98,7 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     dns_and_host_aliases(path, spec, errors);
     affinity::affinity(path, spec, errors);
     affinity::spread(path, spec, errors);
+    pod_storage::spec(path, spec, errors);
     if let Some(selector) = &spec.node_selector {
         labels(
             &format!("{path}.nodeSelector"),
@@ -189,6 +191,7 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
             volume.empty_dir.is_some(),
             volume.host_path.is_some(),
             volume.csi.is_some(),
+            volume.ephemeral.is_some(),
             volume.persistent_volume_claim.is_some(),
         ];
         if sources.iter().filter(|given| **given).count() > 1 {

@@ -14,8 +14,15 @@ use quorate_objects::{
 use super::rules;
 use crate::errors::{FieldError, FieldReason, truncate};
 
-const SCOPES: [&str; 6] =
-    ["BestEffort", "NotBestEffort", "Terminating", "NotTerminating", "PriorityClass", "CrossNamespacePodAffinity"];
+const SCOPES: [&str; 7] = [
+    "BestEffort",
+    "NotBestEffort",
+    "Terminating",
+    "NotTerminating",
+    "PriorityClass",
+    "CrossNamespacePodAffinity",
+    "VolumeAttributesClass",
+];
 
 type Amounts = Option<BTreeMap<String, Written>>;
 
@@ -26,7 +33,7 @@ pub(crate) fn quota(quota: &ResourceQuota, errors: &mut Vec<FieldError>) {
     scopes.iter().for_each(|scope| rules::one_of_as(FieldReason::Invalid, "spec.scopes", Some(scope), &SCOPES, errors));
     for (index, expression) in selector.iter().enumerate() {
         let path = |field: &str| format!("spec.scopeSelector.matchExpressions[{index}].{field}");
-        let has_values = expression.scope_name == "PriorityClass";
+        let has_values = matches!(expression.scope_name.as_str(), "PriorityClass" | "VolumeAttributesClass");
         let operators: &[&str] = if has_values { &["In", "NotIn", "Exists", "DoesNotExist"] } else { &["Exists"] };
         rules::one_of_as(FieldReason::Invalid, &path("scopeName"), Some(&expression.scope_name), &SCOPES, errors);
         rules::one_of_as(FieldReason::Invalid, &path("operator"), Some(&expression.operator), operators, errors);

@@ -1,6 +1,7 @@
 //! Validation of persistent volume claims and volumes.
 
 use quorate_objects::{
+    csi,
     k8s::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
     meta::{quantity::Quantity, resource_list::ResourceList, selector::Selector},
     object::Object,
@@ -14,6 +15,19 @@ use crate::errors::{FieldError, FieldReason};
 const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 
 const ACCESS_MODES: [&str; 4] = ["ReadWriteOnce", READ_WRITE_ONCE_POD, "ReadOnlyMany", "ReadWriteMany"];
+
+const VOLUME_MODES: [&str; 2] = ["Filesystem", "Block"];
+
+const ATTRIBUTES_CLASS: [&str; 2] = ["spec", "volumeAttributesClassName"];
+
+/// The fields of a CSI volume that name a Secret.
+const SECRET_REFERENCES: [&str; 5] = [
+    "controllerPublishSecretRef",
+    "controllerExpandSecretRef",
+    "nodeStageSecretRef",
+    "nodePublishSecretRef",
+    "nodeExpandSecretRef",
+];
 
 /// The types of static volumes.
 const SOURCES: [&str; 4] = ["hostPath", "local", "nfs", "csi"];
@@ -50,18 +64,76 @@ pub(crate) fn claim_spec(path: &str, spec: Option<&PersistentVolumeClaimSpec>, e
             FieldError::new(reason, &format!("{path}.resources.requests"), "must have a `storage` greater than 0");
         errors.push(problem.hint("for example, `resources: {requests: {storage: 1Gi}}`"));
     }
-    for (field, name) in [("storageClassName", &spec.storage_class_name), ("volumeName", &spec.volume_name)] {
+    let references = [
+        ("storageClassName", &spec.storage_class_name),
+        ("volumeName", &spec.volume_name),
+        ("volumeAttributesClassName", &spec.volume_attributes_class_name),
+    ];
+    for (field, name) in references {
         if let Some(Err(error)) = name.as_deref().filter(|name| !name.is_empty()).map(names::subdomain) {
             errors.push(error.at(&format!("{path}.{field}")));
         }
     }
+    rules::one_of(&format!("{path}.volumeMode"), spec.volume_mode.as_deref(), &VOLUME_MODES, errors);
+    data_sources(path, spec, errors);
 }
 
-/// Allows only a larger storage request, which the volume satisfies as far as the disk has space.
-/// The hint for other changes warns against deleting the claim, which would delete its data.
+/// The object from which a new volume is filled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct DataSource<'a> {
+    group: &'a str,
+    kind: &'a str,
+    name: &'a str,
+}
+
+/// Validates the `dataSource` and the `dataSourceRef` of the claim spec at `path`.
+fn data_sources(path: &str, spec: &PersistentVolumeClaimSpec, errors: &mut Vec<FieldError>) {
+    let source = spec.data_source.as_ref().map(|source| DataSource {
+        group: source.api_group.as_deref().unwrap_or_default(),
+        kind: &source.kind,
+        name: &source.name,
+    });
+    let reference = spec.data_source_ref.as_ref().map(|source| DataSource {
+        group: source.api_group.as_deref().unwrap_or_default(),
+        kind: &source.kind,
+        name: &source.name,
+    });
+    match (source, reference) {
+        (Some(source), Some(reference)) if source != reference => {
+            errors.push(FieldError::invalid(&format!("{path}.dataSource"), "must be equal to `dataSourceRef`"));
+        }
+        // Kubernetes drops such a source, and the volume silently starts empty.
+        (Some(source), None) if !csi::is_standard_data_source(source.group, source.kind) => {
+            let message =
+                "must be a PersistentVolumeClaim, or a VolumeSnapshot of the `apiGroup` snapshot.storage.k8s.io";
+            let problem = FieldError::invalid(&format!("{path}.dataSource"), message);
+            errors.push(problem.hint("use `dataSourceRef` for the object of a volume populator"));
+        }
+        (Some(source), _) => data_source(&format!("{path}.dataSource"), source, errors),
+        (None, Some(reference)) => data_source(&format!("{path}.dataSourceRef"), reference, errors),
+        (None, None) => {}
+    }
+}
+
+fn data_source(path: &str, source: DataSource<'_>, errors: &mut Vec<FieldError>) {
+    for (field, value) in [("name", source.name), ("kind", source.kind)] {
+        if value.is_empty() {
+            errors.push(FieldError::required(&format!("{path}.{field}"), "is missing"));
+        }
+    }
+    if source.group.is_empty() {
+        if source.kind != "PersistentVolumeClaim" {
+            errors.push(FieldError::invalid(path, "must have an `apiGroup`, unless it is a PersistentVolumeClaim"));
+        }
+    } else if let Err(error) = names::subdomain(source.group) {
+        errors.push(error.at(&format!("{path}.apiGroup")));
+    }
+}
+
+/// Allows only another storage request, and another attributes class for a bound claim. The hint for
+/// other changes warns against deleting the claim, which would delete its data.
 pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     const REQUESTS: [&str; 3] = ["spec", "resources", "requests"];
-    let size = |claim: &Object| ResourceList::from_quantities(claim.at(&REQUESTS)).get("storage");
     let mut allowed = stored.clone();
     if let Some(requests) = next.at(&REQUESTS) {
         allowed.set(&REQUESTS, requests.clone());
@@ -72,19 +144,42 @@ pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<Fiel
             allowed.set(&path, name);
         }
     }
+    if stored.text(&["status", "phase"]) == Some("Bound") {
+        match next.text(&ATTRIBUTES_CLASS) {
+            Some(class) => allowed.set(&ATTRIBUTES_CLASS, class),
+            None => allowed.unset(&ATTRIBUTES_CLASS),
+        }
+    }
     if allowed.at(&["spec"]) != next.at(&["spec"]) {
         let problem = FieldError::forbidden(
             "spec",
-            "of a claim is immutable, except for increasing `resources.requests.storage`",
+            "of a claim is immutable, except for `resources.requests.storage`, and for `volumeAttributesClassName` \
+             once it is bound",
         )
         .with_standard_detail("spec is immutable after creation");
         errors.push(problem.hint(
             "create another claim and copy the data to it: deleting this claim deletes its data, unless its volume \
              has `persistentVolumeReclaimPolicy: Retain`",
         ));
-    } else if size(next).is_some_and(|requested| size(stored).is_some_and(|before| requested < before)) {
-        let problem = FieldError::forbidden("spec.resources.requests.storage", "cannot be decreased");
-        errors.push(problem.hint("keep the current size: a volume uses only as much disk space as its data"));
+        return;
+    }
+
+    let has_class = |claim: &Object| claim.text(&ATTRIBUTES_CLASS).is_some_and(|class| !class.is_empty());
+    let is_applied = stored.at(&["status", "currentVolumeAttributesClassName"]).is_some();
+    if is_applied && has_class(stored) && !has_class(next) {
+        let problem =
+            FieldError::forbidden(&ATTRIBUTES_CLASS.join("."), "cannot be removed once the volume has a class");
+        errors.push(problem.hint("name another class"));
+    }
+
+    let size = |claim: &Object, path: &[&str]| ResourceList::from_quantities(claim.at(path)).get("storage");
+    let (Some(before), Some(requested)) = (size(stored, &REQUESTS), size(next, &REQUESTS)) else { return };
+    // An expansion that the driver cannot satisfy may be retried with less.
+    let still_expands = size(stored, &["status", "capacity"]).is_some_and(|capacity| requested > capacity);
+    if requested < before && !still_expands {
+        let message = "cannot be decreased, except to more than `status.capacity`";
+        let problem = FieldError::forbidden("spec.resources.requests.storage", message);
+        errors.push(problem.hint("keep the current size: a volume cannot shrink"));
     }
 }
 
@@ -110,6 +205,16 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
     spec.each("accessModes").iter().for_each(|mode| mode.one_of(&ACCESS_MODES));
     spec.get("storageClassName").syntax(names::subdomain);
     spec.exactly_one(&SOURCES, UnionReasons::REQUIRED_OR_FORBIDDEN);
+    spec.get("volumeMode").one_of(&VOLUME_MODES);
+    spec.get("volumeAttributesClassName").syntax(names::subdomain);
+    if spec.get("csi").is_set() {
+        csi_source(&spec.get("csi"));
+    } else {
+        spec.get("volumeAttributesClassName").forbidden("without `csi`");
+        if spec.get("volumeMode").text() == Some("Block") {
+            spec.get("volumeMode").error(FieldReason::NotSupported, "can be `Block` only for a `csi` volume");
+        }
+    }
     for source in ["hostPath", "local", "nfs"].map(|source| spec.get(source)).iter().filter(|source| source.is_set()) {
         source.get("path").required().syntax(names::host_path);
     }
@@ -126,6 +231,15 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
     }
 }
 
+fn csi_source(source: &Field<'_>) {
+    source.get("driver").required().syntax(names::driver);
+    source.get("volumeHandle").required();
+    for secret in SECRET_REFERENCES.map(|field| source.get(field)).iter().filter(|secret| secret.is_set()) {
+        secret.get("name").required().syntax(names::subdomain);
+        secret.get("namespace").required().syntax(names::label);
+    }
+}
+
 /// Keeps the source of a volume immutable. The `claimRef` of a provisioned volume can be removed so
 /// that another claim can bind it, but never set.
 pub(crate) fn volume_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
@@ -139,11 +253,24 @@ pub(crate) fn volume_change(stored: &Object, next: &Object, errors: &mut Vec<Fie
             errors
                 .push(FieldError::forbidden("metadata", "must not mark a static volume as provisioned by the cluster"));
         }
+        // A volume that predates its driver's support for expansion or topology can gain these fields.
+        let mut allowed = stored.clone();
+        for path in [&["spec", "csi", "controllerExpandSecretRef"][..], &["spec", "nodeAffinity"]] {
+            if let Some(value) = next.at(path).filter(|_| stored.at(path).is_none()) {
+                allowed.set(path, value.clone());
+            }
+        }
         for source in SOURCES {
-            immutable_field_as(FieldReason::Forbidden, stored, next, &["spec", source], errors);
+            immutable_field_as(FieldReason::Forbidden, &allowed, next, &["spec", source], errors);
         }
         for field in ["nodeAffinity", "volumeMode"] {
-            immutable_field(stored, next, &["spec", field], errors);
+            immutable_field(&allowed, next, &["spec", field], errors);
+        }
+        if csi::driver_of(stored).is_some()
+            && stored.at(&ATTRIBUTES_CLASS).is_some()
+            && next.at(&ATTRIBUTES_CLASS).is_none()
+        {
+            errors.push(FieldError::forbidden(&ATTRIBUTES_CLASS.join("."), "cannot be removed"));
         }
     } else if next.at(&CLAIM).is_some() && next.at(&CLAIM) != stored.at(&CLAIM) {
         let problem = FieldError::forbidden(
