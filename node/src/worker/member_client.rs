@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use quorate_agent::{IssuedToken, ReportError, Reporter, TokenSource};
-use quorate_objects::{identity::token::Claims, kinds::PODS};
+use quorate_objects::{identity::token::Claims, kinds::PODS, node_role, release::Release};
 use quorate_offload::offload;
 use quorate_proto::{
     clock::Clock,
@@ -89,6 +89,15 @@ impl MemberClient {
         }
     }
 
+    /// Returns whether the current member is known to run release 0.3 or later. An earlier one sends
+    /// no versions in its view, so the feature gate cannot detect it.
+    fn is_member_of_release_0_3(&self) -> bool {
+        let Some(member) = *self.upstream.borrow() else { return false };
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let release = snapshot.node_by_id(member).and_then(|node| node_role::release(&node.object));
+        release.is_some_and(|release| release >= Release::V0_3)
+    }
+
     /// Stores a token, and drops those of pods that are gone.
     fn remember(&self, request: TokenRequest, token: String) {
         let Some(storage) = &self.storage else { return };
@@ -110,6 +119,13 @@ impl MemberClient {
 #[async_trait]
 impl Reporter for MemberClient {
     async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
+        let is_about_csi = |update: &StatusUpdate| {
+            matches!(update, StatusUpdate::CsiDrivers { .. } | StatusUpdate::ClaimExpansion { .. })
+        };
+        if updates.iter().any(is_about_csi) && !self.is_member_of_release_0_3() {
+            let because = "this worker is not connected to a member of release 0.3 or later";
+            return Err(ReportError(ApiError::new(Reason::Unavailable, "failed to report CSI state", because).into()));
+        }
         // A report is idempotent by its contents, so members ignore its ID.
         match self.call(StreamHeader::ApiRequest, &Request::Report { request: RequestId::default(), updates }).await {
             Ok(Response::Error(error)) | Err(error) => Err(ReportError(error.into())),

@@ -70,7 +70,7 @@ pub(super) fn pod(pod: &Object) -> Object {
     part
 }
 
-/// Returns the addresses, pod range and readiness of a node.
+/// Returns the addresses, pod range, version and readiness of a node.
 pub(super) fn node(node: &Object) -> Object {
     let [role, ingress, zone, excluded] = NODE_LABELS.map(|label| ["metadata", "labels", label]);
     let mut part = only(
@@ -84,6 +84,7 @@ pub(super) fn node(node: &Object) -> Object {
             &["spec", "podCIDR"],
             &["status", "daemonEndpoints"],
             &["status", "nodeInfo", "architecture"],
+            &["status", "nodeInfo", "kubeletVersion"],
         ],
     );
     let addresses = node.items(&["status", "addresses"]).iter().filter(|address| address["type"] == "InternalIP");

@@ -1,9 +1,10 @@
-//! The objects that a pod, a claim or an Ingress refers to by name (pure).
+//! The objects that a pod, a claim, a volume or an Ingress refers to by name (pure).
 
 use quorate_objects::{
+    csi,
     identity::pod_service_account,
     ingress::{self, Issuer},
-    kinds::{CONFIGMAPS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, SECRETS, SERVICEACCOUNTS},
+    kinds::{CONFIGMAPS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, SECRETS, SERVICEACCOUNTS, VOLUMEATTACHMENTS},
     object::Object,
 };
 use quorate_proto::kv::key::Key;
@@ -14,9 +15,9 @@ const POD_REFERENCES: [(&Kind, &str); 6] = [
     (&SECRETS, "imagePullSecrets.*.name"),
     (&SECRETS, "volumes.*.secret.secretName"),
     (&SECRETS, "volumes.*.projected.sources.*.secret.name"),
+    (&SECRETS, "volumes.*.csi.nodePublishSecretRef.name"),
     (&CONFIGMAPS, "volumes.*.configMap.name"),
     (&CONFIGMAPS, "volumes.*.projected.sources.*.configMap.name"),
-    (&PERSISTENTVOLUMECLAIMS, "volumes.*.persistentVolumeClaim.claimName"),
 ];
 
 /// The names in each container.
@@ -59,6 +60,9 @@ pub(super) fn of_pod(pod: &Object) -> Vec<Key> {
             }
         }
     }
+    for claim in csi::claim_names(pod) {
+        add(&PERSISTENTVOLUMECLAIMS, &claim);
+    }
     add(&SERVICEACCOUNTS, pod_service_account(pod.text(&["spec", "serviceAccountName"])));
     keys
 }
@@ -67,6 +71,20 @@ pub(super) fn of_pod(pod: &Object) -> Vec<Key> {
 pub(super) fn of_claim(claim: &Object) -> Option<Key> {
     let volume = claim.text(&["spec", "volumeName"])?;
     PERSISTENTVOLUMES.key(None, volume).ok()
+}
+
+/// Returns the keys of the objects that a node needs to mount a CSI volume. The Secrets of the driver's
+/// controller are not among them.
+pub(super) fn of_csi_volume(volume: &Object, node: &str) -> Vec<Key> {
+    let (Some(driver), Some(handle)) = (csi::driver_of(volume), csi::handle_of(volume)) else { return Vec::new() };
+    let mut keys = Vec::from_iter(VOLUMEATTACHMENTS.key(None, &csi::attachment_name(driver, handle, node)).ok());
+    for field in ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"] {
+        let part = |part: &str| volume.text(&["spec", "csi", field, part]);
+        if let (Some(namespace), Some(name)) = (part("namespace"), part("name")) {
+            keys.extend(SECRETS.key(Some(namespace), name).ok());
+        }
+    }
+    keys
 }
 
 /// Returns the keys of the Secrets and ConfigMaps that an Ingress names.

@@ -3,11 +3,12 @@
 //! Invariant: a worker gets only the tokens that the volumes of its own pods call for.
 
 use quorate_objects::{
+    csi,
     identity::{
         pod_service_account,
         token::{Claims, DEFAULT_LIFETIME_SECONDS},
     },
-    kinds::{PODS, SERVICEACCOUNTS},
+    kinds::{CSIDRIVERS, PODS, SERVICEACCOUNTS},
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -37,8 +38,15 @@ fn permitted_claims(snapshot: &Snapshot, worker: NodeId, request: &TokenRequest)
     let account_name = pod_service_account(pod.text(&["spec", "serviceAccountName"]));
     let account = &snapshot.find(&SERVICEACCOUNTS, pod.namespace(), account_name)?.object;
 
-    // The claims are built from the pod's spec. The request only selects one of its projections.
-    for projection in select(pod.at(&["spec"]), "volumes.*.projected.sources.*.serviceAccountToken") {
+    // The claims are built from the pod's spec and its drivers. The request only selects one of their tokens.
+    let mut projections = select(pod.at(&["spec"]), "volumes.*.projected.sources.*.serviceAccountToken");
+    let volumes = csi::bound_volumes(snapshot, pod);
+    for driver in volumes.iter().filter_map(csi::driver_of).chain(csi::inline_drivers(pod)) {
+        if let Some(driver) = snapshot.find(&CSIDRIVERS, None, driver) {
+            projections.extend(driver.object.items(&["spec", "tokenRequests"]));
+        }
+    }
+    for projection in projections {
         let audience = projection["audience"].as_str().filter(|audience| !audience.is_empty());
         let seconds = projection["expirationSeconds"].as_u64().unwrap_or(DEFAULT_LIFETIME_SECONDS);
         let mut claims = Claims::new(account, Vec::from_iter(audience.map(str::to_owned)), snapshot);
@@ -60,7 +68,7 @@ mod tests {
     use crate::{keys::testing::KeyedCluster, membership::registration::provider_id};
 
     #[test]
-    fn worker_gets_only_the_projected_tokens_of_its_own_pods() {
+    fn worker_gets_only_the_tokens_of_its_own_pods() {
         let mut cluster = KeyedCluster::new();
         for id in [1, 2] {
             cluster
@@ -83,5 +91,14 @@ mod tests {
         assert!(!is_issued(1, TokenRequest { uid: "replaced".to_owned(), ..request("vault", 3600) }));
         assert!(!is_issued(1, request("other", 3600)));
         assert!(!is_issued(1, request("vault", 1 << 30)));
+
+        for driver in ["used", "unused"] {
+            cluster.patch(&CSIDRIVERS, driver, &json!({"spec": {"tokenRequests": [{"audience": driver}]}}));
+        }
+        cluster.patch(&PODS, "web", &json!({"spec": {"volumes": [{"csi": {"driver": "used"}}]}}));
+        let is_issued = |worker, request| authorize(&cluster.snapshot, NodeId(worker), &request).is_ok();
+        assert!(is_issued(1, request("used", 3600)));
+        assert!(!is_issued(2, request("used", 3600)));
+        assert!(!is_issued(1, request("unused", 3600)));
     }
 }

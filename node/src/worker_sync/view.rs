@@ -14,14 +14,14 @@ use std::{
 use imbl::OrdMap;
 use quorate_ingress::acme;
 use quorate_objects::{
-    claims,
+    claims, csi,
     endpoints::SERVICE_NAME,
     image::{pin_record_key, template_owner},
     ingress::builtin_ingresses,
     kinds::{
-        CLUSTERS, CONFIGMAPS, CONTROLLERREVISIONS, ENDPOINTSLICES, IMAGES, INGRESSCLASSES, INGRESSES, JOBS, Kind,
-        NAMESPACES, NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS, RUNTIMECLASSES, SECRETS,
-        SERVICES,
+        CLUSTERS, CONFIGMAPS, CONTROLLERREVISIONS, CSIDRIVERS, CSINODES, ENDPOINTSLICES, IMAGES, INGRESSCLASSES,
+        INGRESSES, JOBS, Kind, NAMESPACES, NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS,
+        RUNTIMECLASSES, SECRETS, SERVICES,
     },
     meta::selector::Selector,
     network_settings::{self, NetworkSettings},
@@ -44,7 +44,7 @@ use super::{projection, protocol::Entry, references};
 pub(super) type Entries = OrdMap<Key, Arc<Entry>>;
 
 /// The kinds that are shared whole.
-const SHARED_KINDS: [&Kind; 5] = [&SERVICES, &NETWORKPOLICIES, &NAMESPACES, &IMAGES, &RUNTIMECLASSES];
+const SHARED_KINDS: [&Kind; 6] = [&SERVICES, &NETWORKPOLICIES, &NAMESPACES, &IMAGES, &RUNTIMECLASSES, &CSIDRIVERS];
 
 /// The private part of a worker's view.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -277,13 +277,21 @@ impl ViewBuilder {
 
             // The view is everything that can be reached from the node, its volumes and its pods.
             let mut pending: Vec<&Stored> = vec![node];
+            pending.extend(tracked.find(&CSINODES, None, node.key.name()).map(AsRef::as_ref));
             pending.extend(persistent_volume::on_node(tracked, &node.object));
             pending.extend(tracked.pods_on_node(node.key.name()).map(AsRef::as_ref));
             let mut seen = BTreeSet::new();
             while let Some(stored) = pending.pop() {
                 let cached = self.cache.entry(stored.key.clone()).or_insert_with(|| private_entry(stored, untracked));
                 entries.insert(stored.key.clone(), Arc::clone(&cached.entry));
-                for key in &cached.references {
+                // These depend on the node, and on the volume's consent to the claim, so they are not cached.
+                let mut of_volume = Vec::new();
+                if PERSISTENTVOLUMECLAIMS.matches_key(&stored.key)
+                    && let Some(volume) = csi::bound_volume(tracked, &stored.object.unparsed())
+                {
+                    of_volume = references::of_csi_volume(&volume, node.key.name());
+                }
+                for key in cached.references.iter().chain(&of_volume) {
                     if !seen.insert(key.clone()) {
                         continue;
                     }

@@ -373,3 +373,40 @@ fn only_workers_have_a_private_view() {
         assert_eq!(builder.private_view(NodeId(9)), None, "the node does not exist");
     }
 }
+
+#[test]
+fn worker_gets_only_the_node_secrets_of_volumes_that_are_bound_to_its_pods() {
+    let mut cluster = with_workers();
+    for name in ["stage", "controller", "inline"] {
+        cluster.patch(&SECRETS, name, &json!({"data": {"k": format!("secret-{name}")}}));
+    }
+    let secret = |name: &str| json!({"namespace": "default", "name": name});
+    let source = json!({
+        "driver": "d", "volumeHandle": "h",
+        "nodeStageSecretRef": secret("stage"), "controllerPublishSecretRef": secret("controller"),
+    });
+    cluster.patch(&PERSISTENTVOLUMES, "v", &json!({"spec": {"csi": source, "claimRef": {"uid": "uid-w1-data"}}}));
+    cluster.patch(&CSIDRIVERS, "d", &json!({"spec": {"podInfoOnMount": true}}));
+    // Both claims name the volume, but it is bound to that of w1.
+    for node in ["w1", "w2"] {
+        cluster.patch(&PERSISTENTVOLUMECLAIMS, &format!("{node}-data"), &json!({"spec": {"volumeName": "v"}}));
+        let volumes = json!([{"name": "data", "ephemeral": {}}]);
+        cluster.patch(&PODS, node, &json!({"spec": {"nodeName": node, "volumes": volumes}}));
+        cluster.patch(&CSINODES, node, &json!({"spec": {"drivers": [{"nodeID": format!("id-of-{node}")}]}}));
+        let status = json!({"status": {"attachmentMetadata": {"device": format!("device-of-{node}")}}});
+        cluster.patch(&quorate_objects::kinds::VOLUMEATTACHMENTS, &csi::attachment_name("d", "h", node), &status);
+    }
+    let inline = json!([{"name": "a", "csi": {"driver": "d", "nodePublishSecretRef": {"name": "inline"}}}]);
+    cluster.patch(&PODS, "inline", &json!({"spec": {"nodeName": "w2", "volumes": inline}}));
+    let views = [1, 2].map(|worker| text_of(&view_of(&cluster, worker)));
+    for (text, expected) in [
+        ("secret-stage", [true, false]),
+        ("secret-controller", [false, false]),
+        ("secret-inline", [false, true]),
+        ("device-of-w1", [true, false]),
+        ("id-of-w2", [false, true]),
+        ("podInfoOnMount", [true, true]),
+    ] {
+        assert_eq!(views.each_ref().map(|view| view.contains(text)), expected, "{text}");
+    }
+}
