@@ -98,9 +98,7 @@ fn describe(kind: &'static Kind, object: &Object, events: &[Object], pods: &[Obj
         node::describe(object, &bound.cloned().collect::<Vec<_>>(), now, &mut lines);
     }
     if kind == &PERSISTENTVOLUMECLAIMS {
-        let uses = |pod: &&Object| {
-            pod.namespace() == object.namespace() && pod.as_pod().claims().any(|claim| claim == object.name())
-        };
+        let uses = |pod: &&Object| pod.as_pod().uses_claim(object);
         let users: Vec<_> = pods.iter().filter(uses).map(Object::name).collect();
         lines.pair(0, "Used By", &if users.is_empty() { "<none>".to_owned() } else { users.join("\n") });
     }

@@ -154,7 +154,7 @@ fn existing_claim(claim: &Object, project: &str, volumes: &[Object], pods: &[Obj
         Some(volume) if persistent_volume::is_provisioned(volume) => persistent_volume::node_name(volume),
         // A pod runs where its local volume is.
         None if is_local => {
-            let mut users = pods.iter().filter(|pod| pod.as_pod().claims().any(|name| name == claim.name()));
+            let mut users = pods.iter().filter(|pod| pod.as_pod().named_claims().any(|name| name == claim.name()));
             users.find_map(|pod| pod.as_pod().node_name())
         }
         _ => None,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a pod whose phase is not yet known is not finished.
 
-use std::{collections::BTreeMap, net::Ipv4Addr};
+use std::{borrow::Cow, collections::BTreeMap, net::Ipv4Addr};
 
 use quorate_proto::clock::Timestamp;
 use serde_json::Value;
@@ -107,9 +107,41 @@ impl<'a> Pod<'a> {
         !self.0.is_terminating() && !self.is_finished()
     }
 
-    /// Iterates over the names of the PersistentVolumeClaims that the pod mounts.
-    pub fn claims(self) -> impl Iterator<Item = &'a str> {
+    /// Iterates over the names of the PersistentVolumeClaims that the pod mounts, including those of
+    /// its generic ephemeral volumes. Check a claim that was found by name with [`Self::uses_claim`].
+    pub fn claims(self) -> impl Iterator<Item = Cow<'a, str>> {
+        self.named_claims().map(Cow::Borrowed).chain(self.ephemeral_claims().map(Cow::Owned))
+    }
+
+    /// Iterates over the claims that the pod's `persistentVolumeClaim` volumes name. Their data
+    /// outlives the pod.
+    pub fn named_claims(self) -> impl Iterator<Item = &'a str> {
         self.spec().volumes().filter_map(Volume::claim_name)
+    }
+
+    fn ephemeral_claims(self) -> impl Iterator<Item = String> {
+        let pod = self.0.name();
+        let volumes = self.spec().volumes().filter(|volume| volume.is_ephemeral());
+        volumes.filter_map(Volume::name).map(move |volume| format!("{pod}-{volume}"))
+    }
+
+    /// Returns whether the pod has a generic ephemeral volume.
+    #[must_use]
+    pub fn has_ephemeral_volume(self) -> bool {
+        self.0.cached().has_ephemeral_volume
+    }
+
+    /// Returns whether the pod mounts a claim. The claim of a generic ephemeral volume must belong to
+    /// the pod, because an unrelated claim, or that of a predecessor, can have the same name.
+    #[must_use]
+    pub fn uses_claim(self, claim: &Object) -> bool {
+        if self.0.namespace() != claim.namespace() {
+            return false;
+        }
+        if self.named_claims().any(|name| name == claim.name()) {
+            return true;
+        }
+        claim.is_controlled_by(self.0) && self.ephemeral_claims().any(|name| name == claim.name())
     }
 }
 
@@ -194,6 +226,14 @@ impl<'a> PodSpec<'a> {
     /// Returns the containers that run for the pod's lifetime: the regular ones, then the sidecars.
     pub fn long_running_containers(self) -> impl Iterator<Item = Container<'a>> {
         self.containers().chain(self.init_containers().filter(|container| container.is_sidecar()))
+    }
+}
+
+impl Volume<'_> {
+    /// Returns whether this is a generic ephemeral volume.
+    #[must_use]
+    pub fn is_ephemeral(self) -> bool {
+        self.as_json()["ephemeral"].is_object()
     }
 }
 

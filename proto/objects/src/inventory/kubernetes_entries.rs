@@ -152,10 +152,31 @@ pub(super) const ENTRIES: &[Entry] = &[
     },
     Entry {
         key: "topology.kubernetes.io/zone",
-        kinds: &[&NODES],
+        kinds: &[&NODES, &PERSISTENTVOLUMES],
         location: Location::Label,
         writer: Writer::Editors,
-        effect: "The spread of voters and pods, and the endpoints that Services prefer.",
+        effect: "The spread of voters and pods, the endpoints that Services prefer, and where a volume is.",
+    },
+    Entry {
+        key: "topology.kubernetes.io/region",
+        kinds: &[&NODES, &PERSISTENTVOLUMES],
+        location: Location::Label,
+        writer: Writer::Editors,
+        effect: "The nodes that can mount a volume with this label.",
+    },
+    Entry {
+        key: "failure-domain.beta.kubernetes.io/zone",
+        kinds: &[&NODES, &PERSISTENTVOLUMES],
+        location: Location::Label,
+        writer: Writer::Editors,
+        effect: "The nodes that can mount a volume with this label.",
+    },
+    Entry {
+        key: "failure-domain.beta.kubernetes.io/region",
+        kinds: &[&NODES, &PERSISTENTVOLUMES],
+        location: Location::Label,
+        writer: Writer::Editors,
+        effect: "The nodes that can mount a volume with this label.",
     },
     Entry {
         key: "node.kubernetes.io/exclude-from-external-load-balancers",
@@ -422,7 +443,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::ClusterAndEditors,
-        effect: "The node for which an external provisioner creates the volume.",
+        effect: "The node for which the volume is provisioned. It is removed if it names no node that runs pods.",
     },
     Entry {
         key: "volume.kubernetes.io/storage-provisioner",

@@ -219,6 +219,20 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "As `provisioner`, selects node-local volumes.",
     },
     Entry {
+        key: "quorate.dev/tried-nodes",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "The nodes that were selected for an unbound claim, and that the scheduler does not select again.",
+    },
+    Entry {
+        key: "quorate.dev/retry-nodes-at",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "The time at which the tried nodes can be selected again.",
+    },
+    Entry {
         key: "quorate.dev/node-uid",
         kinds: &[&PERSISTENTVOLUMES],
         location: Location::Annotation,

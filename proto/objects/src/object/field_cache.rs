@@ -51,6 +51,8 @@ pub(crate) struct FieldCache {
     /// Whether a pod uses the host's network, and whether a container has a `hostPort`.
     pub(crate) host_network: bool,
     pub(crate) has_host_port: bool,
+    /// Whether a pod has a generic ephemeral volume.
+    pub(crate) has_ephemeral_volume: bool,
     /// The names of a pod. `None` for the many objects that have none.
     pub(crate) names: Option<Box<PodNames>>,
     /// The times of an event.
@@ -111,6 +113,7 @@ impl FieldCache {
                 .all_containers()
                 .flat_map(|container| container.ports())
                 .any(|port| port.host_port().is_some()),
+            has_ephemeral_volume: spec.volumes().any(|volume| volume.is_ephemeral()),
             names: if object.kind() == PODS.kind { pod_names(object).map(Box::new) } else { None },
             node_fields: (object.kind() == NODES.kind).then(|| Box::new(node_fields(object))),
             event: if object.kind() == EVENTS.kind { event_times(object).map(Box::new) } else { None },

@@ -77,7 +77,7 @@ const SPEC: Projection = Only(&[
     ("taints", All),
     ("tls", All),
     ("type", All),
-    ("volumes", Each(&Only(&[("persistentVolumeClaim", All)]))),
+    ("volumes", Each(&Only(&[("ephemeral", Only(&[])), ("name", All), ("persistentVolumeClaim", All)]))),
 ]);
 
 const CONTAINERS: Projection = Each(&Only(&[("ports", All), ("restartPolicy", All)]));

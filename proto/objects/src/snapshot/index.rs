@@ -104,7 +104,7 @@ pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
     terms.extend(addresses(key, object).into_iter().map(Term::address));
     if PODS.matches_key(key) {
         terms.extend(object.as_pod().node_name().map(Term::node));
-        terms.extend(object.as_pod().claims().map(|claim| Term::claim(namespace, claim)));
+        terms.extend(object.as_pod().claims().map(|claim| Term::claim(namespace, &claim)));
     } else if NODES.matches_key(key) {
         terms.extend(object.as_node().id().map(Term::node_id));
         terms.extend(pod_range(object).map(|range| Term::pod_range(range.network())));
@@ -199,8 +199,7 @@ impl Snapshot {
     /// Iterates over the pods that mount a PersistentVolumeClaim, in key order.
     pub fn pods_using_claim<'a>(&'a self, claim: &Object) -> impl Iterator<Item = &'a Arc<Stored>> {
         let pods = self.lookup(Term::claim(claim.namespace().unwrap_or_default(), claim.name()));
-        pods.filter(|pod| PODS.matches_key(&pod.key) && pod.object.namespace() == claim.namespace())
-            .filter(|pod| pod.object.as_pod().claims().any(|name| name == claim.name()))
+        pods.filter(|pod| PODS.matches_key(&pod.key) && pod.object.as_pod().uses_claim(claim))
     }
 
     /// Iterates over the Ingresses or Services of any class that request something, in key order.
