@@ -13,6 +13,7 @@ pub(crate) mod deferred_pod;
 pub(crate) mod deployment;
 pub(crate) mod disruption;
 pub(crate) mod endpoints;
+pub(crate) mod ephemeral_volume;
 pub(crate) mod garbage_collector;
 pub(crate) mod identity;
 pub(crate) mod ingress;
@@ -107,6 +108,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&CRONJOBS), cronjob::reconcile),
     Controller::Each(Scope::Kind(&JOBS), job::reconcile),
     Controller::Each(Scope::Matching(job::is_tracked_pod), job::release_abandoned_pod),
+    Controller::Each(Scope::Matching(ephemeral_volume::needs_claims), ephemeral_volume::reconcile),
     Controller::Each(Scope::Kind(&RESOURCEQUOTAS), resource_quota::reconcile),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), persistent_volume::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),

@@ -81,7 +81,7 @@ const MAX_STATUS_UPDATES: usize = 16;
 /// The source of the scheduler's events.
 const COMPONENT: &str = "default-scheduler";
 
-/// The status field that names the node on which a pod is preempting others.
+/// The status field that names the node on which a pod is preempting others, or waits for a volume.
 const NOMINATED: &str = "nominatedNodeName";
 
 /// Binds pods to nodes. Caches state derived from the last snapshot.
@@ -274,12 +274,16 @@ impl SchedulingPass<'_> {
     /// Proposes the binding of a pod, or the requests for the external volumes that it needs first.
     fn bind(&mut self, pod: &Arc<PodInfo>, volumes: &PodVolumes<'_>, slot: usize) -> Result<(), PriorityError> {
         let registered = self.cache.nodes[slot].registered.as_ref();
-        let request = registered.map(|node| volumes.request_external(&node.stored.object)).unwrap_or_default();
-        if !request.writes.is_empty() {
-            // The pod is bound by a later pass, once its provisioners have created the volumes.
-            self.claimed.extend(volumes.keys().cloned());
-            self.decision.propose(request);
-            self.cache.queue.clear_verdict(pod);
+        if let Some(request) = registered.and_then(|node| volumes.request_provisioning(node.object())) {
+            if !request.txn.writes.is_empty() {
+                self.claimed.extend(volumes.keys().cloned());
+                self.decision.propose(request.txn);
+            }
+            // A later pass binds the pod, once its volumes exist. They may be tied to this node, so
+            // until then each pass holds the pod's place against the pods behind it.
+            self.assume(pod, slot, Presence::Active);
+            let verdict = Verdict { reason: request.cause.to_string(), nominated: Some(self.node(slot)) };
+            self.cache.queue.set_verdict(pod, verdict);
             return Ok(());
         }
         let mut bound = pod.stored.object.clone();

@@ -5,6 +5,8 @@
 //!
 //! Invariant: no commit overcommits the memory of a node.
 
+pub(crate) mod storage;
+
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},

@@ -6,6 +6,10 @@
 //! node removes the data.
 //!
 //! A claim can instead bind to a static volume, or wait for an external provisioner to create one.
+//! The sidecars of a CSI driver also delete, expand and modify its volumes.
+//!
+//! If another scheduler selects the node, or a pod names it, this controller binds or provisions the
+//! volume for that node.
 //!
 //! Invariant: a volume is released only if the snapshot has no claim with the UID that it is bound
 //! to.
@@ -20,8 +24,9 @@ use quorate_objects::{
 pub(crate) use self::{
     claim::data_loss_reason,
     error::ProvisionError,
-    matching::{Provisioner, SELECTED_NODE, matching_volumes, waits_for_consumer},
+    matching::{Provisioner, is_block, matching_volumes, requested_bytes, waits_for_consumer},
     provision::{bind_static, provision},
+    selected_node::{SELECTED_NODE, select_node, was_tried},
 };
 use crate::{
     decision::{Decision, ReconcileContext},
@@ -33,6 +38,7 @@ mod error;
 mod matching;
 mod provision;
 mod reclaim;
+mod selected_node;
 
 /// Reconciles a PersistentVolumeClaim.
 pub(crate) fn reconcile_claim(

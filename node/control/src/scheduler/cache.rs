@@ -16,8 +16,8 @@ use std::{
 
 use quorate_objects::{
     kinds::{
-        DEPLOYMENTS, IMAGES, Kind, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES,
-        REPLICASETS, SERVICES, STORAGECLASSES,
+        CSIDRIVERS, CSINODES, CSISTORAGECAPACITIES, DEPLOYMENTS, IMAGES, Kind, NAMESPACES, NODES,
+        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, REPLICASETS, SERVICES, STORAGECLASSES,
     },
     node_role,
     object::ControllerId,
@@ -43,8 +43,16 @@ use super::{
 };
 
 /// The kinds other than pods and nodes that a verdict can depend on.
-const SCHEDULING_INPUTS: [&Kind; 5] =
-    [&NAMESPACES, &PERSISTENTVOLUMECLAIMS, &PERSISTENTVOLUMES, &SERVICES, &STORAGECLASSES];
+const SCHEDULING_INPUTS: [&Kind; 8] = [
+    &CSIDRIVERS,
+    &CSINODES,
+    &CSISTORAGECAPACITIES,
+    &NAMESPACES,
+    &PERSISTENTVOLUMECLAIMS,
+    &PERSISTENTVOLUMES,
+    &SERVICES,
+    &STORAGECLASSES,
+];
 
 /// The kinds whose metadata and spec determine whether a verdict mentions a deadlocked rollout.
 const ROLLOUT_INPUTS: [&Kind; 2] = [&DEPLOYMENTS, &REPLICASETS];

@@ -33,7 +33,13 @@ pub(super) enum FitError {
     Tainted(String),
     HostPort(u64),
     Insufficient(ResourceName),
+    VolumeOldRelease,
     VolumeNodeConflict(String),
+    VolumeZoneConflict(String),
+    VolumeInUse { claim: String, pod: String },
+    VolumeCapacity(String),
+    ProvisioningFailed(String),
+    VolumeLimit { driver: String },
     MissingTopologyLabel(String),
     MaxSkew(String),
     PodAffinity,
@@ -83,6 +89,22 @@ impl fmt::Display for FitError {
             Self::VolumeNodeConflict(claim) => {
                 write!(formatter, "node(s) had volume node affinity conflict for claim {claim}")
             }
+            Self::VolumeOldRelease => {
+                formatter.write_str("node(s) run a release before 0.3, which cannot mount the pod's volumes")
+            }
+            Self::VolumeZoneConflict(claim) => {
+                write!(formatter, "node(s) had no available volume zone for claim {claim}")
+            }
+            Self::VolumeInUse { claim, pod } => {
+                write!(formatter, "node(s) can't attach claim {claim}, which pod {pod} uses on another node")
+            }
+            Self::VolumeCapacity(claim) => {
+                write!(formatter, "node(s) did not have enough free storage for claim {claim}")
+            }
+            Self::ProvisioningFailed(claim) => {
+                write!(formatter, "node(s) were recently rejected by the provisioner of claim {claim}")
+            }
+            Self::VolumeLimit { driver } => write!(formatter, "node(s) exceed max volume count of driver {driver}"),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! A pending pod that cannot be parsed stays pending with a reason. A bound pod that cannot be
 //! parsed still counts against the node's pod limit.
 
-use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use quorate_objects::{
     object::Object,
@@ -26,6 +26,8 @@ pub(super) struct PodInfo {
     pub(super) priority: Priority,
     pub(super) resources: Resources,
     pub(super) host_ports: BTreeSet<HostPort>,
+    /// The names of the pod's claims, so that counting a node's volumes parses none of its pods.
+    pub(super) claims: Box<[String]>,
     /// Slot of the pod's equivalence class.
     pub(super) class: usize,
     /// Slot of the pod's node constraints.
@@ -61,6 +63,7 @@ impl PodInfo {
             priority,
             resources,
             host_ports: host_ports(pod),
+            claims: pod.as_pod().claims().map(Cow::into_owned).collect(),
             class,
             constraints,
             problem: problem.map(Box::new),

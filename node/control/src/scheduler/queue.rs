@@ -26,7 +26,7 @@ pub(super) enum Blocker {
 pub(super) struct Verdict {
     /// The message of the `Unschedulable` condition.
     pub(super) reason: String,
-    /// The node on which the pod is preempting others.
+    /// The node on which the pod is preempting others, or for which its volumes are provisioned.
     pub(super) nominated: Option<Arc<str>>,
 }
 

@@ -90,9 +90,9 @@ fn select_pinned(
 }
 
 impl SchedulerCache {
-    /// Returns an error if one of the pod's volumes is on another node.
+    /// Returns an error if a node cannot mount one of the pod's volumes.
     pub(super) fn volume_conflict(&self, volumes: &PodVolumes<'_>, slot: usize) -> Option<FitError> {
-        volumes.fit_error(&self.nodes[slot].registered.as_ref()?.stored.object)
+        volumes.fit_error(&self.objects, &self.nodes[slot])
     }
 
     /// Refreshes the cached results of a pod's node constraints.

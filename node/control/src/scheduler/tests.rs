@@ -11,6 +11,7 @@ mod image_placement;
 mod pod_affinity;
 mod preemption;
 mod properties;
+mod volumes;
 
 fn unschedulable_message(cluster: &Cluster, pod: &Key) -> String {
     let object = &cluster.get(pod).object;

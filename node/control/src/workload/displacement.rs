@@ -26,13 +26,14 @@ pub(crate) const RECOVERY_PERIOD: Duration = Duration::from_secs(300);
 const ANNOTATION_PATH: [&str; 3] = ["metadata", "annotations", DISPLACED_UNTIL];
 
 /// Returns whether a replacement can run on another node while the pod still exists. That excludes
-/// pods with claims, because persistent volumes are node-local.
+/// pods with claims, because their volumes are node-local, or the pod may still write to them. The
+/// replacement of a pod with a generic ephemeral volume gets a new one.
 pub(crate) fn is_replaceable(pod: &Object) -> bool {
     pod.as_pod().is_active()
         && pod
             .controller()
             .is_some_and(|owner| [REPLICASETS, REPLICATIONCONTROLLERS, JOBS].iter().any(|kind| kind.kind == owner.kind))
-        && pod.as_pod().claims().next().is_none()
+        && pod.as_pod().named_claims().next().is_none()
 }
 
 /// Marks a pod as displaced until `deadline`.

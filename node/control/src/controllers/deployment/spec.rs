@@ -2,12 +2,15 @@
 //!
 //! Percentages are rounded as in Kubernetes: `maxSurge` up and `maxUnavailable` down, and never
 //! both to zero. If the pods write to a PersistentVolumeClaim, surge is disabled regardless of the
-//! strategy, because two instances of a database would corrupt the data.
+//! strategy, because two instances of a database would corrupt the data. A `ReadWriteMany` claim
+//! with a CSI volume is meant for several writers, and is exempt.
 
 use std::time::Duration;
 
 use quorate_objects::{
+    csi,
     k8s::{api::apps::v1::RollingUpdateDeployment, apimachinery::pkg::util::intstr::IntOrString},
+    kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     meta::int_or_percent::{self, Rounding},
     object::Object,
     snapshot::Snapshot,
@@ -52,8 +55,10 @@ impl Spec {
         let recreate = deployment.text(&["spec", "strategy", "type"]) == Some("Recreate");
         let template = deployment.at(&["spec", "template"]).cloned().unwrap_or_else(|| json!({}));
         let requested = bounds(deployment, count("replicas", 1), recreate)?;
+        let is_exclusive = |claim: &str| !allows_several_writers(objects, deployment.namespace(), claim);
+        let terminates_first = !recreate && written_claims(&template).into_iter().any(is_exclusive);
         Ok(Self {
-            bounds: if !recreate && writes_to_claim(&template) { requested.without_surge() } else { requested },
+            bounds: if terminates_first { requested.without_surge() } else { requested },
             min_available: requested.min_available(),
             recreate,
             paused: deployment.at(&["spec", "paused"]).and_then(Value::as_bool) == Some(true),
@@ -95,16 +100,33 @@ fn bounds(deployment: &Object, desired: i64, recreate: bool) -> Result<RolloutBo
     Ok(RolloutBounds { desired, surge, unavailable: unavailable.min(desired) })
 }
 
-/// Returns whether a container of a pod template mounts a PersistentVolumeClaim writable.
-fn writes_to_claim(template: &Value) -> bool {
-    let is_writable = |source: &Value| source.get("readOnly").and_then(Value::as_bool) != Some(true);
-    let claims: Vec<&Value> = items(template, "/spec/volumes")
-        .filter(|volume| volume.get("persistentVolumeClaim").is_some_and(is_writable))
-        .filter_map(|volume| volume.get("name"))
-        .collect();
-    let containers = items(template, "/spec/initContainers").chain(items(template, "/spec/containers"));
-    let mut mounts = containers.flat_map(|container| items(container, "/volumeMounts"));
-    mounts.any(|mount| is_writable(mount) && mount.get("name").is_some_and(|name| claims.contains(&name)))
+/// Returns the names of the PersistentVolumeClaims that a container of a pod template can write to.
+fn written_claims(template: &Value) -> Vec<&str> {
+    let is_writable = |source: &Value| source["readOnly"] != true;
+    let mut written_volumes: Vec<&Value> = Vec::new();
+    for container in items(template, "/spec/initContainers").chain(items(template, "/spec/containers")) {
+        let uses = items(container, "/volumeMounts").chain(items(container, "/volumeDevices"));
+        written_volumes.extend(uses.filter(|mount| is_writable(mount)).map(|mount| &mount["name"]));
+    }
+    let mut claims = Vec::new();
+    for volume in items(template, "/spec/volumes") {
+        let source = &volume["persistentVolumeClaim"];
+        if is_writable(source) && written_volumes.contains(&&volume["name"]) {
+            claims.extend(source["claimName"].as_str());
+        }
+    }
+    claims
+}
+
+/// Returns whether a claim is `ReadWriteMany` and bound to a CSI volume.
+fn allows_several_writers(objects: &Snapshot, namespace: Option<&str>, name: &str) -> bool {
+    let Some(claim) = objects.find(&PERSISTENTVOLUMECLAIMS, namespace, name) else { return false };
+    if !claim.object.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteMany") {
+        return false;
+    }
+    let volume = claim.object.text(&["spec", "volumeName"]);
+    let volume = volume.and_then(|volume| objects.find(&PERSISTENTVOLUMES, None, volume));
+    volume.is_some_and(|volume| csi::driver_of(&volume.object).is_some())
 }
 
 /// Returns the items of the list at `path`, or nothing if it is absent.

@@ -3,28 +3,41 @@
 //! Invariant: a claim whose volume or node is deleted becomes `Lost` and never gets another volume.
 //! Its users would otherwise find an empty volume in place of their data. It becomes `Bound` again
 //! if a node that has the data adopts the volume.
+//!
+//! Invariant: once a claim is bound to a CSI volume, its capacity, its attributes class and their
+//! conditions belong to the driver's resizer and to the nodes.
 
 use quorate_objects::{
+    csi,
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume::{self, CLAIM_IN_USE},
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
-    matching::{Provisioner, SELECTED_NODE, is_reserved_for, matching_volumes, waits_for_consumer},
-    provision::claim_ref,
+    matching::{
+        Provisioner, attributes_class, is_reserved_for, matching_volumes, mismatched_field, waits_for_consumer,
+    },
+    provision::{claim_ref, provision},
+    selected_node::{
+        SELECTED_NODE, expire_tried_nodes, forget_tried_nodes, reject_unusable_node, select_node, usable_node,
+        was_tried,
+    },
     storage_class,
 };
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::edit::{Condition, set_condition, update, update_as_lock},
+    object::edit::{Condition, set_condition, unset_condition, update, update_as_lock},
 };
 
 /// The condition that explains why a claim is not bound.
 const BOUND: &str = "Bound";
+
+/// The annotation without which kube-scheduler does not consider a claim bound.
+const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 /// The annotations that name the external provisioner which must act on a claim.
 const PROVISIONER_ANNOTATIONS: [&str; 2] =
@@ -36,12 +49,14 @@ enum ClaimPhase<'a> {
     Bound(&'a Object),
     /// The claim can bind to this available volume.
     Binding(&'a Stored),
-    /// The claim waits for the external provisioner with this name.
-    Provisioning(&'a str),
+    /// The built-in provisioner can create the volume on this node.
+    Provision { class: &'a Object, node: &'a Stored },
+    /// The claim waits for an external provisioner. `node` must still be selected for it.
+    Provisioning { provisioner: &'a str, node: Option<&'a str> },
     /// The claim has no volume yet. Holds the condition's reason and message.
     Pending(&'static str, String),
-    /// The data is permanently lost.
-    Lost(String),
+    /// The claim no longer has its volume. Holds the condition's reason and message.
+    Lost(&'static str, String),
 }
 
 /// Reconciles one claim. `users` are the unfinished pods that mount it.
@@ -72,8 +87,15 @@ pub(super) fn reconcile(
         }
         return;
     }
+    if let Some(txn) = reject_unusable_node(objects, claim, context) {
+        decision.propose(txn);
+        return;
+    }
+    expire_tried_nodes(&mut next, context, decision);
     next.add_finalizer(CLAIM_IN_USE);
+    // A default class also applies to older claims, unless they already have a volume.
     if next.at(&["spec", "storageClassName"]).is_none()
+        && !was_bound(&next)
         && let Ok(class) = storage_class(objects, &next)
     {
         next.set(&["spec", "storageClassName"], class.object.name());
@@ -92,12 +114,24 @@ pub(super) fn reconcile(
             txn = update(txn, volume, &reserved);
             ("Pending", "Binding", format!("binding to volume {}", reserved.name()))
         }
-        ClaimPhase::Provisioning(name) => {
-            PROVISIONER_ANNOTATIONS.into_iter().for_each(|key| next.set(&["metadata", "annotations", key], name));
-            ("Pending", "ExternalProvisioning", format!("waiting for the provisioner `{name}` to create a volume"))
+        ClaimPhase::Provision { class, node } => {
+            // On a node that was deleted meanwhile, the claim would be lost before its first use.
+            txn = txn.expect(node.key.clone(), Some(node.modified));
+            decision.propose(provision(txn, claim, class, &node.object, context));
+            return;
+        }
+        ClaimPhase::Provisioning { provisioner, node } => {
+            for key in PROVISIONER_ANNOTATIONS {
+                next.set(&["metadata", "annotations", key], provisioner);
+            }
+            if let Some(node) = node {
+                select_node(&mut next, node);
+            }
+            let message = format!("waiting for the provisioner `{provisioner}` to create a volume");
+            ("Pending", "ExternalProvisioning", message)
         }
         ClaimPhase::Pending(reason, message) => ("Pending", reason, message),
-        ClaimPhase::Lost(message) => ("Lost", "DataLost", message),
+        ClaimPhase::Lost(reason, message) => ("Lost", reason, message),
     };
     next.set(&["status", "phase"], phase);
     set_condition(&mut next, Condition { kind: BOUND, status: "False", reason, message: &message }, context.wall);
@@ -105,27 +139,42 @@ pub(super) fn reconcile(
     decision.propose(update_as_lock(txn, claim, &next));
 }
 
+fn was_bound(claim: &Object) -> bool {
+    matches!(claim.text(&["status", "phase"]), Some("Bound" | "Lost"))
+}
+
 fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> ClaimPhase<'a> {
     let Some(name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
         return unbound_phase(objects, claim, users);
     };
-    let was_bound = matches!(claim.text(&["status", "phase"]), Some("Bound" | "Lost"));
     let Some(volume) = objects.find(&PERSISTENTVOLUMES, None, name) else {
-        return if was_bound {
-            ClaimPhase::Lost(format!("volume {name} no longer exists"))
+        return if was_bound(claim) {
+            ClaimPhase::Lost("DataLost", format!("volume {name} no longer exists"))
         } else {
             ClaimPhase::Pending("VolumeNotFound", format!("volume {name} not found"))
         };
     };
     let object = &volume.object;
     if persistent_volume::is_bound_to(object, claim) {
-        return data_loss_reason(objects, object).map_or(ClaimPhase::Bound(object), ClaimPhase::Lost);
+        return match data_loss_reason(objects, object) {
+            Some(message) => ClaimPhase::Lost("DataLost", message),
+            None => ClaimPhase::Bound(object),
+        };
     }
-    if object.at(&["spec", "claimRef"]).is_some() && !is_reserved_for(object, claim) || object.is_terminating() {
+    let is_taken = object.at(&["spec", "claimRef"]).is_some() && !is_reserved_for(object, claim);
+    if is_taken && was_bound(claim) {
+        // A volume populator hands the volume of its temporary claim to the real one, and then waits
+        // for this phase.
+        return ClaimPhase::Lost("ClaimMisbound", format!("volume {name} is now bound to another claim"));
+    }
+    if is_taken || object.is_terminating() {
         return ClaimPhase::Pending(
             "VolumeTaken",
             format!("volume {name} is bound to another claim or is being deleted"),
         );
+    }
+    if let Some(field) = mismatched_field(object, claim) {
+        return ClaimPhase::Pending("VolumeMismatch", format!("the `{field}` of volume {name} does not fit the claim"));
     }
     ClaimPhase::Binding(volume)
 }
@@ -134,26 +183,56 @@ fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> 
 fn unbound_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> ClaimPhase<'a> {
     let class = storage_class(objects, claim).map(|class| &class.object);
     let waits = class.as_ref().is_ok_and(|class| waits_for_consumer(class));
-    let best = matching_volumes(objects, claim).into_iter().next();
-    if let Some(volume) = best.filter(|volume| !waits || is_reserved_for(&volume.object, claim)) {
-        return ClaimPhase::Binding(volume);
+    let selected = claim.annotation(SELECTED_NODE);
+    // The built-in scheduler binds no pod before its claims, so this pod has bypassed it.
+    let mut active_users = users.iter().filter(|pod| pod.as_pod().is_active());
+    let pod_node = active_users.find_map(|pod| usable_node(objects, pod.as_pod().node_name()?));
+
+    let candidates = matching_volumes(objects, claim);
+    for volume in candidates.iter().copied() {
+        let is_on_pod_node =
+            pod_node.is_some_and(|node| persistent_volume::is_accessible_from(&volume.object, &node.object));
+        // With a selected node, a provisioner may already be at work.
+        if !waits || is_reserved_for(&volume.object, claim) || (is_on_pod_node && selected.is_none()) {
+            return ClaimPhase::Binding(volume);
+        }
     }
-    let provisioner = match class {
-        Ok(class) => Provisioner::of(class, claim),
+    let class = match class {
+        Ok(class) => class,
         Err(error) => return ClaimPhase::Pending("NoStorageClass", error.to_string()),
     };
-    match (provisioner, users.first()) {
-        (Ok(Provisioner::External(name)), _) if !waits || claim.annotation(SELECTED_NODE).is_some() => {
-            ClaimPhase::Provisioning(name)
+    match Provisioner::of(class, claim) {
+        Ok(Provisioner::Builtin) => {
+            // The pod's node comes first, because the pod cannot move to the volume.
+            if let Some(node) = pod_node.or_else(|| usable_node(objects, selected?)) {
+                return ClaimPhase::Provision { class, node };
+            }
         }
-        (Err(error), _) if best.is_none() => ClaimPhase::Pending("FailedBinding", error.to_string()),
-        (_, None) => ClaimPhase::Pending(
+        Ok(Provisioner::External(provisioner)) => {
+            if !waits || selected.is_some() {
+                return ClaimPhase::Provisioning { provisioner, node: None };
+            }
+            if let Some(node) = pod_node.map(|node| node.object.name()) {
+                if was_tried(claim, node) {
+                    let message = format!("the provisioner `{provisioner}` could not create a volume for node {node}");
+                    return ClaimPhase::Pending("ProvisioningFailed", message);
+                }
+                return ClaimPhase::Provisioning { provisioner, node: Some(node) };
+            }
+        }
+        Err(error) if candidates.is_empty() || pod_node.is_some() => {
+            return ClaimPhase::Pending("FailedBinding", error.to_string());
+        }
+        Err(_) => {} // The scheduler can still choose one of the static volumes.
+    }
+    match users.first() {
+        Some(pod) => {
+            ClaimPhase::Pending("WaitForPodScheduled", format!("waiting for pod {} to be scheduled", pod.name()))
+        }
+        None => ClaimPhase::Pending(
             "WaitForFirstConsumer",
             "waiting for first consumer to be created before binding".to_owned(),
         ),
-        (_, Some(pod)) => {
-            ClaimPhase::Pending("WaitForPodScheduled", format!("waiting for pod {} to be scheduled", pod.name()))
-        }
     }
 }
 
@@ -169,10 +248,22 @@ pub(crate) fn data_loss_reason(objects: &Snapshot, volume: &Object) -> Option<St
 
 /// Marks a claim as bound to a volume.
 pub(super) fn mark_bound(claim: &mut Object, volume: &Object) {
-    let volume_field = |field: &str| volume.at(&["spec", field]).cloned().unwrap_or(Value::Null);
+    let is_newly_bound = claim.text(&["status", "phase"]) != Some("Bound");
     claim.set(&["spec", "volumeName"], volume.name());
-    claim.set(
-        &["status"],
-        json!({"phase": "Bound", "accessModes": volume_field("accessModes"), "capacity": volume_field("capacity")}),
-    );
+    claim.set(&["metadata", "annotations", BIND_COMPLETED], "yes");
+    forget_tried_nodes(claim);
+    claim.merge(&json!({"status": {"phase": "Bound", "accessModes": volume.at(&["spec", "accessModes"])}}));
+    // A resizer raises the capacity of a CSI volume before the node has grown its file system.
+    if is_newly_bound || csi::driver_of(volume).is_none() {
+        claim.merge(&json!({"status": {
+            "capacity": volume.at(&["spec", "capacity"]),
+            "currentVolumeAttributesClassName": attributes_class(volume),
+        }}));
+    }
+    if claim.condition(BOUND).is_some() {
+        unset_condition(claim, BOUND);
+        if claim.items(&["status", "conditions"]).is_empty() {
+            claim.unset(&["status", "conditions"]);
+        }
+    }
 }

@@ -17,4 +17,10 @@ pub(crate) enum ProvisionError {
     SharedAccess { class: String },
     #[error("no volume matches the claim, and class `{class}` cannot satisfy a selector")]
     Selector { class: String },
+    #[error("class `{class}` cannot fill a volume from a data source: use the class of a CSI driver")]
+    DataSource { class: String },
+    #[error("no volume matches the claim, and class `{class}` cannot provision a block device")]
+    BlockMode { class: String },
+    #[error("no volume matches the claim, and class `{class}` cannot apply a volume attributes class")]
+    AttributesClass { class: String },
 }

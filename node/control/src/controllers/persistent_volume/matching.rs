@@ -2,8 +2,12 @@
 //!
 //! Invariant: a provisioned volume is never matched. It holds another claim's data, so a claim must
 //! name it explicitly.
+//!
+//! Invariant: a claim with a data source gets only a volume that is reserved for it or that it names.
+//! Any other would lack the data.
 
 use quorate_objects::{
+    csi,
     kinds::PERSISTENTVOLUMES,
     meta::{resource_list::ResourceList, selector::Selector},
     object::Object,
@@ -13,9 +17,6 @@ use quorate_objects::{
 use serde_json::Value;
 
 use super::error::ProvisionError;
-
-/// The claim annotation that tells an external provisioner which node the scheduler has chosen.
-pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// The provisioner of a class that has only static volumes.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -43,6 +44,11 @@ impl<'a> Provisioner<'a> {
             PROVISIONER if claim.at(&["spec", "selector"]).is_some() => {
                 Err(ProvisionError::Selector { class: class_name() })
             }
+            PROVISIONER if has_data_source(claim) => Err(ProvisionError::DataSource { class: class_name() }),
+            PROVISIONER if is_block(claim) => Err(ProvisionError::BlockMode { class: class_name() }),
+            PROVISIONER if attributes_class(claim).is_some() => {
+                Err(ProvisionError::AttributesClass { class: class_name() })
+            }
             PROVISIONER => Ok(Self::Builtin),
             name => Ok(Self::External(name)),
         }
@@ -64,17 +70,16 @@ pub(super) fn is_reserved_for(volume: &Object, claim: &Object) -> bool {
 
 /// Returns the static volumes that satisfy a claim: those reserved for it, then the smallest.
 pub(crate) fn matching_volumes<'a>(objects: &'a Snapshot, claim: &Object) -> Vec<&'a Stored> {
-    let size = |amounts| ResourceList::from_quantities(amounts).get("storage");
-    let capacity = |volume: &'a Stored| size(volume.object.at(&["spec", "capacity"]));
-    let requested = ResourceList::from_quantities(claim.at(&["spec", "resources", "requests"])).get("storage");
+    let requested = requested_bytes(claim);
     let selector = Selector::from_value(claim.at(&["spec", "selector"]).unwrap_or(&Value::Null));
     let class = claim.text(&["spec", "storageClassName"]).unwrap_or_default();
     let is_available = |volume: &Object| {
-        let modes = volume.items(&["spec", "accessModes"]);
         volume.at(&["spec", "claimRef"]).is_none()
+            && !has_data_source(claim)
             && volume.text(&["spec", "storageClassName"]).unwrap_or_default() == class
+            && attributes_class(volume) == attributes_class(claim)
             && selector.as_ref().is_ok_and(|selector| selector.selects(volume))
-            && claim.items(&["spec", "accessModes"]).iter().all(|mode| modes.contains(mode))
+            && has_access_modes(volume, claim)
     };
     let mut volumes: Vec<&Stored> = objects.list(&PERSISTENTVOLUMES).map(AsRef::as_ref).collect();
     volumes.retain(|volume| {
@@ -82,8 +87,55 @@ pub(crate) fn matching_volumes<'a>(objects: &'a Snapshot, claim: &Object) -> Vec
         !persistent_volume::is_provisioned(object)
             && !object.is_terminating()
             && (is_reserved_for(object, claim) || is_available(object))
-            && capacity(volume) >= requested
+            && is_block(object) == is_block(claim)
+            && capacity_bytes(object) >= requested
     });
-    volumes.sort_by_key(|volume| (!is_reserved_for(&volume.object, claim), capacity(volume)));
+    volumes.sort_by_key(|volume| (!is_reserved_for(&volume.object, claim), capacity_bytes(&volume.object)));
     volumes
+}
+
+/// Returns the field in which a volume does not satisfy the claim that names it.
+pub(super) fn mismatched_field(volume: &Object, claim: &Object) -> Option<&'static str> {
+    if is_block(volume) != is_block(claim) {
+        return Some("volumeMode");
+    }
+    // The other fields have no effect on a directory.
+    csi::driver_of(volume)?;
+    if capacity_bytes(volume) < requested_bytes(claim) {
+        Some("capacity")
+    } else if !has_access_modes(volume, claim) {
+        Some("accessModes")
+    } else if attributes_class(volume) != attributes_class(claim) {
+        Some("volumeAttributesClassName")
+    } else {
+        None
+    }
+}
+
+/// Returns the size that a claim requests.
+pub(crate) fn requested_bytes(claim: &Object) -> Option<i64> {
+    ResourceList::from_quantities(claim.at(&["spec", "resources", "requests"])).get("storage")
+}
+
+fn capacity_bytes(volume: &Object) -> Option<i64> {
+    ResourceList::from_quantities(volume.at(&["spec", "capacity"])).get("storage")
+}
+
+/// Returns whether a claim or a volume is for a raw block device.
+pub(crate) fn is_block(object: &Object) -> bool {
+    object.text(&["spec", "volumeMode"]) == Some("Block")
+}
+
+/// Returns the VolumeAttributesClass of a claim or a volume.
+pub(super) fn attributes_class(object: &Object) -> Option<&str> {
+    object.text(&["spec", "volumeAttributesClassName"]).filter(|name| !name.is_empty())
+}
+
+fn has_data_source(claim: &Object) -> bool {
+    ["dataSource", "dataSourceRef"].into_iter().any(|field| claim.text(&["spec", field, "name"]).is_some())
+}
+
+fn has_access_modes(volume: &Object, claim: &Object) -> bool {
+    let modes = volume.items(&["spec", "accessModes"]);
+    claim.items(&["spec", "accessModes"]).iter().all(|mode| modes.contains(mode))
 }

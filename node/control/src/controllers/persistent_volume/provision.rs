@@ -1,7 +1,7 @@
 //! Provisioning of a local volume on the node of its claim's first pod.
 //!
-//! Invariant: the volume and the claim reference each other, and the transaction that binds the pod
-//! writes both.
+//! Invariant: the volume and the claim reference each other, and one transaction writes both. If the
+//! built-in scheduler places the pod, that transaction also binds it.
 
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},

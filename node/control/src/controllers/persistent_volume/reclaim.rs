@@ -67,6 +67,12 @@ pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &Reconcile
 fn bound_claim<'a>(objects: &'a Snapshot, volume: &Object) -> Option<&'a Object> {
     let text = |field: &str| volume.text(&["spec", "claimRef", field]);
     let claim = objects.find(&PERSISTENTVOLUMECLAIMS, text("namespace"), text("name")?)?;
+    // A provisioner can finish after the claim has got another volume. It deletes the surplus one
+    // only once that is released.
+    let named = claim.object.text(&["spec", "volumeName"]).filter(|name| !name.is_empty());
+    if !persistent_volume::is_provisioned(volume) && named.is_some_and(|name| name != volume.name()) {
+        return None;
+    }
     Some(&claim.object).filter(|claim| persistent_volume::is_bound_to(volume, claim))
 }
 

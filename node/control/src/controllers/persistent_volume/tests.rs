@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 use crate::testing::{Cluster, claim, pod, pod_with_claim};
 
+mod external;
+
 /// Creates a cluster with three nodes and the default storage class.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_nodes(3);

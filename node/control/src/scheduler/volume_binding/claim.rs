@@ -1,0 +1,244 @@
+//! One claim of a pending pod: its possible volumes, and the choice among them for a node.
+
+use std::collections::BTreeSet;
+
+use quorate_objects::{
+    csi,
+    kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
+    object::Object,
+    persistent_volume,
+    snapshot::{Snapshot, Stored},
+};
+use quorate_proto::kv::key::Key;
+use thiserror::Error;
+
+use super::{
+    release,
+    topology::{self, StorageCapacity},
+};
+use crate::{
+    controllers::persistent_volume::{
+        ProvisionError, Provisioner, SELECTED_NODE, claim_users, data_loss_reason, is_block, matching_volumes,
+        storage_class, waits_for_consumer, was_tried,
+    },
+    scheduler::filter::FitError,
+};
+
+/// The reason why a claim cannot be used on any node.
+#[derive(Debug, Error)]
+pub(super) enum ClaimProblem {
+    #[error("not found")]
+    NotFound,
+    #[error("of an ephemeral volume has not been created yet: see the pod's events")]
+    NotCreated,
+    #[error("was not created for this pod's ephemeral volume")]
+    NotOwned,
+    #[error("is being deleted")]
+    Terminating,
+    #[error("has access mode ReadWriteOncePod and is already used by pod {pod}")]
+    InUse { pod: String },
+    /// The claim controller or an external provisioner must bind the claim first.
+    #[error("is not bound: waiting for a volume of class `{class}`")]
+    AwaitsVolume { class: String },
+    #[error("is not bound: {0}")]
+    Unprovisionable(#[from] ProvisionError),
+    #[error("is not bound to the volume that it names")]
+    NotBoundToVolume,
+    #[error(
+        "is lost: {reason}; join a machine that has the data, or delete the claim and the pod to start with an \
+         empty volume"
+    )]
+    Lost { reason: String },
+}
+
+/// A claim with its volume, or with the storage class to provision one from.
+#[derive(Debug)]
+pub(super) struct Claim<'a> {
+    pub(super) stored: &'a Stored,
+    /// Whether the claim is `ReadWriteOncePod`.
+    pub(super) is_exclusive: bool,
+    source: Source<'a>,
+}
+
+/// The possible volumes of a claim.
+#[derive(Debug)]
+enum Source<'a> {
+    /// `holders` are the pods that keep a single-node volume attached to their node.
+    Bound {
+        volume: &'a Object,
+        holders: Vec<&'a Object>,
+    },
+    /// The volume is being provisioned for a node.
+    Selected {
+        class: &'a Object,
+        node: &'a str,
+    },
+    Unbound {
+        class: &'a Object,
+        candidates: Vec<&'a Stored>,
+        supply: Supply,
+    },
+}
+
+/// What the provisioner of a claim's class can create.
+#[derive(Debug)]
+enum Supply {
+    Nothing,
+    Builtin,
+    External { capacity: StorageCapacity, needs_release_0_3: bool },
+}
+
+/// The way in which a claim gets its volume on one node.
+#[derive(Clone, Copy)]
+pub(super) enum Choice<'a> {
+    /// The claim has this volume.
+    Bound(&'a Object),
+    /// The claim binds to this available volume.
+    Static(&'a Stored),
+    /// The built-in provisioner creates a volume of this class.
+    Provision(&'a Object),
+    /// An external provisioner must be asked for a volume of this class.
+    External(&'a Object),
+    /// The provisioner of this class has been asked already.
+    Awaited(&'a Object),
+}
+
+impl<'a> Claim<'a> {
+    /// Looks up a claim of a pod.
+    ///
+    /// # Errors
+    /// Fails if the pod cannot use it on any node.
+    pub(super) fn resolve(objects: &'a Snapshot, pod: &Object, name: &str) -> Result<Self, ClaimProblem> {
+        let Some(stored) = objects.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name) else {
+            let is_named = pod.as_pod().named_claims().any(|named| named == name);
+            return Err(if is_named { ClaimProblem::NotFound } else { ClaimProblem::NotCreated });
+        };
+        let stored: &'a Stored = stored;
+        let claim = &stored.object;
+        if claim.is_terminating() {
+            return Err(ClaimProblem::Terminating);
+        }
+        if !pod.as_pod().uses_claim(claim) {
+            return Err(ClaimProblem::NotOwned);
+        }
+        let is_exclusive = claim.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteOncePod");
+        if is_exclusive
+            && let Some(other) = claim_users(objects, claim).iter().find(|user| user.as_pod().node_name().is_some())
+        {
+            return Err(ClaimProblem::InUse { pod: other.name().to_owned() });
+        }
+        let source = match claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) {
+            Some(volume) => Source::bound(objects, claim, volume)?,
+            None => Source::unbound(objects, claim)?,
+        };
+        Ok(Self { stored, is_exclusive, source })
+    }
+
+    /// Chooses the claim's volume on a node. `taken` has the static volumes of the pod's other claims.
+    ///
+    /// # Errors
+    /// Fails if the claim can have no volume on this node.
+    pub(super) fn choose(&self, node: &Object, taken: &mut BTreeSet<Key>) -> Result<Choice<'a>, FitError> {
+        match &self.source {
+            Source::Bound { volume, holders } => {
+                self.check_access(volume, node)?;
+                let is_held_here = holders.iter().any(|pod| pod.as_pod().node_name() == Some(node.name()));
+                match holders.first() {
+                    Some(pod) if !is_held_here => {
+                        Err(FitError::VolumeInUse { claim: self.name(), pod: pod.name().to_owned() })
+                    }
+                    _ => Ok(Choice::Bound(volume)),
+                }
+            }
+            Source::Selected { class, node: selected } if *selected == node.name() => Ok(Choice::Awaited(class)),
+            Source::Selected { .. } => Err(FitError::VolumeNodeConflict(self.name())),
+            Source::Unbound { class, candidates, supply } => {
+                for volume in candidates {
+                    if self.check_access(&volume.object, node).is_ok() && taken.insert(volume.key.clone()) {
+                        return Ok(Choice::Static(volume));
+                    }
+                }
+                self.choose_new_volume(class, supply, node)
+            }
+        }
+    }
+
+    fn choose_new_volume(&self, class: &'a Object, supply: &Supply, node: &Object) -> Result<Choice<'a>, FitError> {
+        let (capacity, needs_release_0_3) = match supply {
+            Supply::Nothing => return Err(FitError::VolumeNodeConflict(self.name())),
+            Supply::Builtin => return Ok(Choice::Provision(class)),
+            Supply::External { capacity, needs_release_0_3 } => (capacity, *needs_release_0_3),
+        };
+        if needs_release_0_3 && release::is_before_0_3(node) {
+            Err(FitError::VolumeOldRelease)
+        } else if !topology::is_allowed(class, node) {
+            Err(FitError::VolumeNodeConflict(self.name()))
+        } else if !capacity.suffices_on(node) {
+            Err(FitError::VolumeCapacity(self.name()))
+        } else if was_tried(&self.stored.object, node.name()) {
+            Err(FitError::ProvisioningFailed(self.name()))
+        } else {
+            Ok(Choice::External(class))
+        }
+    }
+
+    /// Checks that a node can mount an existing volume.
+    fn check_access(&self, volume: &Object, node: &Object) -> Result<(), FitError> {
+        if release::volume_needs_0_3(volume) && release::is_before_0_3(node) {
+            Err(FitError::VolumeOldRelease)
+        } else if !persistent_volume::is_accessible_from(volume, node) {
+            Err(FitError::VolumeNodeConflict(self.name()))
+        } else if !topology::is_in_zone(volume, node) {
+            Err(FitError::VolumeZoneConflict(self.name()))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn name(&self) -> String {
+        self.stored.object.name().to_owned()
+    }
+}
+
+impl<'a> Source<'a> {
+    fn bound(objects: &'a Snapshot, claim: &Object, volume_name: &str) -> Result<Self, ClaimProblem> {
+        let volume = objects.find(&PERSISTENTVOLUMES, None, volume_name).map(|volume| &volume.object);
+        let volume = volume.filter(|volume| persistent_volume::is_bound_to(volume, claim));
+        let volume = volume.ok_or(ClaimProblem::NotBoundToVolume)?;
+        if let Some(reason) = data_loss_reason(objects, volume) {
+            return Err(ClaimProblem::Lost { reason });
+        }
+        let mut holders = Vec::new();
+        if csi::driver_of(volume).is_some() && !csi::allows_several_nodes(volume) {
+            // On any other node, a pod would wait for as long as these run. A terminating pod will
+            // release the volume, so its replacement may go elsewhere.
+            holders = claim_users(objects, claim);
+            holders.retain(|pod| pod.as_pod().is_active() && pod.as_pod().node_name().is_some());
+        }
+        Ok(Self::Bound { volume, holders })
+    }
+
+    fn unbound(objects: &'a Snapshot, claim: &'a Object) -> Result<Self, ClaimProblem> {
+        let class = &storage_class(objects, claim)?.object;
+        if !waits_for_consumer(class) {
+            return Err(ClaimProblem::AwaitsVolume { class: class.name().to_owned() });
+        }
+        let provisioner = Provisioner::of(class, claim);
+        if provisioner.is_ok()
+            && let Some(node) = claim.annotation(SELECTED_NODE)
+        {
+            return Ok(Self::Selected { class, node });
+        }
+        let candidates = matching_volumes(objects, claim);
+        let supply = match provisioner {
+            Ok(Provisioner::Builtin) => Supply::Builtin,
+            Ok(Provisioner::External(name)) => Supply::External {
+                capacity: StorageCapacity::for_claim(objects, name, class, claim),
+                needs_release_0_3: is_block(claim) || release::is_csi_driver(objects, name),
+            },
+            Err(error) if candidates.is_empty() => return Err(error.into()),
+            Err(_) => Supply::Nothing,
+        };
+        Ok(Self::Unbound { class, candidates, supply })
+    }
+}
