@@ -7,6 +7,7 @@
 //! the drain filter.
 
 mod filter;
+mod pinned_data;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -85,7 +86,14 @@ async fn pods_to_evict(
         ApiError::new(Reason::Conflict, what, blocked.to_string())
             .hint("the node remains cordoned; run `quorate uncordon` to make it schedulable again")
     })?;
-    for warning in filtered.warnings {
+    // Each pod is checked once, because the check lists all volumes.
+    let unchecked: Vec<&Object> = filtered
+        .to_evict
+        .iter()
+        .filter(|pod| pinned_data::has_claims(pod) && reported.insert(format!("claims of {}", pod.uid())))
+        .collect();
+    let pinned = pinned_data::warnings(session, node, &unchecked).await?;
+    for warning in pinned.into_iter().chain(filtered.warnings) {
         if reported.insert(warning.clone()) {
             writeln!(session.console.err, "warning: {warning}")?;
         }

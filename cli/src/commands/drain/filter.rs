@@ -13,7 +13,7 @@ use crate::args::Drain;
 #[derive(Debug, Default)]
 pub(super) struct FilteredPods {
     pub(super) to_evict: Vec<Object>,
-    /// Warnings about skipped pods, lost data and pods that cannot run elsewhere.
+    /// Warnings about skipped pods and lost data.
     pub(super) warnings: Vec<String>,
 }
 
@@ -73,14 +73,6 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
         }
         if has_local_data(&pod) {
             with_local_data.push(name.clone());
-        }
-        let claims: Vec<&str> = pod.as_pod().claims().collect();
-        if !claims.is_empty() {
-            filtered.warnings.push(format!(
-                "pod {name} cannot run on another node, because this node holds the only copy of its data ({}): it \
-                 stays down until the node is uncordoned",
-                claims.join(", ")
-            ));
         }
         filtered.to_evict.push(pod);
     }
