@@ -27,6 +27,7 @@ use crate::{
 
 pub mod claims;
 mod limit_range;
+pub mod mountable_secrets;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
@@ -57,6 +58,16 @@ pub enum AdmissionError {
     /// The pod's service account does not exist.
     #[error("service account `{0}` not found in the pod's namespace")]
     ServiceAccountNotFound(String),
+    /// The pod's service account limits the Secrets of its pods, and does not list this one.
+    #[error("secret `{secret}` is not in `{list}` of service account `{account}`")]
+    SecretNotListed {
+        /// The Secret's name.
+        secret: String,
+        /// The service account's name.
+        account: String,
+        /// `secrets` or `imagePullSecrets`.
+        list: &'static str,
+    },
 }
 
 /// The admission controllers of one namespace.
@@ -87,6 +98,7 @@ impl<'a> Admission<'a> {
         if kind == &PODS {
             limit_range::set_defaults(&self.ranges, object);
             service_account::admit(object, self.snapshot)?;
+            mountable_secrets::check(object, self.snapshot)?;
             runtime_class::admit(object, self.snapshot).map_err(AdmissionError::RuntimeClass)?;
             self.check_pod_security(object)?;
         } else if kind == &PERSISTENTVOLUMECLAIMS {
@@ -109,6 +121,10 @@ impl<'a> Admission<'a> {
         };
         if kind == &PODS && !images(before).eq(images(after)) {
             self.check_pod_security(after)?;
+        }
+        let ephemeral = ["spec", "ephemeralContainers"];
+        if kind == &PODS && before.at(&ephemeral) != after.at(&ephemeral) {
+            mountable_secrets::check(after, self.snapshot)?;
         }
         // Existing usage is exempt from limits added later. Only increases are checked.
         let resources = |pod| Object::as_pod(pod).spec().all_containers().map(Container::resources);

@@ -1,16 +1,20 @@
-//! Rules that apply to pods: priority, resources, host ports, node capacity, the default container and
-//! container options.
+//! Rules that apply to pods: priority, resources, host ports, node capacity, the default container,
+//! container options, sysctls and huge pages.
 
+pub mod apparmor;
 pub mod container_options;
 pub mod default_container;
 pub mod dns_client;
 pub mod host_port;
+pub mod huge_pages;
 pub mod node_capacity;
 pub mod priority;
+pub mod release_0_3;
 pub mod resources;
+pub mod sysctl;
 
 pub use crate::{
-    accessors::HOST_PORT_CONFLICT,
+    accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN},
     object::field_cache::{DISPLACED_UNTIL, LOST},
 };
 
@@ -30,3 +34,23 @@ pub const START_ON_ATTACH: &str = "quorate.dev/start-on-attach";
 
 /// The annotation of a pod that rebalancing evicts. The value is the node for its replacement.
 pub const REBALANCE_TO: &str = "quorate.dev/rebalance-to";
+
+/// The condition of a pod whose sandbox is running.
+pub const READY_TO_START_CONTAINERS: &str = "PodReadyToStartContainers";
+
+/// The condition of a pod whose resize waits for capacity.
+pub const RESIZE_PENDING: &str = "PodResizePending";
+
+/// The condition of a pod whose containers do not have their new limits yet.
+pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
+
+/// The conditions of a bound pod that belong to its node. Controllers and clients write the others.
+pub const NODE_CONDITIONS: [&str; 7] = [
+    READY_TO_START_CONTAINERS,
+    "Initialized",
+    "Ready",
+    "ContainersReady",
+    "PodScheduled",
+    RESIZE_PENDING,
+    RESIZE_IN_PROGRESS,
+];

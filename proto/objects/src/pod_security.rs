@@ -2,8 +2,8 @@
 //! cluster's defaults select.
 //!
 //! Levels, controls and messages match Kubernetes 1.37 (`k8s.io/pod-security-admission/policy`), so
-//! its documentation applies. Fields that Quorate allows in no namespace, such as unsafe sysctls in the
-//! security context, are rejected by schema validation and need no control here.
+//! its documentation applies. Fields that Quorate allows in no namespace, such as `hostUsers: false`,
+//! are rejected by schema validation and need no control here.
 //!
 //! Invariant: each level forbids everything that the previous level forbids, and an invalid
 //! `enforce` label means the strictest level.
@@ -19,7 +19,10 @@ use serde_json::Value;
 
 use crate::{
     object::Object,
-    pod::container_options::{PodDefinition, PodOptions},
+    pod::{
+        apparmor::{self, Profile},
+        container_options::{PodDefinition, PodOptions, SAFE_SYSCTLS},
+    },
     schema::sanitize,
 };
 
@@ -111,6 +114,11 @@ impl Violations {
         // Invalid options grant nothing: validation rejects them, and the agent starts no container.
         let options = PodOptions::parse(definition.annotation).unwrap_or_default();
         let mut found = Self::check(level, definition.spec).map_or_else(Vec::new, |violations| violations.found);
+        if level != SecurityLevel::Privileged
+            && let Some(violation) = unconfined_by_annotation(definition.annotations)
+        {
+            found.insert(0, ("forbidden AppArmor profile", violation));
+        }
         found.extend(options::violations(level, &options));
         (!found.is_empty()).then_some(Self { level, found })
     }
@@ -214,8 +222,11 @@ const CONTROLS: &[Control] = &[
     Control { name: "hostPort", levels: BOTH, violation: host_ports },
     Control { name: "probe or lifecycle host", levels: BOTH, violation: probe_hosts },
     Control { name: "privileged", levels: BOTH, violation: privileged },
+    Control { name: "procMount", levels: BOTH, violation: unmasked_proc },
     Control { name: "seLinuxOptions", levels: BOTH, violation: selinux_options },
     Control { name: "seccompProfile", levels: BASELINE, violation: unconfined_by_seccomp },
+    Control { name: "forbidden sysctls", levels: BOTH, violation: unsafe_sysctls },
+    Control { name: "hostProcess", levels: BOTH, violation: host_process },
     Control { name: "allowPrivilegeEscalation != false", levels: RESTRICTED, violation: escalation },
     Control { name: "unrestricted capabilities", levels: RESTRICTED, violation: unrestricted_capabilities },
     Control { name: "restricted volume types", levels: RESTRICTED, violation: restricted_volumes },
@@ -324,6 +335,32 @@ fn run_as_user(spec: &Value) -> Option<String> {
 fn unconfined_by_apparmor(spec: &Value) -> Option<String> {
     let breaks = |owner: &Value| context(owner, "appArmorProfile")["type"] == "Unconfined";
     explicit_violation(spec, breaks, r#"must not set AppArmor profile type to "Unconfined""#)
+}
+
+fn unconfined_by_annotation(annotations: &Value) -> Option<String> {
+    let mut forbidden = Vec::new();
+    for (container, value) in apparmor::annotations(annotations) {
+        if matches!(Profile::parse(value), None | Some(Profile::Unconfined)) {
+            forbidden.push(format!("{}{}={}", apparmor::ANNOTATION_PREFIX, sanitize(container), quoted(value)));
+        }
+    }
+    (!forbidden.is_empty()).then(|| forbidden.join(", "))
+}
+
+fn unmasked_proc(spec: &Value) -> Option<String> {
+    let breaks = |container: &Value| context(container, "procMount") == "Unmasked";
+    container_violation(spec, breaks, r#"must not set securityContext.procMount to "Unmasked""#)
+}
+
+fn unsafe_sysctls(spec: &Value) -> Option<String> {
+    let names = items(&spec["securityContext"], "sysctls").filter_map(|sysctl| sysctl["name"].as_str());
+    let forbidden: Vec<_> = names.filter(|name| !SAFE_SYSCTLS.contains(name)).map(sanitize).collect();
+    (!forbidden.is_empty()).then(|| forbidden.join(", "))
+}
+
+fn host_process(spec: &Value) -> Option<String> {
+    let breaks = |owner: &Value| context(owner, "windowsOptions")["hostProcess"] == true;
+    explicit_violation(spec, breaks, "must not set securityContext.windowsOptions.hostProcess=true")
 }
 
 fn selinux_options(spec: &Value) -> Option<String> {

@@ -13,6 +13,12 @@ use crate::object::Object;
 /// The `status.reason` of a pod that its node rejected because a host port was in use.
 pub const HOST_PORT_CONFLICT: &str = "NodePorts";
 
+/// The `status.reason` of a pod that its node rejected because it does not allow one of its sysctls.
+pub const SYSCTL_FORBIDDEN: &str = "SysctlForbidden";
+
+/// The `status.reason` of a pod that its node rejected because it is for another operating system.
+pub const OS_NOT_SUPPORTED: &str = "PodOSNotSupported";
+
 /// A view of an [`Object`] as a pod. Its predicates, node name and IP address come from the object's
 /// field cache, so they are cheap enough for a scan of all pods.
 #[derive(Debug, Clone, Copy)]

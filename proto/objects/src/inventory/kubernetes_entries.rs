@@ -257,6 +257,27 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The workloads, Services, NetworkPolicies and disruption budgets that select the pod.",
     },
     Entry {
+        key: "status.conditions",
+        kinds: &[&PODS],
+        location: Location::Field,
+        writer: Writer::Other("The pod's node, and clients with `pods/status`"),
+        effect: "The pod is ready only while the conditions in its `readinessGates` are true.",
+    },
+    Entry {
+        key: "container.apparmor.security.beta.kubernetes.io/",
+        kinds: &[&PODS],
+        location: Location::Annotation,
+        writer: Writer::Other("The pod's creator"),
+        effect: "The AppArmor profile of the named container. Pod Security judges it.",
+    },
+    Entry {
+        key: "kubernetes.io/enforce-mountable-secrets",
+        kinds: &[&crate::kinds::SERVICEACCOUNTS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Limits the account's new pods to the Secrets that it lists.",
+    },
+    Entry {
         key: "controller.kubernetes.io/pod-deletion-cost",
         kinds: &[&PODS],
         location: Location::Annotation,

@@ -94,7 +94,7 @@ pub(crate) fn parse_amount(name: &str, value: &Value) -> Option<i64> {
 
 /// Formats an amount as a quantity.
 pub(crate) fn format_amount(name: &str, amount: i64) -> String {
-    let bytes = ["memory", "storage"].iter().any(|unit| name.ends_with(unit));
+    let bytes = ["memory", "storage"].iter().any(|unit| name.ends_with(unit)) || name.contains("hugepages-");
     match name {
         _ if is_cpu(name) => Quantity::from_millis(amount).to_string(),
         _ if bytes => Quantity::from_bytes(amount).to_string(),

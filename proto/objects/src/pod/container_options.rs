@@ -30,7 +30,7 @@ pub const ANNOTATION: &str = "quorate.dev/container-options";
 /// The value of a [`Ulimit`] that sets no limit.
 pub const UNLIMITED: i64 = -1;
 
-/// The sysctls that Kubernetes considers safe, which `spec.securityContext.sysctls` accepts.
+/// The sysctls that Kubernetes considers safe, which every node allows.
 pub const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -174,6 +174,8 @@ pub struct PodDefinition<'a> {
     pub metadata_path: &'static str,
     /// The value of [`ANNOTATION`].
     pub annotation: Option<&'a str>,
+    /// All annotations, or null.
+    pub annotations: &'a Value,
     /// The pod spec.
     pub spec: &'a Value,
 }
@@ -185,7 +187,13 @@ impl<'a> PodDefinition<'a> {
         let kind = object.kind();
         if kind == PODS.kind {
             let spec = object.at(&["spec"])?;
-            return Some(Self { metadata_path: "metadata", annotation: object.annotation(ANNOTATION), spec });
+            let annotations = object.at(&["metadata", "annotations"]).unwrap_or(&Value::Null);
+            return Some(Self {
+                metadata_path: "metadata",
+                annotation: object.annotation(ANNOTATION),
+                annotations,
+                spec,
+            });
         }
         let (metadata_path, template) = if kind == CRONJOBS.kind {
             ("spec.jobTemplate.spec.template.metadata", object.at(&["spec", "jobTemplate", "spec", "template"])?)
@@ -194,8 +202,16 @@ impl<'a> PodDefinition<'a> {
         } else {
             ("spec.template.metadata", object.at(&["spec", "template"])?)
         };
-        let annotation = template["metadata"]["annotations"][ANNOTATION].as_str();
-        Some(Self { metadata_path, annotation, spec: template.get("spec")? })
+        let annotations = &template["metadata"]["annotations"];
+        let annotation = annotations[ANNOTATION].as_str();
+        Some(Self { metadata_path, annotation, annotations, spec: template.get("spec")? })
+    }
+
+    /// Iterates over the init, regular and ephemeral containers.
+    pub fn containers(self) -> impl Iterator<Item = &'a Value> {
+        let spec = self.spec;
+        let lists = ["initContainers", "containers", "ephemeralContainers"];
+        lists.into_iter().filter_map(move |list| spec[list].as_array()).flatten()
     }
 
     /// Parses the options, and checks them against the spec.

@@ -131,6 +131,31 @@ fn localhost_profiles_pass_and_unconfined_fails_baseline() {
     assert_eq!(violations(SecurityLevel::Privileged, &spec("Unconfined")), "nothing");
 }
 
+#[test]
+fn baseline_forbids_unconfined_annotation_unmasked_proc_unsafe_sysctls_and_host_processes() {
+    let annotations = json!({
+        "container.apparmor.security.beta.kubernetes.io/a": "localhost/web",
+        "container.apparmor.security.beta.kubernetes.io/b": "unconfined",
+    });
+    let sysctls = json!([{"name": "net.ipv4.tcp_rmem"}, {"name": "kernel.msgmax"}]);
+    let spec = json!({
+        "securityContext": {"sysctls": sysctls, "windowsOptions": {"hostProcess": true}},
+        "containers": [{"name": "a"}, {"name": "b", "securityContext": {"procMount": "Unmasked"}}],
+    });
+    let template = json!({"metadata": {"annotations": annotations}, "spec": spec});
+    let job =
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "j"}, "spec": {"template": template}});
+    let job = Object::from_value(job).unwrap();
+    assert_eq!(Violations::of_object(SecurityLevel::Privileged, &job), None);
+    assert_eq!(
+        Violations::of_object(SecurityLevel::Baseline, &job).unwrap().to_string(),
+        "PodSecurity \"baseline:latest\": forbidden AppArmor profile \
+         (container.apparmor.security.beta.kubernetes.io/b=\"unconfined\"), procMount (container \"b\" must not set \
+         securityContext.procMount to \"Unmasked\"), forbidden sysctls (kernel.msgmax), hostProcess (pod must not set \
+         securityContext.windowsOptions.hostProcess=true)"
+    );
+}
+
 fn namespace(labels: &Value) -> Object {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": labels}});
     Object::from_value(namespace).unwrap()
@@ -224,21 +249,16 @@ fn fields_without_control_are_rejected_by_schema() {
     let field = |path: &str| fields.iter().find(|field| field.path == path).unwrap_or_else(|| panic!("no {path}"));
     let profiles = &["RuntimeDefault", "Localhost", "Unconfined"][..];
     for (path, unless) in [
-        ("metadata.annotations[container.apparmor.security.beta.kubernetes.io/…]", &["runtime/default"][..]),
-        ("spec.ephemeralContainers[].securityContext.procMount", &["Default"]),
+        ("spec.ephemeralContainers[].securityContext.procMount", &["Default", "Unmasked"][..]),
         ("spec.hostUsers", &["true"]),
         ("spec.securityContext.appArmorProfile.type", profiles),
         ("spec.securityContext.seccompProfile.type", profiles),
-        ("spec.securityContext.windowsOptions", &[]),
         ("spec.containers[].securityContext.appArmorProfile.type", profiles),
-        ("spec.containers[].securityContext.procMount", &["Default"]),
+        ("spec.containers[].securityContext.procMount", &["Default", "Unmasked"]),
         ("spec.containers[].securityContext.seccompProfile.type", profiles),
-        ("spec.containers[].securityContext.windowsOptions", &[]),
     ] {
         assert_eq!((field(path).label, field(path).unless), (SupportLevel::Refused, unless), "{path}");
     }
-    let sysctls = field("spec.securityContext.sysctls[].name");
-    assert_eq!((sysctls.label, sysctls.unless.len()), (SupportLevel::Refused, 12), "only safe sysctls are allowed");
     let sources = fields.iter().filter(|field| field.label == SupportLevel::Honoured).filter_map(|field| {
         let source = field.path.strip_prefix("spec.volumes[].")?;
         (!source.contains('.') && source != "name").then_some(source)

@@ -117,7 +117,11 @@ pub(super) struct Rule {
 impl Rule {
     /// Returns whether the rule's `unless` list allows this value.
     pub(super) fn allows(&self, text: &str) -> bool {
-        self.unless.iter().any(|value| *value == text || *value == "*/*" && text.contains('/'))
+        self.unless.iter().any(|value| match value.strip_suffix('*') {
+            Some("*/") => text.contains('/'),
+            Some(prefix) => text.starts_with(prefix),
+            None => *value == text,
+        })
     }
 }
 

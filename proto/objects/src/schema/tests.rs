@@ -250,19 +250,14 @@ fn secret_data_must_be_base64() {
 
 #[test]
 fn unsupported_field_is_rejected_with_reason() {
-    let context = json!({"procMount": "Unmasked", "windowsOptions": {"hostProcess": true}});
     assert_eq!(
-        errors(&container(json!({ "securityContext": context }))),
-        [
-            "`spec.containers[0].securityContext.procMount: Unmasked` is not supported: /proc is always mounted \
-             with the runtime's defaults",
-            "`spec.containers[0].securityContext.windowsOptions` is not supported: all nodes run Linux",
-        ]
+        errors(&pod(&json!({"containers": [], "hostUsers": false}))),
+        ["`spec.hostUsers: false` is not supported: Docker cannot give a pod its own user namespace"]
     );
     assert_eq!(
-        errors(&container(json!({"resources": {"limits": {"cpu": 1, "hugepages-2Mi": "4Mi"}}}))),
-        ["`spec.containers[0].resources.limits: hugepages-2Mi` is not supported: only cpu, memory, \
-          ephemeral-storage and devices such as nvidia.com/gpu can be limited"]
+        errors(&container(json!({"resources": {"limits": {"cpu": 1, "hugepages-2Mi": "4Mi", "swap": "4Mi"}}}))),
+        ["`spec.containers[0].resources.limits: swap` is not supported: as in Kubernetes, only cpu, memory, \
+          ephemeral-storage, huge pages and devices such as nvidia.com/gpu can be limited"]
     );
 }
 
@@ -330,7 +325,7 @@ fn pod_security_labels_are_validated() {
             errors(&namespace(label, "strict")),
             [format!(
                 "`metadata.labels[pod-security.kubernetes.io/{label}]: strict` is not supported: the level must be \
-                 privileged, baseline or restricted"
+                 privileged, baseline or restricted, as in Kubernetes"
             )]
         );
     }
@@ -412,7 +407,7 @@ fn field_list_stops_at_unsupported_fields() {
     assert_eq!(listed["spec.containers[].image"].label, SupportLevel::Honoured);
     assert_eq!(listed["spec.containers"].type_name, "[Container]");
     assert!(listed["spec.containers"].required);
-    assert_eq!(listed["spec.os.name"].unless, ["linux"]);
+    assert_eq!(listed["spec.os.name"].unless, ["linux", "windows"]);
     assert_eq!(listed["spec.volumes[].gitRepo"].reason, "this volume type is not implemented");
     assert!(!listed.contains_key("spec.volumes[].gitRepo.repository"));
     assert_eq!(listed["metadata.labels[pod-security.kubernetes.io/enforce…]"].label, SupportLevel::Refused);

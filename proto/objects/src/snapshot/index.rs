@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::{Claimable, Snapshot, Stored, covering_wildcard, term::Term};
 use crate::{
-    accessors::{HOST_PORT_CONFLICT, POD_CIDR_PREFIX_LEN},
+    accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, POD_CIDR_PREFIX_LEN, SYSCTL_FORBIDDEN},
     kinds::{EVENTS, INGRESSES, Kind, NODES, PODS, SERVICES},
     meta::selector::Selector,
     node_role::{self, NodeRole},
@@ -47,7 +47,10 @@ impl Flag {
         match self {
             Self::EvictedPod => {
                 PODS.matches_key(key)
-                    && matches!(object.as_pod().status().reason(), Some("Evicted" | HOST_PORT_CONFLICT))
+                    && matches!(
+                        object.as_pod().status().reason(),
+                        Some("Evicted" | HOST_PORT_CONFLICT | OS_NOT_SUPPORTED | SYSCTL_FORBIDDEN)
+                    )
             }
             Self::HostPortPod => {
                 PODS.matches_key(key) && (object.cached().host_network || object.cached().has_host_port)

@@ -92,15 +92,6 @@ fn only_completion_may_be_ignored_by_an_older_node() {
 }
 
 #[test]
-fn safe_sysctls_are_those_that_the_schema_accepts() {
-    for name in SAFE_SYSCTLS {
-        let spec =
-            json!({"containers": [{"name": "web"}], "securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
-        assert!(crate::schema::check(&pod(&json!({}), &spec, &json!({}))).is_ok(), "{name}");
-    }
-}
-
-#[test]
 fn pod_has_completed_once_every_container_stays_stopped() {
     let spec = json!({"containers": [{"name": "web"}]});
     let status = |state: Value| json!({"phase": "Running", "containerStatuses": [{"name": "web", "state": state}]});

@@ -1,0 +1,119 @@
+//! The fields of a pod that nodes honour since release 0.3.
+//!
+//! Earlier releases refuse these fields at apply time, but their agents and controllers ignore them in a
+//! stored pod. The scheduler and the API server therefore keep such a pod away from those nodes.
+
+use serde_json::Value;
+
+use super::{
+    apparmor::{self, Profile},
+    container_options::{self, PodDefinition, SAFE_SYSCTLS},
+    huge_pages,
+};
+
+/// A field or a value that release 0.3 introduced.
+struct Feature {
+    /// The name in messages.
+    name: &'static str,
+    is_used: fn(PodDefinition<'_>) -> bool,
+}
+
+const FEATURES: &[Feature] = &[
+    Feature { name: "`readinessGates`", is_used: |pod| !items(&pod.spec["readinessGates"]).is_empty() },
+    Feature { name: "`setHostnameAsFQDN`", is_used: |pod| pod.spec["setHostnameAsFQDN"] == true },
+    Feature { name: "`os`", is_used: |pod| pod.spec["os"]["name"] == "windows" },
+    Feature {
+        name: "`supplementalGroupsPolicy`",
+        is_used: |pod| pod.spec["securityContext"]["supplementalGroupsPolicy"] == "Strict",
+    },
+    Feature {
+        name: "`procMount`",
+        is_used: |pod| pod.containers().any(|container| container["securityContext"]["procMount"] == "Unmasked"),
+    },
+    Feature { name: "the AppArmor annotation", is_used: has_apparmor_annotation },
+    Feature { name: "the setting for unsafe sysctls", is_used: has_unsafe_sysctl },
+    Feature { name: "huge pages", is_used: uses_huge_pages },
+    Feature {
+        name: "`nfs` and `ephemeral` volumes",
+        is_used: |pod| {
+            items(&pod.spec["volumes"])
+                .iter()
+                .any(|volume| volume["nfs"].is_object() || volume["ephemeral"].is_object())
+        },
+    },
+    Feature {
+        name: "`volumeDevices`",
+        is_used: |pod| pod.containers().any(|container| !items(&container["volumeDevices"]).is_empty()),
+    },
+    Feature {
+        name: "SCTP ports",
+        is_used: |pod| {
+            pod.containers().flat_map(|container| items(&container["ports"])).any(|port| port["protocol"] == "SCTP")
+        },
+    },
+];
+
+/// Names the fields of a pod that an earlier release would ignore, apart from its container options.
+pub fn new_fields(pod: PodDefinition<'_>) -> impl Iterator<Item = &'static str> {
+    FEATURES.iter().filter(move |feature| (feature.is_used)(pod)).map(|feature| feature.name)
+}
+
+/// Returns whether a pod must not run on a node before release 0.3.
+#[must_use]
+pub fn is_needed(pod: PodDefinition<'_>) -> bool {
+    container_options::needs_release_0_3(pod.annotation) || new_fields(pod).next().is_some()
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+fn has_apparmor_annotation(pod: PodDefinition<'_>) -> bool {
+    apparmor::annotations(pod.annotations).any(|(_, value)| Profile::parse(value) != Some(Profile::RuntimeDefault))
+}
+
+fn has_unsafe_sysctl(pod: PodDefinition<'_>) -> bool {
+    let mut names = items(&pod.spec["securityContext"]["sysctls"]).iter().filter_map(|sysctl| sysctl["name"].as_str());
+    names.any(|name| !SAFE_SYSCTLS.contains(&name))
+}
+
+fn uses_huge_pages(pod: PodDefinition<'_>) -> bool {
+    // Validation ensures that every request has a limit.
+    let limits = pod.containers().filter_map(|container| container["resources"]["limits"].as_object());
+    let has_limit = limits.flatten().any(|(resource, _)| resource.starts_with(huge_pages::PREFIX));
+    let mut media = items(&pod.spec["volumes"]).iter().filter_map(|volume| volume["emptyDir"]["medium"].as_str());
+    has_limit || media.any(|medium| medium.starts_with("HugePages"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_values_that_earlier_releases_refuse_are_new() {
+        let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
+        let proc_mount = |kind: &str| json!({"ephemeralContainers": [{"securityContext": {"procMount": kind}}]});
+        let huge = json!({"initContainers": [{"resources": {"limits": {"hugepages-2Mi": "2Mi"}}}]});
+        for (spec, profile, expected) in [
+            (json!({"readinessGates": [], "setHostnameAsFQDN": false, "os": {"name": "linux"}}), "runtime/default", ""),
+            (json!({}), "localhost/web", "the AppArmor annotation"),
+            (json!({"readinessGates": [{"conditionType": "a"}]}), "", "`readinessGates`"),
+            (json!({"setHostnameAsFQDN": true}), "", "`setHostnameAsFQDN`"),
+            (json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}), "", "`supplementalGroupsPolicy`"),
+            (sysctl("net.ipv4.tcp_rmem"), "", ""),
+            (sysctl("net.core.somaxconn"), "", "the setting for unsafe sysctls"),
+            (proc_mount("Default"), "", ""),
+            (proc_mount("Unmasked"), "", "`procMount`"),
+            (huge, "", "huge pages"),
+            (json!({"containers": [{"volumeDevices": [{"name": "disk"}]}]}), "", "`volumeDevices`"),
+        ] {
+            let annotations = json!({"container.apparmor.security.beta.kubernetes.io/web": profile});
+            let pod =
+                PodDefinition { metadata_path: "metadata", annotation: None, annotations: &annotations, spec: &spec };
+            assert_eq!(new_fields(pod).collect::<String>(), expected, "{spec}");
+            assert_eq!(is_needed(pod), !expected.is_empty(), "{spec}");
+        }
+    }
+}
