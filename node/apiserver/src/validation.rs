@@ -10,6 +10,7 @@
 
 pub(crate) mod admissionregistration;
 mod affinity;
+mod apparmor;
 pub(crate) mod apps;
 pub(crate) mod autoscaling;
 pub(crate) mod batch;
@@ -17,6 +18,7 @@ mod container;
 mod container_options;
 pub(crate) mod core;
 pub(crate) mod field;
+mod huge_pages;
 pub(crate) mod names;
 pub(crate) mod pod;
 mod pod_failure_policy;
@@ -27,6 +29,7 @@ pub(crate) mod policy;
 pub(crate) mod quota;
 mod rules;
 pub(crate) mod scheduling;
+mod security_context;
 pub(crate) mod service_annotations;
 pub(crate) mod storage;
 mod syntax_error;
@@ -94,6 +97,7 @@ pub(crate) fn metadata(object: &Object, errors: &mut Vec<FieldError>) {
     }
     labels("metadata.labels", object.labels(), errors);
     container_options::validate(object, errors);
+    apparmor::validate(object, errors);
     for key in object.strings(&["metadata", "annotations"]).into_keys() {
         if !is_label_name(&key.to_ascii_lowercase()) {
             let message = format!("has the key `{}`, which is not a qualified name", truncate(key));

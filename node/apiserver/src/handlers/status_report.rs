@@ -23,6 +23,7 @@ use quorate_objects::{
     node_role::{self, NodeRole},
     object::{MAX_OBJECT_WITH_STATUS, Object},
     persistent_volume,
+    pod::NODE_CONDITIONS,
     snapshot::Snapshot,
     workload::disruption_budget,
 };
@@ -327,19 +328,22 @@ fn with_status(mut pod: Object, mut patch: Value) -> Option<Object> {
             patch.remove("phase");
         }
     }
-    preserve_disruption_condition(&pod, &mut patch);
+    preserve_other_conditions(&pod, &mut patch);
     pod.merge(&Value::from_iter([("status", patch)]));
     Some(pod)
 }
 
-/// Preserves the `DisruptionTarget` condition, which the reporting node may not have seen yet.
-fn preserve_disruption_condition(pod: &Object, patch: &mut Value) {
-    if let Some(known) = pod.as_pod().status().condition(disruption_budget::DISRUPTION_TARGET)
-        && let Some(Value::Array(conditions)) = patch.get_mut("conditions")
-        && conditions.iter().all(|condition| condition["type"] != disruption_budget::DISRUPTION_TARGET)
-    {
-        conditions.push(known.as_json().clone());
-    }
+/// Takes the conditions that are not the node's from the stored pod. The node repeats them in its report,
+/// but may not have seen the latest change, such as that of a readiness gate.
+fn preserve_other_conditions(pod: &Object, patch: &mut Value) {
+    let Some(Value::Array(conditions)) = patch.get_mut("conditions") else { return };
+    let is_own = |condition: &Value| NODE_CONDITIONS.iter().any(|kind| condition["type"] == *kind);
+    // The node may be the first to give a cause for a disruption.
+    let is_disrupted = pod.as_pod().status().condition(disruption_budget::DISRUPTION_TARGET).is_some();
+    let is_first_disruption =
+        |condition: &Value| !is_disrupted && condition["type"] == disruption_budget::DISRUPTION_TARGET;
+    conditions.retain(|condition| is_own(condition) || is_first_disruption(condition));
+    conditions.extend(pod.items(&["status", "conditions"]).iter().filter(|condition| !is_own(condition)).cloned());
 }
 
 /// Creates an event, or increments the count of an identical one.

@@ -101,6 +101,10 @@ fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError, sna
         AdmissionError::PodSecurity(_) => pod_security::hint(namespace, snapshot),
         AdmissionError::RuntimeClass(_) => "`quorate get runtimeclasses` lists the classes".to_owned(),
         AdmissionError::ServiceAccountNotFound(_) => "create the service account first".to_owned(),
+        AdmissionError::SecretNotListed { .. } => {
+            "list the Secret there, or remove the account's annotation kubernetes.io/enforce-mountable-secrets"
+                .to_owned()
+        }
     };
     subject.error(Reason::Forbidden, because.to_string()).hint(hint)
 }

@@ -120,6 +120,7 @@ pub(super) fn container(
     }
     if let Some(resources) = &container.resources {
         self::resources(&format!("{path}.resources"), resources, errors);
+        super::huge_pages::validate(&format!("{path}.resources"), container, errors);
     }
     hooks(path, container, init, errors);
     for (field, probe) in [

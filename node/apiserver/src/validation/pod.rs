@@ -95,6 +95,12 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
             "must not be set together with `hostPID`",
         ));
     }
+    for (index, gate) in spec.readiness_gates.iter().flatten().enumerate() {
+        if let Err(error) = names::qualified(&gate.condition_type) {
+            errors.push(error.at(&format!("{path}.readinessGates[{index}].conditionType")));
+        }
+    }
+    super::security_context::validate(path, spec, errors);
     dns_and_host_aliases(path, spec, errors);
     affinity::affinity(path, spec, errors);
     affinity::spread(path, spec, errors);

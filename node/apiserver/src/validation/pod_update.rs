@@ -26,6 +26,7 @@ const TOLERATIONS: [&str; 2] = ["spec", "tolerations"];
 /// and the removal of scheduling gates.
 pub(crate) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     super::container_options::validate_pod_update(stored, next, errors);
+    super::apparmor::validate_pod_update(stored, next, errors);
     // Any difference that remains after the allowed changes is forbidden.
     let allowed = with_allowed_changes(stored, next);
     let Some(Value::Object(allowed)) = allowed.at(&["spec"]) else { return };

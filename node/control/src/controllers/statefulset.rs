@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    accessors::HOST_PORT_CONFLICT,
+    accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN},
     kinds::{CONTROLLERREVISIONS, PODS},
     object::Object,
     persistent_volume::MAX_CLAIMS,
@@ -205,10 +205,12 @@ impl SetReconciler<'_> {
     }
 }
 
-/// Returns the time until a pod that failed for a host port conflict may be replaced.
+/// Returns the time until a pod that its node has rejected may be replaced.
 fn rejection_backoff(pod: &Object, wall: Timestamp) -> Option<Duration> {
     let created = time(pod, &["metadata", "creationTimestamp"]);
-    let created = created.filter(|_| pod.as_pod().status().reason() == Some(HOST_PORT_CONFLICT))?;
+    let reason = pod.as_pod().status().reason();
+    let created =
+        created.filter(|_| matches!(reason, Some(HOST_PORT_CONFLICT | OS_NOT_SUPPORTED | SYSCTL_FORBIDDEN)))?;
     REJECTION_BACKOFF.checked_sub(wall.duration_since(created).try_into().ok()?).filter(|wait| !wait.is_zero())
 }
 

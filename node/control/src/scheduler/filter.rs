@@ -68,7 +68,7 @@ impl fmt::Display for FitError {
                 write!(formatter, "node(s) can't run image {image}, which is loaded only for {architectures}")
             }
             Self::OldRelease => {
-                formatter.write_str("node(s) run a release before 0.3, which ignores container options")
+                formatter.write_str("node(s) run a release before 0.3, which ignores settings of the pod")
             }
             Self::NotReady => formatter.write_str("node(s) were not ready"),
             Self::Cordoned => formatter.write_str("node(s) were unschedulable"),

@@ -90,6 +90,19 @@ fn disruption_condition_survives_stale_status_report() {
 }
 
 #[test]
+fn stale_status_report_does_not_revert_a_readiness_gate() {
+    let condition = |kind: &str, status: &str| json!({"type": kind, "status": status});
+    let mut world = TestCluster::new();
+    let mut gated = bound_pod("p");
+    gated["status"]["conditions"] = json!([condition("changed", "True"), condition("added", "True")]);
+    world.put(gated);
+    let stale = json!([condition("Ready", "False"), condition("changed", "False"), condition("removed", "True")]);
+    apply_report(&mut world, &[status("p", &json!({ "conditions": stale }))]);
+    let expected = [condition("Ready", "False"), condition("changed", "True"), condition("added", "True")];
+    assert_eq!(world.get("pod", "p").unwrap().items(&["status", "conditions"]), expected);
+}
+
+#[test]
 fn worker_cannot_claim_an_address_outside_its_pod_range() {
     for (address, host_network, is_stored) in [
         ("10.214.1.5", false, true),

@@ -85,7 +85,7 @@ fn pod_with_container_options_waits_for_an_upgraded_node() {
     cluster.run();
     let pod = &cluster.active("web")[0].object;
     assert_eq!(pod.as_pod().node_name(), None);
-    assert!(pod.to_string().contains("1 node(s) run a release before 0.3, which ignores container options"), "{pod}");
+    assert!(pod.to_string().contains("1 node(s) run a release before 0.3, which ignores settings of the pod"), "{pod}");
 
     cluster.patch(&node, &version("v0.3.0"));
     cluster.run();

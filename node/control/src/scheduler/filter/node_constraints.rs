@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use quorate_objects::{
     k8s::api::core::v1::{Taint, Toleration},
     object::Object,
-    pod::{container_options, resources::is_best_effort},
+    pod::{container_options::PodDefinition, release_0_3, resources::is_best_effort},
 };
 use serde_json::Value;
 
@@ -88,9 +88,9 @@ pub(crate) fn key_fields(pod: &Object) -> impl Iterator<Item = Option<&Value>> {
     [spec.node_selector_json(), spec.node_affinity()].into_iter().chain(spec.tolerations().as_json().iter().map(Some))
 }
 
-/// Returns whether a pod has container options that an older node would ignore.
+/// Returns whether a pod has container options or fields that an older node would ignore.
 pub(crate) fn needs_release_0_3(pod: &Object) -> bool {
-    container_options::needs_release_0_3(pod.annotation(container_options::ANNOTATION))
+    PodDefinition::find(pod).is_some_and(release_0_3::is_needed)
 }
 
 /// The sentinel count of an excluded domain.
