@@ -25,7 +25,10 @@ use quorate_agent::{
 };
 use quorate_apiserver::rest::Frontend;
 use quorate_mesh::{ClusterKey, Identity, UserIdentity};
-use quorate_objects::dual_stack::{DualStack, Ipv6Ranges};
+use quorate_objects::{
+    dual_stack::{DualStack, Ipv6Ranges},
+    pod::sysctl::SysctlPattern,
+};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason, chain},
@@ -112,6 +115,8 @@ pub struct Settings {
     pub kubelet_dir: PathBuf,
     /// Whether `quorate upgrade` may replace this node's program. Default `true`.
     pub allow_upgrades: bool,
+    /// The unsafe sysctls that pods on this node may set. Default none.
+    pub allowed_unsafe_sysctls: Vec<SysctlPattern>,
     /// The listen address, for UDP and for `kubectl` over TCP. Default `[::]:7443`.
     pub listen: SocketAddr,
     /// The addresses to advertise to other nodes. If empty, this machine's addresses are used.
@@ -404,8 +409,10 @@ impl Daemon {
                 let cpus = std::thread::available_parallelism().map_or(1, usize::from);
                 let cpus = u32::try_from(cpus).unwrap_or(u32::MAX);
                 let config = simulated::Config { node, pod_range, cpus, memory: SIMULATED_MEMORY };
+                let runtime = Simulated::new(config, Arc::clone(&self.clock));
+                runtime.assume_well_behaved_images();
                 // The simulated runtime's own tasks share it.
-                Arc::new(Arc::new(Simulated::new(config, Arc::clone(&self.clock))))
+                Arc::new(Arc::new(runtime))
             }
         }
     }

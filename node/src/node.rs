@@ -8,6 +8,7 @@ use std::{io, sync::Arc};
 use quorate_agent::{Agent, LocalTokenSigner, Reporter, Runtime};
 use quorate_apiserver::{Api, ApiSettings, Caller, ClusterBackend};
 use quorate_dns::{Responder, Settings as DnsSettings};
+use quorate_objects::pod::sysctl::SysctlPattern;
 use quorate_proto::{
     clock::Clock, error::chain, ids::NodeId, random::Random, rpc::cluster_status::MemberState,
     task_health::TaskRegistry,
@@ -82,6 +83,8 @@ pub struct NodeDeps {
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
     /// the simulator can afford this.
     pub verify_incremental: bool,
+    /// The unsafe sysctls that pods on this node may set.
+    pub allowed_unsafe_sysctls: Vec<SysctlPattern>,
     /// The DNS responder and its settings. `None` in a single-process simulated cluster.
     pub dns: Option<(Responder, Arc<DnsSettings>)>,
     /// The pod network. `None` for simulated pods.

@@ -97,6 +97,7 @@ impl SingleNode {
             parallel_starts: 1,
             kubelet_dir: None,
             verify_incremental: true,
+            allowed_unsafe_sysctls: Vec::new(),
             dns: None,
             pod_network: None,
             upgrades: None,

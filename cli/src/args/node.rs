@@ -5,6 +5,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 use ipnet::{Ipv4Net, Ipv6Net};
 use quorate_node::{cluster_config::MAX_VOTERS, daemon::kubelet_dir};
+use quorate_objects::pod::sysctl::SysctlPattern;
 
 use super::{
     LogFormat, PODS, PodNetwork, SERVICES, WithExplicit, user,
@@ -61,6 +62,9 @@ pub(crate) struct Node {
         hide_possible_values = true
     )]
     pub(crate) allow_upgrades: bool,
+    /// Let pods set these unsafe sysctls, such as `net.core.somaxconn,kernel.msg*`
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(crate) allowed_unsafe_sysctls: Vec<SysctlPattern>,
     /// Set the stderr log filter: error, warn, info, debug, trace, or per module:
     /// info,quorate_raft=debug
     #[arg(

@@ -161,6 +161,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         data: node.data_dir,
         kubelet_dir: node.kubelet_dir,
         allow_upgrades: node.allow_upgrades,
+        allowed_unsafe_sysctls: node.allowed_unsafe_sysctls,
         listen: supported_listen_address(node.listen),
         advertise: node.advertise,
         tls_names: node.tls_san,

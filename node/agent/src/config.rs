@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::dual_stack::DualStack;
+use quorate_objects::{dual_stack::DualStack, pod::sysctl::SysctlPattern};
 use quorate_proto::ids::ClusterId;
 
 /// The node's identity and the cluster settings that its pods need.
@@ -26,6 +26,8 @@ pub struct Config {
     pub dns: Ipv4Addr,
     /// The cluster domain, for example `cluster.local`.
     pub zone: String,
+    /// The unsafe sysctls that pods on this node may set in their security context.
+    pub allowed_unsafe_sysctls: Vec<SysctlPattern>,
     /// Maximum time that a ready, terminating pod keeps running while the nodes remove it from
     /// their routes. This counts towards the pod's grace period and is capped at half of it.
     pub drain: Duration,

@@ -22,6 +22,7 @@ pub mod docker;
 mod error;
 #[cfg(test)]
 pub(crate) mod faulty;
+mod hostname;
 mod image;
 mod ipam;
 mod limits;
@@ -174,6 +175,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// but not removed.
     async fn update_limits(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError>;
 
+    /// Limits a running container's huge pages, in bytes by page size. It gets none of other sizes.
+    async fn limit_huge_pages(&self, _id: &str, _limits: &BTreeMap<u64, u64>) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
     /// Signals a container to stop and kills it after the grace period. Does nothing if it is not
     /// running or does not exist.
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError>;
@@ -255,6 +261,8 @@ pub struct RuntimeInfo {
     pub reserved_cpu: u32,
     /// Memory in bytes.
     pub memory: u64,
+    /// The part of the memory that is reserved as huge pages, in bytes by page size.
+    pub huge_pages: BTreeMap<u64, u64>,
     /// Ephemeral storage in bytes, or 0 if unknown.
     pub storage: u64,
     /// Allocatable GPUs and other devices as `kind=name`, such as `nvidia.com/gpu=GPU-1f2e…`.
@@ -402,6 +410,8 @@ pub struct SandboxSpec {
     pub hostname: String,
     /// Domain suffix of the pod's FQDN, such as `db.shop.svc.cluster.local`.
     pub domain: Option<String>,
+    /// Whether the kernel's hostname is the FQDN (`setHostnameAsFQDN`).
+    pub fqdn_as_hostname: bool,
     /// The pod's DNS configuration. `None` means the node's.
     pub dns: Option<DnsConfig>,
     /// Lines of `/etc/hosts`: space-separated names, and their address.
@@ -483,6 +493,8 @@ pub struct ContainerSpec {
     pub run_as_non_root: bool,
     /// Supplemental groups.
     pub groups: Vec<i64>,
+    /// Leaves out the groups that the image's `/etc/group` gives the user.
+    pub strict_groups: bool,
     /// Volume mounts.
     pub mounts: Vec<Mount>,
     /// The cgroup settings.
@@ -491,6 +503,12 @@ pub struct ContainerSpec {
     pub devices: Vec<String>,
     /// The settings for which Kubernetes has no field. Their user is already part of `user`.
     pub options: ContainerOptions,
+    /// The limits for huge pages, in bytes by page size.
+    pub huge_pages: BTreeMap<u64, u64>,
+    /// Whether this is an init container that runs to completion.
+    pub is_init: bool,
+    /// Whether all of `/proc` is visible and writable (`procMount: Unmasked`).
+    pub unmasked_proc: bool,
     /// Whether the root file system is read-only.
     pub read_only_root: bool,
     /// The OCI runtime, from the pod's RuntimeClass. `None` selects the engine's default.

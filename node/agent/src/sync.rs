@@ -280,7 +280,7 @@ impl SyncLoop {
                 self.pods.insert(container.pod.uid.clone(), PodWorker::new(container.pod.clone(), now));
             }
         }
-        admission::admit_pods(&mut self.pods, |uid| by_pod.contains_key(uid), now);
+        admission::admit_pods(&mut self.pods, |uid| by_pod.contains_key(uid), &self.config.allowed_unsafe_sysctls, now);
         self.advance_node_shutdown(&bound_here, &by_pod, now);
         let predecessors = self.terminating_pods(&bound_here, &by_pod);
         let machine = self.machine();

@@ -301,6 +301,7 @@ impl RunningAgent {
             ipv6: crate::Ipv6Config::default(),
             dns: [10, 213, 0, 10].into(),
             zone: "cluster.local".to_owned(),
+            allowed_unsafe_sysctls: vec!["net.core.*".parse().unwrap()],
             drain: Duration::from_secs(60),
             parallel_starts: 3,
             kubelet_dir: None,

@@ -345,6 +345,7 @@ async fn prepare(
         },
         kubelet_dir,
         verify_incremental: false,
+        allowed_unsafe_sysctls: daemon.settings.allowed_unsafe_sysctls.clone(),
         dns: Some((responder, dns_settings)),
         pod_network,
         upgrades: Some(UpgradeSettings {

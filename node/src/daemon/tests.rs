@@ -41,6 +41,7 @@ pub(super) fn settings(data: &Path) -> Settings {
         data: data.to_owned(),
         kubelet_dir: data.join("kubelet"),
         allow_upgrades: true,
+        allowed_unsafe_sysctls: Vec::new(),
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: Vec::new(),
         tls_names: Vec::new(),

@@ -12,7 +12,7 @@ use quorate_objects::{
     meta::quantity::Quantity,
     node_fault::NodeFault,
     object::Object,
-    pod::{CONTAINERS_ENDED, NODE_SHUTDOWN},
+    pod::{CONTAINERS_ENDED, NODE_SHUTDOWN, huge_pages},
 };
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
@@ -87,6 +87,7 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
             "ephemeral-storage": format!("{}Ki", info.storage / 1024),
             "pods": MAX_PODS.to_string(),
         });
+        set_huge_pages(&mut resources, node, info);
         // The node reports its complete set of devices, so remove previously reported resources
         // that it no longer has, except those that users have added.
         let reported =
@@ -110,6 +111,19 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
         desired["images"] = images.iter().take(MAX_IMAGES).map(reported).collect();
     }
     unless_current(node, desired)
+}
+
+/// Adds the machine's pools of huge pages to a patch of its resources, and removes those that are gone.
+fn set_huge_pages(resources: &mut Value, node: &Object, info: &RuntimeInfo) {
+    let status = node.as_node().status();
+    for resource in status.capacity().into_keys().chain(status.allocatable().into_keys()) {
+        if resource.starts_with(huge_pages::PREFIX) {
+            resources[resource] = Value::Null;
+        }
+    }
+    for (page_size, bytes) in &info.huge_pages {
+        resources[huge_pages::resource_name(*page_size)] = huge_pages::to_quantity(*bytes).to_string().into();
+    }
 }
 
 /// Like [`patch`] for a witness, which has no capacity.
@@ -241,6 +255,7 @@ mod tests {
             cpus: 4,
             reserved_cpu: 100,
             memory: 8 << 30,
+            huge_pages: std::collections::BTreeMap::new(),
             storage: 1 << 40,
             devices: vec![],
             withheld: std::collections::BTreeMap::new(),
@@ -253,6 +268,20 @@ mod tests {
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
+    }
+
+    #[test]
+    fn huge_pages_are_taken_from_allocatable_memory() {
+        let mut node = node();
+        let mut report = |info: RuntimeInfo| {
+            let status = patch(&node, &LocalStatus { info: Some(&info), ..LocalStatus::default() }, at(0)).unwrap();
+            node.merge(&json!({ "status": status }));
+            let amount = |name: &str| node.text(&["status", "allocatable", name]).map(|text| text.parse::<Quantity>());
+            ["hugepages-2Mi", "memory"].map(|name| amount(name).map(|amount| amount.unwrap().units()))
+        };
+        let [pool, reduced] = report(RuntimeInfo { huge_pages: [(2 << 20, 1 << 30)].into(), ..info() });
+        assert_eq!(pool, Some(1 << 30));
+        assert_eq!(report(info()), [None, reduced.map(|bytes| bytes + (1 << 30))]);
     }
 
     #[test]

@@ -189,6 +189,7 @@ impl NodeDeps {
             ipv6: quorate_agent::Ipv6Config { host, dual_stack },
             dns: self.settings.dns_address(),
             zone: self.settings.zone.clone(),
+            allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             drain: quorate_agent::Config::DRAIN_TIMEOUT,
             parallel_starts: self.parallel_starts,
             kubelet_dir: self.kubelet_dir.clone(),

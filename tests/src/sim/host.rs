@@ -278,6 +278,7 @@ impl Host {
             parallel_starts: quorate_agent::Config::parallel_starts(CPUS as usize),
             kubelet_dir: None,
             verify_incremental: true,
+            allowed_unsafe_sysctls: Vec::new(),
             dns: None,
             pod_network: None,
             upgrades: None,

@@ -43,7 +43,7 @@ fn saved_flags_resolve_to_the_same_settings() {
     let line = "--data-dir /srv/q --listen 10.0.0.1:1 --advertise 10.0.0.2:2 --advertise 10.0.0.3:3 --peer a:4 \
         --name 007 --docker unix:///d --simulated --log debug --service-range 10.1.0.0/16 --pod-range 10.2.0.0/16 \
         --ipv6-service-range fd00:1::/112 --ipv6-pod-range fd00:2::/112 \
-        --max-voters 3";
+        --allowed-unsafe-sysctls net.core.*,kernel.sem --max-voters 3";
     let flags = daemon_flags(&line.split(' ').collect::<Vec<_>>());
     let file = parse(&template()).unwrap().with_flags(&flags.explicit).unwrap();
     assert!(file.text.contains("\nmax-voters = 3\n") && file.text.contains("\nname = \"007\"\n"), "{}", file.text);

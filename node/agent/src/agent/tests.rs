@@ -34,6 +34,7 @@ mod node_pressure;
 mod node_shutdown;
 mod persistent;
 mod probes;
+mod readiness_gates;
 mod registry;
 mod security;
 mod selinux;

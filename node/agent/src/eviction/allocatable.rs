@@ -26,9 +26,11 @@ impl Allocatable {
     #[must_use]
     pub fn from_info(info: &RuntimeInfo) -> Self {
         let system_memory = (info.memory / 20).clamp(SYSTEM_MEMORY.0, SYSTEM_MEMORY.1).min(info.memory / 4);
+        // Only huge page requests can use the memory in their pools.
+        let huge_pages: u64 = info.huge_pages.values().sum();
         Self {
             cpu: info.cpus.saturating_mul(1000).saturating_sub(info.reserved_cpu),
-            memory: info.memory.saturating_sub(system_memory + MEMORY_THRESHOLD),
+            memory: info.memory.saturating_sub(system_memory + MEMORY_THRESHOLD + huge_pages),
             storage: info.storage - disk_threshold(info.storage),
         }
     }

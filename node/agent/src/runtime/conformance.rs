@@ -48,6 +48,7 @@ pub(super) fn sandbox_spec(name: &str) -> SandboxSpec {
         host_network: false,
         hostname: name.into(),
         domain: None,
+        fqdn_as_hostname: false,
         dns: Some(DnsConfig { servers: vec!["192.0.2.53".into()], ..DnsConfig::default() }),
         hosts: vec![],
         sysctls: BTreeMap::new(),

@@ -329,7 +329,8 @@ impl Runtime for Docker {
             volume::fs_group::reject_rootless(&info, &socket, &uid_map)?;
             let devices = device::discover(&cdi_dirs, info.cdi_spec_dirs.as_deref().unwrap_or_default());
             let data_dirs = node_stats::engine_data_dirs(&info, Path::new(image::CONTAINERD_ROOT));
-            Ok((container::convert::info(info, volume::disk_usage::size(&dir), &devices), devices, data_dirs))
+            let (storage, huge_pages) = (volume::disk_usage::size(&dir), container::huge_pages::capacity());
+            Ok((container::convert::info(info, storage, huge_pages, &devices), devices, data_dirs))
         })
         .await?;
         lock(&self.devices).update(devices);
@@ -493,6 +494,11 @@ impl Runtime for Docker {
         let version = self.client().await?.client_version();
         volume::recursive_read_only::adapt_to_version(&mut body, version)?;
         self.label_container(&mut body, &container, message).await?;
+        container::security_profile::apply_proc_mount(&mut body, &container);
+        if container.strict_groups {
+            // Boxed, because few containers need this large future.
+            Box::pin(self.set_primary_group(&name, &mut body)).await?;
+        }
         let created = self.create_or_replace(&name, body).await;
         if matches!(created, Err(RuntimeError::Rejected(_))) {
             // No container is left that a listing could show as failed.
@@ -533,6 +539,10 @@ impl Runtime for Docker {
             .await;
         lock(&self.cache).invalidate(id);
         done
+    }
+
+    async fn limit_huge_pages(&self, id: &str, limits: &BTreeMap<u64, u64>) -> Result<(), RuntimeError> {
+        self.write_huge_page_limits(id, limits.clone()).await
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {

@@ -83,6 +83,8 @@ struct SimState {
     containers: BTreeMap<String, SimContainer>,
     mounts: BTreeMap<String, Vec<String>>,
     behaviours: BTreeMap<String, Behaviour>,
+    /// See [`Simulated::assume_well_behaved_images`].
+    assumes_well_behaved: bool,
     images: SimImages,
     /// Devices, named as in [`RuntimeInfo`].
     devices: Vec<String>,
@@ -101,6 +103,15 @@ struct SimState {
 }
 
 impl SimState {
+    /// Returns the behaviour of an image's containers.
+    fn behaviour(&self, image: &str, is_init: bool) -> Behaviour {
+        match self.behaviours.get(image) {
+            Some(configured) => configured.clone(),
+            None if self.assumes_well_behaved => Behaviour::well_behaved(is_init),
+            None => Behaviour::default(),
+        }
+    }
+
     fn container(&mut self, id: &str) -> Result<&mut SimContainer, RuntimeError> {
         self.containers.get_mut(id).ok_or_else(|| RuntimeError::NotFound(format!("no such container: {id}")))
     }
@@ -176,7 +187,13 @@ impl Simulated {
     }
 
     /// Adds a container, replacing a non-running one of the same name.
-    fn add(&self, rows: &mut SimState, name: String, mut observed: Container) -> Result<String, RuntimeError> {
+    fn add(
+        &self,
+        rows: &mut SimState,
+        name: String,
+        mut observed: Container,
+        is_init: bool,
+    ) -> Result<String, RuntimeError> {
         let now = self.clock.now();
         let same =
             rows.containers.iter().find(|(_, row)| row.name == name).map(|(id, row)| (id.clone(), row.runs(now)));
@@ -188,7 +205,7 @@ impl Simulated {
         rows.created += 1;
         let id = format!("{:064x}", rows.created);
         observed.id.clone_from(&id);
-        let behaviour = rows.behaviours.get(&observed.image).cloned().unwrap_or_default();
+        let behaviour = rows.behaviour(&observed.image, is_init);
         let (started, ends, cpu_baseline, files) = (None, None, (now, Duration::ZERO), SimFiles::default());
         let row = SimContainer {
             name,
@@ -292,6 +309,7 @@ impl Runtime for Arc<Simulated> {
             // A simulated machine runs no system processes.
             reserved_cpu: 0,
             memory: self.config.memory,
+            huge_pages: BTreeMap::new(),
             storage: STORAGE,
             devices,
             withheld: BTreeMap::new(),
@@ -394,8 +412,7 @@ impl Runtime for Arc<Simulated> {
         if rows.images.find(image).is_none() {
             return Err(RuntimeError::NotFound(format!("no such image: {image}")));
         }
-        let behaviour = rows.behaviours.get(rows.images.origin(image));
-        Ok(behaviour.map(|behaviour| behaviour.user.clone()).unwrap_or_default())
+        Ok(rows.behaviour(rows.images.origin(image), false).user)
     }
 
     async fn mount(&self, pod: &PodRef, volumes: &[Volume]) -> Result<BTreeMap<String, String>, RuntimeError> {
@@ -454,7 +471,7 @@ impl Runtime for Arc<Simulated> {
                 sandbox.grace,
                 "",
             );
-            (self.add(&mut rows, name, observed)?, address)
+            (self.add(&mut rows, name, observed, false)?, address)
         };
         self.run(&id, address)
     }
@@ -476,7 +493,7 @@ impl Runtime for Arc<Simulated> {
             rows.images.find(reference).ok_or_else(|| RuntimeError::NotFound(format!("no such image: {reference}")))?;
         observed.image_id = image.id;
         rows.container(&container.sandbox)?;
-        self.add(&mut rows, super::name(&container.name, &container.pod_ref(), attempt), observed)
+        self.add(&mut rows, super::name(&container.name, &container.pod_ref(), attempt), observed, container.is_init)
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {

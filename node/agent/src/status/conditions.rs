@@ -3,19 +3,24 @@
 //! A merge patch replaces a list as a whole, so the result also repeats the conditions that other
 //! components have set.
 
-use quorate_objects::{accessors::PodStatus, workload::disruption_budget::DISRUPTION_TARGET};
+use quorate_objects::{
+    accessors::PodStatus,
+    pod::{NODE_CONDITIONS, READY_TO_START_CONTAINERS, RESIZE_IN_PROGRESS, RESIZE_PENDING},
+    workload::disruption_budget::DISRUPTION_TARGET,
+};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
 use super::{
     StatusInputs,
     phase::{ContainerTally, Phase},
-    previous::previous_statuses,
+    previous::{has_legacy_status, previous_statuses},
 };
-use crate::pod::BoundPod;
-
-/// The condition type of a deferred resize.
-const RESIZE_PENDING: &str = "PodResizePending";
+use crate::pod::{
+    BoundPod, cgroup_limits,
+    observed::{current, current_sandbox},
+    resize::{self, Resize},
+};
 
 /// A condition that the agent sets. An empty reason or message is omitted.
 struct Condition {
@@ -35,12 +40,18 @@ pub(super) fn build(
 ) -> Value {
     let bound = inputs.bound;
     let stored = PodStatus::new(&bound.status);
-    let mut own = vec![
-        initialized(tally, phase),
-        ready("Ready", tally, phase),
-        ready("ContainersReady", tally, phase),
-        Condition::met("PodScheduled"),
-    ];
+    let is_legacy = has_legacy_status(bound, before);
+    let mut own = Vec::new();
+    if !is_legacy {
+        own.push(ready_to_start_containers(inputs, phase, before));
+    }
+    own.push(initialized(tally, phase));
+    own.push(ready(bound, tally, phase));
+    own.push(containers_ready("ContainersReady", tally, phase));
+    own.push(Condition::met("PodScheduled"));
+    if !is_legacy && is_resizing(inputs) {
+        own.push(Condition::met(RESIZE_IN_PROGRESS));
+    }
     if let Some(message) = &bound.deferred {
         own.push(Condition { reason: "Deferred", message: message.clone(), ..Condition::met(RESIZE_PENDING) });
     }
@@ -54,15 +65,37 @@ pub(super) fn build(
     }
 
     let mut conditions: Vec<Value> = own.iter().map(|condition| condition.to_json(bound, before, wall)).collect();
-    for condition in stored.conditions() {
-        let kind = condition.type_();
-        let is_replaced = own.iter().any(|own| kind == Some(own.kind));
-        // The agent's condition for a resize disappears once the resize is no longer deferred.
-        if !is_replaced && kind != Some(RESIZE_PENDING) {
-            conditions.push(condition.as_json().clone());
+    if let Some(generation) = bound.metadata.generation.filter(|_| !is_legacy) {
+        for condition in &mut conditions {
+            condition["observedGeneration"] = json!(generation);
         }
     }
+    // A condition of the agent that no longer applies, such as that of a resize, disappears.
+    let others = stored.conditions().filter(|other| other.type_().is_none_or(|kind| !NODE_CONDITIONS.contains(&kind)));
+    conditions.extend(others.map(|other| other.as_json().clone()));
     Value::Array(conditions)
+}
+
+fn ready_to_start_containers(inputs: StatusInputs<'_>, phase: Phase, before: Option<&Value>) -> Condition {
+    let earlier = previous_statuses(inputs.bound, before)
+        .find_map(|status| PodStatus::new(status).condition(READY_TO_START_CONTAINERS));
+    // The end of a deleted pod's sandbox is not worth a write, because the pod disappears next.
+    let stays_true = inputs.bound.is_deleting() && earlier.is_some_and(|earlier| earlier.is_true());
+    // The final status is written before the sandbox is removed.
+    let is_finished = matches!(phase, Phase::Succeeded | Phase::Failed);
+    let holds = !is_finished && (stays_true || current_sandbox(inputs.observed).is_some());
+    Condition { holds, ..Condition::met(READY_TO_START_CONTAINERS) }
+}
+
+/// Returns whether a running container does not have the limits in the pod's spec yet.
+fn is_resizing(inputs: StatusInputs<'_>) -> bool {
+    inputs.bound.containers().any(|(container, _)| {
+        let running = current(inputs.observed, &container.name).filter(|instance| instance.is_running());
+        running.is_some_and(|running| {
+            let desired = cgroup_limits::limits(&inputs.bound.spec, container, inputs.machine.memory);
+            resize::decide(container, running.limits, desired) != Resize::Done
+        })
+    })
 }
 
 fn initialized(tally: &ContainerTally, phase: Phase) -> Condition {
@@ -77,17 +110,42 @@ fn initialized(tally: &ContainerTally, phase: Phase) -> Condition {
     Condition { message, ..Condition::unmet(KIND, "ContainersNotInitialized") }
 }
 
-/// Returns `Ready` or `ContainersReady`, which have the same value.
-fn ready(kind: &'static str, tally: &ContainerTally, phase: Phase) -> Condition {
+/// Returns `Ready`, which requires ready containers and a true condition for each readiness gate.
+fn ready(bound: &BoundPod, tally: &ContainerTally, phase: Phase) -> Condition {
+    const KIND: &str = "Ready";
+    let containers = containers_ready(KIND, tally, phase);
+    if !containers.holds {
+        return containers;
+    }
+    let mut closed = Vec::new();
+    for gate in bound.spec.readiness_gates.iter().flatten() {
+        let name = &gate.condition_type;
+        // The messages are the kubelet's, because controllers and runbooks match on them.
+        match PodStatus::new(&bound.status).condition(name).map(|found| found.status().unwrap_or_default()) {
+            Some("True") => {}
+            Some(status) => {
+                closed.push(format!("the status of pod readiness gate {name:?} is not \"True\", but {status}"))
+            }
+            None => closed.push(format!("corresponding condition of pod readiness gate {name:?} does not exist.")),
+        }
+    }
+    if closed.is_empty() {
+        return containers;
+    }
+    Condition { message: closed.join(", "), ..Condition::unmet(KIND, "ReadinessGatesNotReady") }
+}
+
+/// Returns a condition that holds while all containers are ready.
+fn containers_ready(kind: &'static str, tally: &ContainerTally, phase: Phase) -> Condition {
+    if phase == Phase::Failed {
+        return Condition::unmet(kind, "PodFailed");
+    }
     if phase == Phase::Succeeded || tally.stays_completed() {
         return Condition::unmet(kind, "PodCompleted");
     }
     if !tally.unready.is_empty() {
         let message = format!("containers with unready status: [{}]", tally.unready.join(" "));
         return Condition { message, ..Condition::unmet(kind, "ContainersNotReady") };
-    }
-    if tally.init_failed {
-        return Condition::unmet(kind, "PodFailed");
     }
     Condition::met(kind)
 }

@@ -11,12 +11,13 @@ use super::{
     StatusInputs,
     inputs::{ContainerReadiness, Waiting, WaitingReason},
     phase::ContainerProgress,
-    previous::{container_status, next_attempt, previous_statuses, terminated_status},
+    previous::{container_status, has_legacy_status, next_attempt, previous_statuses, terminated_status},
 };
 use crate::{
     pod::{
-        Stage, cgroup_limits, interrupted_exit, observed,
+        BoundPod, Stage, cgroup_limits, interrupted_exit, observed,
         resize::{self, Resize},
+        run_as,
     },
     runtime::{Container, RunState},
 };
@@ -118,7 +119,49 @@ fn build(
         status["allocatedResources"] = resources.get("requests").cloned().unwrap_or_else(|| json!({}));
         status["resources"] = resources;
     }
+    if !has_legacy_status(inputs.bound, before) {
+        if let Some(mounts) = container.volume_mounts.as_ref().filter(|mounts| !mounts.is_empty()) {
+            status["volumeMounts"] = mounts.iter().map(mount_status).collect();
+        }
+        if let Some(user) = current.and_then(|_| user(inputs.bound, container)) {
+            status["user"] = user;
+        }
+    }
     status
+}
+
+/// Returns an entry of `volumeMounts`.
+fn mount_status(mount: &core::VolumeMount) -> Value {
+    let mut status = json!({"name": mount.name, "mountPath": mount.mount_path});
+    if mount.read_only == Some(true) {
+        // The engine does not tell whether `IfPossible` took effect, so that promises nothing.
+        let is_recursive = mount.recursive_read_only.as_deref() == Some("Enabled");
+        status["readOnly"] = json!(true);
+        status["recursiveReadOnly"] = json!(if is_recursive { "Enabled" } else { "Disabled" });
+    }
+    status
+}
+
+/// Returns the identity of a container's first process, if the pod's spec determines it. The engine does
+/// not report what it has looked up in the image.
+fn user(bound: &BoundPod, container: &core::Container) -> Option<Value> {
+    let options = bound.options.as_ref().ok()?.containers.get(&container.name);
+    if options.is_some_and(|options| !options.groups.is_empty()) {
+        return None;
+    }
+    let pod = bound.spec.security_context.clone().unwrap_or_default();
+    let own = container.security_context.clone().unwrap_or_default();
+    let configured = run_as::resolve(&pod, &own, options.and_then(|options| options.user.as_deref())).ok()?.user?;
+    let (uid, gid) = configured.split_once(':')?;
+    let uid: i64 = uid.parse().ok()?;
+    let gid: i64 = gid.parse().ok()?;
+    let mut groups = vec![gid];
+    for group in pod.supplemental_groups.unwrap_or_default().into_iter().chain(pod.fs_group) {
+        if !groups.contains(&group) {
+            groups.push(group);
+        }
+    }
+    Some(json!({"linux": {"uid": uid, "gid": gid, "supplementalGroups": groups}}))
 }
 
 /// Returns a container's actual resources: those in the spec, or the last reported ones while a

@@ -3,7 +3,10 @@
 //! The status outlives the containers and the agent's memory, so it supplies restart counts, exit
 //! codes and timestamps after a restart of the agent or an external removal.
 
-use quorate_objects::accessors::{ContainerStatus, PodStatus};
+use quorate_objects::{
+    accessors::{ContainerStatus, PodStatus},
+    pod::READY_TO_START_CONTAINERS,
+};
 use serde_json::Value;
 
 use crate::pod::BoundPod;
@@ -56,6 +59,14 @@ pub(crate) fn last_image<'a>(status: &'a Value, name: &str, image: &str) -> Opti
 /// Returns the pod's earlier statuses: the `last` one computed here, then the stored one.
 pub(super) fn previous_statuses<'a>(bound: &'a BoundPod, last: Option<&'a Value>) -> impl Iterator<Item = &'a Value> {
     last.into_iter().chain([&bound.status])
+}
+
+/// Returns whether a release before 0.3 started the pod. Its status does not get the fields and conditions
+/// that were added since, so that an upgrade writes nothing.
+pub(super) fn has_legacy_status(bound: &BoundPod, last: Option<&Value>) -> bool {
+    let has_started = PodStatus::new(&bound.status).start_time().is_some();
+    let is_current = |status: &Value| PodStatus::new(status).condition(READY_TO_START_CONTAINERS).is_some();
+    has_started && !previous_statuses(bound, last).any(is_current)
 }
 
 /// Returns when the pod was first seen on this node (RFC 3339).

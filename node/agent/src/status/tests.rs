@@ -99,7 +99,10 @@ fn running_pod_status_matches_kubernetes() {
     let expected = json!({
         "phase": "Running", "reason": null, "message": null, "hostIP": "192.0.2.1", "hostIPs": [{"ip": "192.0.2.1"}],
         "podIP": "10.214.0.2", "podIPs": [{"ip": "10.214.0.2"}], "startTime": always, "qosClass": "BestEffort",
-        "conditions": [yes("Initialized"), yes("Ready"), yes("ContainersReady"), yes("PodScheduled")],
+        "conditions": [
+            yes("PodReadyToStartContainers"), yes("Initialized"), yes("Ready"), yes("ContainersReady"),
+            yes("PodScheduled"),
+        ],
         "containerStatuses": [{
             "name": "web", "image": "web:1", "imageID": "sha256:0", "containerID": "docker://id-0", "restartCount": 0,
             "ready": true, "started": true, "lastState": {}, "state": {"running": {"startedAt": "2027-01-15T08:00:01Z"}},
@@ -219,7 +222,7 @@ fn pod_stays_initialized_when_sidecar_exits() {
     let ended = container(proxy, 0, exited(137, false));
     let initialized = |observed: &[Container]| {
         let reported = status(&bound("web", spec.clone()), observed, None);
-        reported["conditions"][0]["status"].as_str().map(str::to_owned)
+        PodStatus::new(&reported).condition("Initialized").unwrap().status().map(str::to_owned)
     };
     assert_eq!(initialized(std::slice::from_ref(&ended)).as_deref(), Some("False"));
     assert_eq!(initialized(&[ended, web(0, RunState::Running { started: wall(1) })]).as_deref(), Some("True"));
@@ -241,4 +244,39 @@ fn finished_pod_is_running_until_sidecars_exit() {
 fn restart_count_continues_from_stored_status() {
     let known = json!({"containerStatuses": [{"name": "web", "restartCount": 4, "containerID": "docker://gone"}]});
     assert_eq!((next_attempt(&known, "web"), next_attempt(&known, "other")), (5, 0));
+}
+
+#[test]
+fn pod_of_an_earlier_release_gets_no_newer_fields() {
+    let mut spec = spec("Always");
+    spec["securityContext"] = json!({"runAsUser": 7, "runAsGroup": 8, "fsGroup": 9});
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data", "readOnly": true}]);
+    let report = |stored: Value| {
+        let stored = with_metadata("web", spec.clone(), &json!({"generation": 2}), &stored);
+        let observed = [web(0, RunState::Running { started: wall(1) })];
+        status(&BoundPod::from_stored(&stored, "n1").unwrap(), &observed, None)
+    };
+    let new = report(json!({}));
+    let mount = json!({"name": "data", "mountPath": "/data", "readOnly": true, "recursiveReadOnly": "Disabled"});
+    assert_eq!(new["containerStatuses"][0]["volumeMounts"], json!([mount]));
+    assert_eq!(new["containerStatuses"][0]["user"]["linux"], json!({"uid": 7, "gid": 8, "supplementalGroups": [8, 9]}));
+    assert_eq!(new["conditions"][0]["observedGeneration"], 2);
+    assert_eq!(report(new.clone()), new, "a restarted agent should compute the same status");
+
+    let old = report(json!({"startTime": "2020-01-01T00:00:00Z"})).to_string();
+    for field in ["PodReadyToStartContainers", "volumeMounts", "user", "observedGeneration"] {
+        assert!(!old.contains(field), "{old}");
+    }
+}
+
+#[test]
+fn resize_is_in_progress_until_the_container_has_its_limits() {
+    let mut spec = spec("Always");
+    spec["containers"][0]["resources"] = json!({"limits": {"memory": "1Mi"}});
+    for (memory, is_in_progress) in [(2 << 20, true), (1 << 20, false)] {
+        let mut running = web(0, RunState::Running { started: wall(1) });
+        running.limits.memory = Some(memory);
+        let reported = status(&bound("web", spec.clone()), &[running], None);
+        assert_eq!(PodStatus::new(&reported).condition("PodResizeInProgress").is_some(), is_in_progress);
+    }
 }

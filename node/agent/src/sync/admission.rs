@@ -1,17 +1,25 @@
-//! Pod admission: rejects a pod whose host port another pod on this node already uses (pure).
+//! Pod admission: rejects a pod that this node does not support, or whose host port another pod on it
+//! already uses (pure).
 //!
-//! The scheduler avoids such conflicts, but a pod with `spec.nodeName` bypasses it. Pods are
+//! The scheduler avoids port conflicts, but a pod with `spec.nodeName` bypasses it. Pods are
 //! admitted in the order of their creation. A terminating pod does not hold its ports, because the
 //! proxy no longer forwards them to it.
 //!
 //! A controller replaces a rejected pod immediately. To keep that from becoming a hot loop, the
 //! rejection of a controller's pod is delayed, with exponential backoff.
 //!
-//! Invariant: a pod that has ever started on this node is never rejected.
+//! Invariant: a pod that has containers on this node is never rejected. One that has ever started here
+//! is never rejected for a port.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{accessors::PodStatus, pod::HOST_PORT_CONFLICT};
+use quorate_objects::{
+    accessors::PodStatus,
+    pod::{
+        HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN,
+        sysctl::{self, SysctlPattern},
+    },
+};
 use quorate_proto::clock::Instant;
 
 use crate::{
@@ -24,16 +32,27 @@ use crate::{
 /// Delay before the first pod of a controller is rejected.
 const INITIAL_REJECTION_DELAY: Duration = Duration::from_secs(5);
 
+/// Why a pod cannot run on this node.
+struct Rejection {
+    /// The pod's `status.reason`.
+    reason: &'static str,
+    message: String,
+}
+
 /// Decides the admission of the pods that are not admitted yet. `workers` is keyed by pod UID.
 pub(super) fn admit_pods(
     workers: &mut BTreeMap<String, PodWorker>,
     has_containers: impl Fn(&str) -> bool,
+    allowed_sysctls: &[SysctlPattern],
     now: Instant,
 ) {
     let mut pending = Vec::new();
     for (uid, worker) in workers.iter_mut().filter(|(_, worker)| worker.state.admission != Admission::Admitted) {
         let Some(pod) = active_pod(worker) else { continue };
-        if pod.host_ports.is_empty() || has_containers(uid) || has_started(pod) {
+        // Clients can write the status, so it cannot exempt a pod from the node's settings.
+        let is_supported = check_support(pod, allowed_sysctls).is_none();
+        let has_its_ports = pod.host_ports.is_empty() || has_started(pod);
+        if has_containers(uid) || (is_supported && has_its_ports) {
             worker.state.admission = Admission::Admitted;
         } else {
             pending.push((pod.created, uid.clone()));
@@ -42,9 +61,10 @@ pub(super) fn admit_pods(
     pending.sort();
     for (_, uid) in pending {
         let Some(pod) = workers.get(&uid).and_then(active_pod) else { continue };
-        let conflict = find_conflict(pod, workers).map(|message| (message, rejection_delay(pod, workers)));
+        let rejection = check_support(pod, allowed_sysctls).or_else(|| find_conflict(pod, workers));
+        let delay = rejection.as_ref().map(|rejection| rejection_delay(pod, rejection.reason, workers));
         let Some(PodWorker { state, .. }) = workers.get_mut(&uid) else { continue };
-        let Some((message, delay)) = conflict else {
+        let Some((Rejection { reason, message }, delay)) = rejection.zip(delay) else {
             state.admission = Admission::Admitted;
             continue;
         };
@@ -52,8 +72,7 @@ pub(super) fn admit_pods(
             if let Admission::Blocked { reject_at, .. } = state.admission { reject_at } else { now + delay };
         if reject_at <= now {
             let message = format!("Pod was rejected: {message}");
-            state.termination =
-                Some(Termination { reason: HOST_PORT_CONFLICT, message, grace: None, is_disruption: false });
+            state.termination = Some(Termination { reason, message, grace: None, is_disruption: false });
         } else {
             state.admission = Admission::Blocked { reject_at, message };
         }
@@ -70,22 +89,33 @@ fn has_started(pod: &BoundPod) -> bool {
     PodStatus::new(&pod.status).pod_ip().is_some()
 }
 
+/// Returns the reason why this node can never run a pod, if there is one.
+fn check_support(pod: &BoundPod, allowed_sysctls: &[SysctlPattern]) -> Option<Rejection> {
+    if pod.spec.os.as_ref().is_some_and(|os| os.name == "windows") {
+        let message = "the pod is for Windows, but the node runs Linux".to_owned();
+        return Some(Rejection { reason: OS_NOT_SUPPORTED, message });
+    }
+    let error = sysctl::check_allowed(&pod.spec, allowed_sysctls).err()?;
+    Some(Rejection { reason: SYSCTL_FORBIDDEN, message: error.to_string() })
+}
+
 /// Describes the first host port of `pod` that an admitted pod uses.
-fn find_conflict(pod: &BoundPod, workers: &BTreeMap<String, PodWorker>) -> Option<String> {
+fn find_conflict(pod: &BoundPod, workers: &BTreeMap<String, PodWorker>) -> Option<Rejection> {
     let admitted = workers.values().filter(|worker| worker.state.admission == Admission::Admitted);
     admitted.filter_map(active_pod).find_map(|other| {
         let port = pod.host_ports.iter().find(|port| other.host_ports.iter().any(|used| used.conflicts_with(port)))?;
         let PodRef { namespace, name, .. } = &other.reference;
-        Some(format!("host port {port} is in use by pod {namespace}/{name}"))
+        let message = format!("host port {port} is in use by pod {namespace}/{name}");
+        Some(Rejection { reason: HOST_PORT_CONFLICT, message })
     })
 }
 
 /// Returns the delay before `pod` is rejected, which doubles with each rejected pod of its controller.
-fn rejection_delay(pod: &BoundPod, workers: &BTreeMap<String, PodWorker>) -> Duration {
+fn rejection_delay(pod: &BoundPod, reason: &str, workers: &BTreeMap<String, PodWorker>) -> Duration {
     let Some(owner) = controller(pod) else { return Duration::ZERO };
     let rejected = workers.values().filter_map(|worker| worker.bound.as_deref()).filter(|other| {
         let is_sibling = other.reference.namespace == pod.reference.namespace && controller(other) == Some(owner);
-        is_sibling && PodStatus::new(&other.status).reason() == Some(HOST_PORT_CONFLICT)
+        is_sibling && PodStatus::new(&other.status).reason() == Some(reason)
     });
     rejected.fold(INITIAL_REJECTION_DELAY, |delay, _| (delay * 2).min(MAX_BACKOFF))
 }

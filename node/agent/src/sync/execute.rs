@@ -260,6 +260,8 @@ impl ActionExecutor {
                 Ok(Outcome::Mounted(MountedVolumes { version, rotate_at, paths }))
             }
             Action::StartSandbox(sandbox) => {
+                // Checked first, because this failure says nothing about the node's health.
+                sandbox.hostname_override().map_err(ActionError::sandbox)?;
                 let started = self.start_sandbox(&sandbox).await;
                 if started.is_err() {
                     self.sandbox_suspected.notify_one();
@@ -475,6 +477,13 @@ impl ActionExecutor {
         self.runtime.start(&id).await.map_err(|error| failed(WaitingReason::RunContainerError, error))?;
         if let Some(client) = client {
             client.confirm_start();
+        }
+        // The scheduler has counted the pages, so the container can run without the limits.
+        if !container.huge_pages.is_empty()
+            && let Err(error) = self.runtime.limit_huge_pages(&id, &container.huge_pages).await
+        {
+            let event = Event::warning("HugePagesNotLimited", format!("Container {name} has no limit: {error}"));
+            self.record_event(pod, event.with_field_path(field)).await;
         }
         self.record_event(pod, Event::normal("Started", format!("Started container {name}")).with_field_path(field))
             .await;

@@ -78,7 +78,7 @@ pub(crate) enum Admission {
     Undecided,
     /// The pod may start.
     Admitted,
-    /// A host port is in use. The pod is rejected at `reject_at` unless the port becomes free.
+    /// The pod is rejected at `reject_at` unless the obstacle, such as a host port in use, disappears.
     Blocked { reject_at: Instant, message: String },
 }
 

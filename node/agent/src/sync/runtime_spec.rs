@@ -14,7 +14,7 @@ use quorate_objects::{
     k8s::api::core::v1::{self as core, Capabilities, Container},
     kinds::{CONFIGMAPS, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS, RUNTIMECLASSES, SECRETS},
     meta::quantity::Quantity,
-    pod::{container_options::ContainerOptions, resources::limit},
+    pod::{apparmor, container_options::ContainerOptions, huge_pages, resources::limit, sysctl},
     pod_security::{PodSecurityDefaults, Violations},
     snapshot::Snapshot,
 };
@@ -66,13 +66,17 @@ pub(crate) fn sandbox_spec(bound: &BoundPod, config: &Config, attempt: u32) -> S
         host_network: bound.host_network(),
         hostname,
         domain: options.domainname.or(cluster_domain),
+        fqdn_as_hostname: spec.set_hostname_as_fqdn == Some(true),
         dns: dns(bound, config),
         hosts: aliases
             .filter_map(|alias| {
                 Some((alias.hostnames.as_ref().filter(|names| !names.is_empty())?.join(" "), alias.ip.clone()))
             })
             .collect(),
-        sysctls: sysctls.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).chain(options.sysctls).collect(),
+        sysctls: sysctls
+            .map(|entry| (sysctl::with_dots(&entry.name), entry.value.clone()))
+            .chain(options.sysctls)
+            .collect(),
         share_processes: spec.share_process_namespace == Some(true),
         selinux: selinux_label(spec.security_context.as_ref().and_then(|context| context.se_linux_options.as_ref())),
     }
@@ -237,7 +241,8 @@ pub(crate) fn container_spec(
     let privileged = own.privileged == Some(true);
     let Capabilities { add, drop } = own.capabilities.unwrap_or_default();
     let seccomp = own.seccomp_profile.or(pod.seccomp_profile);
-    let apparmor = own.app_armor_profile.or(pod.app_armor_profile);
+    let apparmor = apparmor_profile(bound, &container.name, own.app_armor_profile, pod.app_armor_profile);
+    let is_init = bound.containers().any(|(of, stage)| of.name == container.name && stage == Stage::Init);
     Ok(ContainerSpec {
         name: container.name.clone(),
         namespace: bound.reference.namespace.clone(),
@@ -256,10 +261,14 @@ pub(crate) fn container_spec(
         user,
         run_as_non_root,
         groups: pod.supplemental_groups.unwrap_or_default().into_iter().chain(pod.fs_group).collect(),
+        strict_groups: pod.supplemental_groups_policy.as_deref() == Some("Strict"),
         mounts,
         limits: cgroup_limits::limits(&bound.spec, container, context.location.machine.memory),
         devices: context.devices,
         options,
+        huge_pages: huge_pages::limits(container),
+        is_init,
+        unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         read_only_root: own.read_only_root_filesystem == Some(true),
         runtime_handler: runtime_handler(bound, snapshot)?,
         privileged,
@@ -267,7 +276,7 @@ pub(crate) fn container_spec(
         add_capabilities: add.unwrap_or_default(),
         drop_capabilities: drop.unwrap_or_default(),
         seccomp: seccomp.map(|given| profile(&given.type_, given.localhost_profile)),
-        apparmor: apparmor.map(|given| profile(&given.type_, given.localhost_profile)),
+        apparmor,
         selinux,
         tty: container.tty == Some(true),
         stdin: container.stdin == Some(true),
@@ -280,6 +289,26 @@ pub(crate) fn container_spec(
         host_pid: bound.spec.host_pid == Some(true),
         host_ipc: bound.spec.host_ipc == Some(true),
     })
+}
+
+/// Returns a container's AppArmor profile: its own, then that of its annotation, then the pod's.
+fn apparmor_profile(
+    bound: &BoundPod,
+    container: &str,
+    own: Option<core::AppArmorProfile>,
+    of_pod: Option<core::AppArmorProfile>,
+) -> Option<SecurityProfile> {
+    let key = format!("{}{container}", apparmor::ANNOTATION_PREFIX);
+    let annotation = bound.metadata.annotations.as_ref().and_then(|all| all.get(&key));
+    let Some(annotation) = annotation.filter(|_| own.is_none()) else {
+        return own.or(of_pod).map(|given| profile(&given.type_, given.localhost_profile));
+    };
+    match apparmor::Profile::parse(annotation) {
+        Some(apparmor::Profile::Unconfined) => Some(SecurityProfile::Unconfined),
+        Some(apparmor::Profile::Localhost(name)) => Some(SecurityProfile::Localhost(name.to_owned())),
+        // Such pods have always run on nodes without AppArmor, which an explicit profile would prevent.
+        Some(apparmor::Profile::RuntimeDefault) | None => None,
+    }
 }
 
 /// Converts a pod's profile type. An unknown type maps to the runtime's default, never to

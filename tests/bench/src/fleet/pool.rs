@@ -82,6 +82,7 @@ fn settings(directory: &Path, index: usize) -> Result<Settings, BoxError> {
         kubelet_dir: data.join("kubelet"),
         data,
         allow_upgrades: false,
+        allowed_unsafe_sysctls: Vec::new(),
         listen: ([127, 0, 0, 1], worker_port(index)?).into(),
         advertise: Vec::new(),
         tls_names: Vec::new(),

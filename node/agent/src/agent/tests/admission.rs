@@ -1,4 +1,4 @@
-//! Tests of host port conflicts between pods that bypass the scheduler.
+//! Tests of the pods that a node rejects, such as those with a host port conflict.
 
 use super::*;
 
@@ -72,5 +72,25 @@ async fn rejections_of_one_controller_back_off() {
     sim.store.until("the pod reports the conflict", |store| message(store) == why).await;
     sim.store.force_delete("holder");
     sim.store.until_ready("waiting").await;
+    sim.running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_rejects_unlisted_sysctls_and_windows_pods() {
+    let sim = sim();
+    let with = |field: &str, value: serde_json::Value| {
+        let mut spec = web();
+        spec[field] = value;
+        spec
+    };
+    let sysctl = |name: &str| with("securityContext", json!({"sysctls": [{"name": name, "value": "1024"}]}));
+    sim.store.pod("listed", sysctl("net/core/somaxconn"));
+    sim.store.pod("unlisted", sysctl("kernel.msgmax"));
+    sim.store.pod("windows", with("os", json!({"name": "windows"})));
+    sim.store.until_ready("listed").await;
+    for (pod, reason) in [("unlisted", "SysctlForbidden"), ("windows", "PodOSNotSupported")] {
+        sim.store.until("the pod is rejected", |store| failure_reason(store, pod).0 == reason).await;
+    }
+    assert!(sim.runtime.all_containers().iter().all(|container| container.pod.name == "listed"));
     sim.running.stop().await;
 }

@@ -34,6 +34,22 @@ async fn run_as_non_root_rejects_only_root_containers() {
     sim.running.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn well_behaved_images_finish_init_and_are_not_root() {
+    let sim = sim();
+    sim.runtime.assume_well_behaved_images();
+    let mut spec = web();
+    spec["securityContext"] = json!({"runAsNonRoot": true});
+    spec["initContainers"] =
+        json!([{"name": "setup", "image": "web:1"}, {"name": "proxy", "image": "web:1", "restartPolicy": "Always"}]);
+    sim.store.pod("web", spec);
+    sim.store.until_ready("web").await;
+    let init = &sim.store.status("web").unwrap()["initContainerStatuses"];
+    assert_eq!(init[0]["state"]["terminated"]["exitCode"], 0);
+    assert!(init[1]["state"]["running"].is_object(), "{init}");
+    sim.running.stop().await;
+}
+
 #[tokio::test]
 async fn docker_fs_group_grants_access_to_volumes() {
     let engine = TestEngine::start().await;
@@ -198,5 +214,32 @@ async fn docker_runtime_class_never_falls_back_to_default_runtime() {
     }
     store.until_ready("runc").await;
     store.until("the engine rejects the handler", |store| message(store, "absent").contains("runtime")).await;
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn docker_applies_fqdn_hostname_unmasked_proc_and_strict_groups() {
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
+    let users = json!({"passwd": "web:x:1000:50::/:\n"});
+    let metadata = json!({"name": "users", "namespace": "shop"});
+    store.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": users}));
+    let script = "busybox hostname; busybox id -G; busybox grep -c ' /proc/' /proc/self/mountinfo; true";
+    store.pod(
+        "web",
+        json!({
+            "restartPolicy": "Never", "subdomain": "db", "setHostnameAsFQDN": true,
+            "securityContext": {"runAsUser": 1000, "supplementalGroups": [70], "supplementalGroupsPolicy": "Strict"},
+            "volumes": [{"name": "users", "configMap": {"name": "users"}}],
+            "containers": [{
+                "name": "web", "image": engine.image, "command": ["/bin/sh", "-c", script],
+                "securityContext": {"procMount": "Unmasked"},
+                "volumeMounts": [{"name": "users", "mountPath": "/etc/passwd", "subPath": "passwd"}],
+            }],
+        }),
+    );
+    store.until("the pod succeeds", |store| store.status("web").unwrap_or_default()["phase"] == "Succeeded").await;
+    assert_eq!(log_text(&running.agent, &logs("web", "web")).await, "web.db.shop.svc.cluster.local\n50 70\n0\n");
     running.stop().await;
 }

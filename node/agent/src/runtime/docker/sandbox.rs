@@ -152,6 +152,9 @@ impl Docker {
     async fn launch_sandbox_in(&self, sandbox: &SandboxSpec, network: SandboxNetwork) -> Result<(), RuntimeError> {
         let mut body = self.with_sandbox_image(convert::sandbox_body(sandbox, network, &self.config, self.oom_floor));
         self.label_sandbox(&mut body, &sandbox.selinux);
+        if let Some(fqdn) = sandbox.hostname_override()? {
+            body.hostname = Some(fqdn);
+        }
         let id = self.create_or_replace(&name("POD", &sandbox.pod, sandbox.attempt), body).await?;
         let started = async {
             self.run_container(&id).await?;

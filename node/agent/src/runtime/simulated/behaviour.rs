@@ -35,7 +35,18 @@ pub struct Behaviour {
     pub listens: Option<u16>,
 }
 
+/// The run time of a well-behaved init container.
+const INIT_RUN_TIME: Duration = Duration::from_millis(100);
+
+/// The user of a well-behaved image, which is `nonroot` in distroless images.
+const NON_ROOT_USER: &str = "65532";
+
 impl Behaviour {
+    /// Returns the behaviour that a manifest expects of its image.
+    pub(super) fn well_behaved(is_init: bool) -> Self {
+        Self { exits: is_init.then_some((INIT_RUN_TIME, 0)), user: NON_ROOT_USER.to_owned(), ..Self::default() }
+    }
+
     /// Returns the result of a probe while the container runs.
     pub(super) fn probe_result(&self, check: &ProbeHandler) -> ProbeResult {
         match (check, &self.probe_failure) {

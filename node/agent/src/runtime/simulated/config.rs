@@ -27,6 +27,12 @@ impl Simulated {
         rows.behaviours.insert(image.to_owned(), behaviour);
     }
 
+    /// Makes images without a configured behaviour do what manifests expect: their user is not root, and
+    /// their init containers succeed.
+    pub fn assume_well_behaved_images(&self) {
+        self.rows().assumes_well_behaved = true;
+    }
+
     /// Removes an image from the machine and sets whether a registry has it.
     pub fn set_image_missing(&self, image: &str, in_registry: bool) {
         self.rows().images.set_missing(image, in_registry);

@@ -18,6 +18,7 @@ fn config() -> Config {
         ipv6: crate::Ipv6Config::default(),
         dns: [10, 213, 0, 10].into(),
         zone: "cluster.local".into(),
+        allowed_unsafe_sysctls: Vec::new(),
         drain: Config::DRAIN_TIMEOUT,
         parallel_starts: 1,
         kubelet_dir: None,

@@ -15,6 +15,7 @@ fn config() -> Config {
         ipv6: crate::Ipv6Config::default(),
         dns: [10, 213, 0, 10].into(),
         zone: "cluster.local".into(),
+        allowed_unsafe_sysctls: Vec::new(),
         drain: Config::DRAIN_TIMEOUT,
         parallel_starts: 1,
         kubelet_dir: None,
@@ -31,6 +32,29 @@ fn build_spec(spec: Value) -> Result<ContainerSpec, String> {
     let volumes = [("data".to_owned(), "/v/data".to_owned()), ("site".to_owned(), "/v/site".to_owned())].into();
     let context = StartContext { sandbox: "h", attempt: 0, devices: vec![], volumes: &volumes, location: location() };
     container_spec(&bound, &bound.spec.containers[0], &Snapshot::default(), context).map_err(|error| error.to_string())
+}
+
+#[test]
+fn apparmor_annotation_ranks_between_the_container_and_the_pod() {
+    let metadata = json!({"annotations": {"container.apparmor.security.beta.kubernetes.io/web": "localhost/shop"}});
+    let stored = with_metadata("web", json!({"containers": []}), &metadata, &json!({}));
+    let pod = BoundPod::from_stored(&stored, "n1").unwrap();
+    let unconfined = || Some(core::AppArmorProfile { type_: "Unconfined".into(), localhost_profile: None });
+    assert_eq!(apparmor_profile(&pod, "web", None, unconfined()), Some(SecurityProfile::Localhost("shop".into())));
+    assert_eq!(apparmor_profile(&pod, "web", unconfined(), None), Some(SecurityProfile::Unconfined));
+    assert_eq!(apparmor_profile(&pod, "db", None, unconfined()), Some(SecurityProfile::Unconfined));
+}
+
+#[test]
+fn fqdn_replaces_the_hostname_if_it_exists_and_fits() {
+    let hostname = |subdomain: &str| {
+        let pod = bound("db-0", json!({"containers": [], "subdomain": subdomain, "setHostnameAsFQDN": true}));
+        sandbox_spec(&pod, &config(), 0).hostname_override()
+    };
+    assert_eq!(hostname("db").unwrap().unwrap(), "db-0.db.shop.svc.cluster.local");
+    assert_eq!(hostname("").unwrap(), None);
+    assert_eq!(hostname(&"a".repeat(36)).unwrap().unwrap().len(), 64);
+    assert!(hostname(&"a".repeat(37)).unwrap_err().to_string().contains("has 65 bytes"));
 }
 
 #[test]

@@ -514,7 +514,7 @@ fn state(inspected: &ContainerInspectResponse) -> RunState {
     }
 }
 
-pub(crate) fn info(info: SystemInfo, storage: u64, devices: &Devices) -> RuntimeInfo {
+pub(crate) fn info(info: SystemInfo, storage: u64, huge_pages: BTreeMap<u64, u64>, devices: &Devices) -> RuntimeInfo {
     let architecture = match info.architecture.as_deref() {
         Some("x86_64") => "amd64",
         Some("aarch64") => "arm64",
@@ -530,6 +530,7 @@ pub(crate) fn info(info: SystemInfo, storage: u64, devices: &Devices) -> Runtime
         cpus: info.ncpu.and_then(|count| u32::try_from(count).ok()).unwrap_or_default(),
         reserved_cpu: RESERVED_CPU,
         memory: info.mem_total.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or_default(),
+        huge_pages,
         storage,
         devices: devices.offered.keys().cloned().collect(),
         withheld: devices.withheld.clone(),
@@ -590,6 +591,7 @@ mod tests {
             host_network: false,
             hostname: "web".into(),
             domain: None,
+            fqdn_as_hostname: false,
             dns: None,
             hosts: vec![("db".into(), "10.0.0.9".into())],
             sysctls: sysctls.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),

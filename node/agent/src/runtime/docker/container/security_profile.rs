@@ -1,4 +1,4 @@
-//! Seccomp and AppArmor profiles of containers.
+//! Seccomp and AppArmor profiles of containers, and the masking of `/proc`.
 //!
 //! The engine takes the content of a seccomp profile, so the node's profiles are read here. For
 //! AppArmor, it takes the name of a profile that the kernel must have loaded. Without AppArmor, the
@@ -12,6 +12,8 @@ use std::{
     io::{self, Read as _},
     path::Path,
 };
+
+use bollard::models::ContainerCreateBody;
 
 use crate::runtime::{ContainerSpec, RuntimeError, SecurityProfile, docker::volume::if_exists};
 
@@ -74,6 +76,15 @@ fn apparmor(profile: &SecurityProfile, loaded: Option<&str>) -> Result<Option<St
         SecurityProfile::Localhost(name) => {
             Err(format!("Cannot enforce AppArmor: profile {name:?} is not loaded on this node"))
         }
+    }
+}
+
+/// Applies `procMount: Unmasked`. Without these lists, the engine masks its default paths.
+pub(crate) fn apply_proc_mount(body: &mut ContainerCreateBody, container: &ContainerSpec) {
+    if container.unmasked_proc {
+        let host = body.host_config.get_or_insert_default();
+        host.masked_paths = Some(Vec::new());
+        host.readonly_paths = Some(Vec::new());
     }
 }
 

@@ -100,6 +100,7 @@ impl Docker {
             host_network: false,
             hostname: "probe".to_owned(),
             domain: None,
+            fqdn_as_hostname: false,
             dns: Some(DnsConfig { servers, ..DnsConfig::default() }),
             hosts: Vec::new(),
             sysctls: BTreeMap::new(),
