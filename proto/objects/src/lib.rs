@@ -11,6 +11,7 @@ pub mod admission;
 pub mod claims;
 pub mod compose;
 pub mod csi;
+pub mod daemon_ports;
 pub mod dns_names;
 pub mod dual_stack;
 pub mod endpoints;

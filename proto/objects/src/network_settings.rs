@@ -31,7 +31,7 @@ const KEYS: &str = "address-pool, cluster-address, dns-hosts, dns-stub-domains, 
     ingress-http-port, ingress-https-port, ingress-access-log, acme-directory, acme-email, acme-ca, \
     ingress-ports-service, ingress-trusted-proxies, ingress-proxy-protocol, ingress-default-certificate, \
     ingress-hsts-max-age, ingress-hsts-include-subdomains, ingress-hsts-preload, acme-proxy, acme-eab-secret, \
-    acme-dns-secret";
+    acme-dns-secret, kubelet-port";
 
 /// One year, in seconds.
 const DEFAULT_HSTS_MAX_AGE: u32 = 31_536_000;
@@ -80,6 +80,8 @@ pub struct NetworkSettings {
     pub acme_eab_secret: Option<String>,
     /// The name of the Secret in `kube-system` with the settings for DNS-01.
     pub acme_dns_secret: Option<String>,
+    /// The port on which members and workers serve the read-only kubelet API, if they do.
+    pub kubelet_port: Option<u16>,
 }
 
 /// The settings that make up the header `Strict-Transport-Security`.
@@ -163,6 +165,7 @@ impl Default for NetworkSettings {
             acme_proxy: None,
             acme_eab_secret: None,
             acme_dns_secret: None,
+            kubelet_port: None,
         }
     }
 }
@@ -222,6 +225,7 @@ impl NetworkSettings {
                 let name = optional.map(system_secret).transpose()?;
                 self.ingress_default_certificate = name.map(|name| (NAMESPACE.to_owned(), name));
             }
+            "kubelet-port" => self.kubelet_port = optional.map(port).transpose()?,
             "acme-proxy" => self.acme_proxy = optional.map(proxy_url).transpose()?,
             "acme-eab-secret" => self.acme_eab_secret = optional.map(system_secret).transpose()?,
             "acme-dns-secret" => self.acme_dns_secret = optional.map(system_secret).transpose()?,
@@ -435,6 +439,7 @@ mod tests {
             ("ingress-hsts-preload", "yes"),
             ("acme-proxy", "socks5://proxy.example"),
             ("acme-dns-secret", "shop/dns"),
+            ("kubelet-port", "true"),
         ] {
             assert!(parse(key, value).unwrap_err().to_string().ends_with(&format!("not `{value}`")), "{key}");
         }

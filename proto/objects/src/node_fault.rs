@@ -14,11 +14,13 @@ pub enum NodeFault {
     HostDegraded,
     /// A requirement on the host is not met, and the node cannot run pods.
     HostUnfit,
+    /// The node cannot listen on the port of the kubelet API.
+    KubeletPortUnavailable,
 }
 
 impl NodeFault {
     /// All faults.
-    pub const ALL: [Self; 3] = [Self::ClockSkew, Self::HostDegraded, Self::HostUnfit];
+    pub const ALL: [Self; 4] = [Self::ClockSkew, Self::HostDegraded, Self::HostUnfit, Self::KubeletPortUnavailable];
 
     /// Returns the type of the fault's condition, which is also its reason.
     #[must_use]
@@ -27,6 +29,7 @@ impl NodeFault {
             Self::ClockSkew => "ClockSkew",
             Self::HostDegraded => "HostDegraded",
             Self::HostUnfit => "HostUnfit",
+            Self::KubeletPortUnavailable => "KubeletPortUnavailable",
         }
     }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
+    daemon_ports::api_port,
     identity::{
         self, API_SERVICE, DEFAULT_SERVICE_ACCOUNT, FRONT_PROXY_NAME, ROOT_CA_CONFIG_MAP,
         default_policy::{self, AUTO_UPDATE},
@@ -106,8 +107,9 @@ pub(crate) fn reconcile_api_service(state: &ClusterState<'_>, context: &Reconcil
     };
     let address = identity::api_service_address(network);
     let mut nodes_by_port = BTreeMap::<_, Vec<_>>::new();
-    for status in objects.members().map(|node| node.object.as_node().status()) {
-        if let Some((port, ip)) = status.kubelet_port().zip(status.internal_ips().next()) {
+    for node in objects.members() {
+        let status = node.object.as_node().status();
+        if let Some((port, ip)) = api_port(&node.object).zip(status.internal_ips().next()) {
             nodes_by_port.entry(port).or_default().push(json!({"ip": ip}));
         }
     }

@@ -18,6 +18,7 @@ use crate::{
     address_request::requested_addresses,
     addresses::{AddressClass, classify},
     claims::{claim_of, ingress_controller_record},
+    daemon_ports::is_daemon_port,
     ingress,
     kinds::{INGRESSES, SERVICES},
     network_settings::NetworkSettings,
@@ -93,7 +94,7 @@ pub(crate) fn check_external_port(
     port: ExternalPort,
     snapshot: &Snapshot,
 ) -> Result<(), ExternalIpError> {
-    let is_api_port = |node: &Object| node.as_node().status().kubelet_port() == Some(port.number.into());
+    let is_api_port = |node: &Object| is_daemon_port(node, port.number);
     match classify(port.address, snapshot) {
         AddressClass::Local => return Err(ExternalIpError::NotRoutable),
         AddressClass::Pods(_) => return Err(ExternalIpError::PodRange),

@@ -10,6 +10,7 @@ use thiserror::Error;
 use super::{Protocol, is_builtin_load_balancer, load_balancer_ports, protocol};
 use crate::{
     claims::{claim_of, ingress_controller_claims},
+    daemon_ports::is_daemon_port,
     kinds::{ADDRESSES, SERVICES},
     network_settings::NetworkSettings,
     object::Object,
@@ -141,11 +142,10 @@ pub fn ingress_port_conflict(snapshot: &Snapshot) -> Option<PortConflict> {
 }
 
 /// Returns a node's API port if a `LoadBalancer` Service requests it. The daemon binds that port for
-/// TCP and UDP before it serves any Service, so the node keeps it.
+/// TCP and UDP before it serves any Service, so the node keeps it. The port of the kubelet API counts too.
 #[must_use]
 pub fn requested_api_port(node: &Object, requested: &[(Protocol, u16)]) -> Option<u16> {
-    let own = node.as_node().status().kubelet_port()?;
-    requested.iter().map(|(_, port)| *port).find(|port| u64::from(*port) == own)
+    requested.iter().map(|(_, port)| *port).find(|port| is_daemon_port(node, *port))
 }
 
 /// Returns the name of the [`ADDRESSES`] record that allocates a node port.

@@ -57,7 +57,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&NODES],
         location: Location::Field,
         writer: Writer::Cluster,
-        effect: "The port at those addresses.",
+        effect: "The port at those addresses: that of the API, or of the kubelet API.",
     },
     Entry {
         key: "Ready",
@@ -72,6 +72,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Condition,
         writer: Writer::Cluster,
         effect: "Whether pod traffic to the node may bypass the encrypted tunnel.",
+    },
+    Entry {
+        key: "KubeletApiServing",
+        kinds: &[&NODES],
+        location: Location::Condition,
+        writer: Writer::Cluster,
+        effect: "The port that peers and clients dial while `status.daemonEndpoints` has that of the kubelet API.",
     },
     Entry {
         key: "status.conditions",

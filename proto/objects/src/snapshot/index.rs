@@ -199,6 +199,11 @@ impl Snapshot {
         self.flagged(Flag::Replica).filter(|node| node_role::role(&node.object) == NodeRole::Member)
     }
 
+    /// Iterates over the Nodes of members and witnesses, in key order.
+    pub fn replicas(&self) -> impl Iterator<Item = &Arc<Stored>> {
+        self.flagged(Flag::Replica)
+    }
+
     /// Iterates over the pods that mount a PersistentVolumeClaim, in key order.
     pub fn pods_using_claim<'a>(&'a self, claim: &Object) -> impl Iterator<Item = &'a Arc<Stored>> {
         let pods = self.lookup(Term::claim(claim.namespace().unwrap_or_default(), claim.name()));
