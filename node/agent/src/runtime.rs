@@ -41,7 +41,7 @@ pub use limits::{CPU_PERIOD, Limits};
 pub use mount::{Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use probe::{GrpcCallError, ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
-pub use stats::{CgroupStats, ContainerStats, NetworkStats};
+pub use stats::{CgroupStats, ContainerStats, DiskStats, NetworkStats};
 
 /// Retry delay after a failure caused by an unavailable runtime.
 pub(crate) const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(2);

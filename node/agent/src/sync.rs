@@ -236,7 +236,9 @@ impl SyncLoop {
                 self.info.send_replace(Some(info));
             }
         }
+        let began = self.clock.now();
         let mut listed = self.executor.runtime.list().await?;
+        crate::metrics::record_listing(&listed, &self.config.node, self.clock.now().since(began));
         self.engine_times.correct(listed.iter_mut().map(|container| &mut container.state), &*self.clock);
         if self.observed.is_none() {
             self.adopt_orphaned_volumes(&listed).await?;
@@ -495,6 +497,7 @@ impl SyncLoop {
         }
         let status = self.status(bound, observed, worker, plan, wall);
         self.outbox.set_status(bound, Arc::clone(&status.patch));
+        worker.metrics.record_phase(status.patch["phase"].as_str().unwrap_or_default(), self.clock.now());
         worker.state.status = Some(status);
         if let Some(Termination { reason, message, .. }) = worker.state.termination.clone() {
             self.emit_event(worker, &Event::warning(reason, message));
@@ -631,6 +634,7 @@ impl SyncLoop {
             }
             SyncMessage::ProbeFinished { uid, name, id, purpose: kind, result } => {
                 let Some(mut worker) = self.pods.remove(&uid) else { return false };
+                worker.metrics.record_probe(&worker.reference, &name, kind.name(), &result);
                 if let Some(event) = worker.record_probe_result(&name, &id, kind, result, now) {
                     self.emit_event(&mut worker, &event);
                 }

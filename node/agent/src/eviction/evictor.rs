@@ -16,6 +16,7 @@ use tokio::sync::{Notify, mpsc, watch};
 pub(crate) use super::policy::{Eviction, Resource};
 use super::policy::{Shortage, Thresholds, choose_victim};
 use crate::{
+    metrics::record_evictions,
     pod::BoundPod,
     runtime::{AvailableResources, Container, PodRef, Runtime, RuntimeError},
 };
@@ -47,6 +48,11 @@ impl Evictor {
         evictions: mpsc::Sender<M>,
     ) {
         let (mut thresholds, mut has_reclaimed) = (Thresholds::default(), false);
+        let signal = match self.resource {
+            Resource::Memory => "memory.available",
+            Resource::Disk => "nodefs.available",
+        };
+        record_evictions(signal, 0);
         while samples.changed().await.is_ok() {
             let sample = samples.borrow_and_update().clone();
             let shortages = thresholds.observe(self.resource, &sample);
@@ -67,6 +73,7 @@ impl Evictor {
             if evictions.send(eviction.into()).await.is_err() {
                 return;
             }
+            record_evictions(signal, 1);
             if tokio::time::timeout(CLEANUP_TIMEOUT, self.wait_for_cleanup(&uid)).await.is_err() {
                 tracing::warn!(%uid, "evicted pod has not released its resources yet");
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use procfs::net::DeviceStatus;
 
 /// A container's resource usage.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerStats {
     /// Cumulative CPU time since the container started.
     pub cpu: Duration,
@@ -18,7 +18,7 @@ pub struct ContainerStats {
 }
 
 /// The counters of a container's cgroup. Those of a disabled controller are zero.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CgroupStats {
     /// CFS periods in which the container was runnable.
     pub periods: u64,
@@ -32,14 +32,29 @@ pub struct CgroupStats {
     pub rss: u64,
     /// Page cache in bytes.
     pub cache: u64,
+    /// Swapped-out memory in bytes.
+    pub swap: u64,
     /// Processes killed for lack of memory.
     pub oom_kills: u64,
-    /// Bytes read from block devices.
-    pub read_bytes: u64,
-    /// Bytes written to block devices.
-    pub written_bytes: u64,
+    /// The block devices that the container has used.
+    pub disks: Vec<DiskStats>,
     /// The number of threads.
     pub threads: u64,
+}
+
+/// Cumulative I/O of a container on one block device.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DiskStats {
+    /// The device's number, as `MAJOR:MINOR`.
+    pub device: String,
+    /// Read operations.
+    pub reads: u64,
+    /// Write operations.
+    pub writes: u64,
+    /// Bytes read.
+    pub read_bytes: u64,
+    /// Bytes written.
+    pub written_bytes: u64,
 }
 
 /// Cumulative traffic of network interfaces. Each pair is received, then transmitted.

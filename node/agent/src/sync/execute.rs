@@ -233,7 +233,10 @@ impl ActionExecutor {
     /// waiting for an image, a `postStart` hook or a container stop.
     pub(crate) async fn execute(self, pod: PodRef, action: Action, cancel: CancellationToken) {
         let slot = action.slot().to_owned();
-        let outcome = match self.perform(&pod, action, &cancel).await {
+        let (name, began) = (action.name(), Instant::now());
+        let result = self.perform(&pod, action, &cancel).await;
+        crate::metrics::record_action(name, result.is_ok(), began.elapsed());
+        let outcome = match result {
             Ok(outcome) => outcome,
             Err(error) => self.report_error(&pod, error).await,
         };

@@ -18,6 +18,7 @@ use crate::{
     config::Config,
     device::DeviceAllocations,
     eviction::ephemeral_storage,
+    metrics::PodMetrics,
     pod::{BoundPod, cgroup_limits::MachineCapacity},
     probe::{ProbeKind, ProbeTransition},
     runtime::{Container, PodRef, ProbeResult, RUNTIME_RETRY_DELAY, RuntimeError, StorageUsage},
@@ -60,6 +61,7 @@ pub(crate) struct PodWorker {
     /// reissued.
     stop_token: CancellationToken,
     pub(crate) event_limiter: EventRateLimiter,
+    pub(crate) metrics: PodMetrics,
     /// Fingerprint of the pod's inputs at the last sync. See [`runtime_spec::inputs_fingerprint`].
     inputs_fingerprint: u64,
     /// Slots whose in-flight action was started from older inputs.
@@ -84,6 +86,7 @@ impl PodWorker {
             grace: None,
             stop_token: CancellationToken::new(),
             event_limiter: EventRateLimiter::new(now),
+            metrics: PodMetrics::default(),
             inputs_fingerprint: 0,
             outdated: BTreeSet::new(),
             measure_at: None,

@@ -1,6 +1,7 @@
 //! Finds and reads the cgroup files of a process and of the node, in cgroup v1 and v2.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
     time::Duration,
@@ -8,7 +9,7 @@ use std::{
 
 use procfs::{ProcessCGroup, process::MountInfo};
 
-use crate::runtime::{CgroupStats, ContainerStats};
+use crate::runtime::{CgroupStats, ContainerStats, DiskStats};
 
 /// The directories that hold a container's counters.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,12 +95,50 @@ impl Counters {
     fn sum(&self, key: &str) -> u64 {
         self.values(key).fold(0, u64::saturating_add)
     }
+
+    /// Returns the block devices, such as `8:0`, with which lines start.
+    fn devices(&self) -> BTreeSet<&str> {
+        self.0.lines().filter_map(|line| line.split(' ').next()).filter(|word| word.contains(':')).collect()
+    }
+
+    /// Returns the lines of one block device.
+    fn of_device(&self, device: &str) -> Self {
+        let lines: Vec<&str> = self.0.lines().filter(|line| line.split(' ').next() == Some(device)).collect();
+        Self(lines.join("\n"))
+    }
+}
+
+/// A file with counters for each block device, and its keys for the two directions.
+struct IoCounters<'a> {
+    file: &'a Counters,
+    read: &'static str,
+    write: &'static str,
+}
+
+/// Returns the devices that have been used. Cgroup v1 also lists all the others.
+fn used_disks(bytes: &IoCounters<'_>, operations: &IoCounters<'_>) -> Vec<DiskStats> {
+    let mut disks = Vec::new();
+    for device in bytes.file.devices() {
+        let (transferred, completed) = (bytes.file.of_device(device), operations.file.of_device(device));
+        let disk = DiskStats {
+            device: device.to_owned(),
+            reads: completed.sum(operations.read),
+            writes: completed.sum(operations.write),
+            read_bytes: transferred.sum(bytes.read),
+            written_bytes: transferred.sum(bytes.write),
+        };
+        if disk.read_bytes > 0 || disk.written_bytes > 0 {
+            disks.push(disk);
+        }
+    }
+    disks
 }
 
 /// Returns the CPU time, the inactive file pages in bytes, and the other counters.
 fn read_v1([memory, cpuacct, cpu, blkio, pids]: [Option<&Path>; 5]) -> Option<(Duration, u64, CgroupStats)> {
     let (pages, scheduler) = (Counters::read(memory, "memory.stat"), Counters::read(cpu, "cpu.stat"));
-    let disks = Counters::read(blkio, "blkio.throttle.io_service_bytes");
+    let bytes = Counters::read(blkio, "blkio.throttle.io_service_bytes");
+    let operations = Counters::read(blkio, "blkio.throttle.io_serviced");
     let stats = CgroupStats {
         periods: scheduler.sum("nr_periods"),
         throttled_periods: scheduler.sum("nr_throttled"),
@@ -108,8 +147,11 @@ fn read_v1([memory, cpuacct, cpu, blkio, pids]: [Option<&Path>; 5]) -> Option<(D
         rss: pages.sum("total_rss"),
         cache: pages.sum("total_cache"),
         oom_kills: Counters::read(memory, "memory.oom_control").sum("oom_kill"),
-        read_bytes: disks.sum("Read"),
-        written_bytes: disks.sum("Write"),
+        swap: pages.sum("total_swap"),
+        disks: used_disks(
+            &IoCounters { file: &bytes, read: "Read", write: "Write" },
+            &IoCounters { file: &operations, read: "Read", write: "Write" },
+        ),
         threads: Counters::read(pids, "pids.current").number().unwrap_or_default(),
     };
     let cpu = Duration::from_nanos(Counters::read(cpuacct, "cpuacct.usage").number()?);
@@ -128,8 +170,11 @@ fn read_v2(directory: Option<&Path>) -> Option<(Duration, u64, CgroupStats)> {
         rss: pages.sum("anon"),
         cache: pages.sum("file"),
         oom_kills: read("memory.events").sum("oom_kill"),
-        read_bytes: disks.sum("rbytes"),
-        written_bytes: disks.sum("wbytes"),
+        swap: read("memory.swap.current").number().unwrap_or_default(),
+        disks: used_disks(
+            &IoCounters { file: &disks, read: "rbytes", write: "wbytes" },
+            &IoCounters { file: &disks, read: "rios", write: "wios" },
+        ),
         threads: read("pids.current").number().unwrap_or_default(),
     };
     Some((Duration::from_micros(scheduler.sum("usage_usec")), pages.sum("inactive_file"), stats))
@@ -164,7 +209,8 @@ mod tests {
                 ("docker-a.scope/memory.current", "100\n"),
                 ("docker-a.scope/memory.stat", "anon 50\nfile 40\nfile_mapped 3\ninactive_file 30\n"),
                 ("docker-a.scope/memory.events", "oom 2\noom_kill 1\n"),
-                ("docker-a.scope/io.stat", "8:0 rbytes=10 wbytes=20 rios=1\n8:16 rbytes=1 wbytes=2 rios=1\n"),
+                ("docker-a.scope/io.stat", "8:0 rbytes=10 wbytes=20 rios=3 wios=4\n8:16 rbytes=1 wbytes=0 rios=1\n"),
+                ("docker-a.scope/memory.swap.current", "5\n"),
                 ("docker-a.scope/pids.current", "3\n"),
             ],
         );
@@ -183,17 +229,25 @@ mod tests {
                 ("memory/docker/a/memory.usage_in_bytes", "100\n"),
                 (
                     "memory/docker/a/memory.stat",
-                    "inactive_file 1\ntotal_cache 40\ntotal_rss 50\ntotal_inactive_file 30\n",
+                    "inactive_file 1\ntotal_cache 40\ntotal_rss 50\ntotal_swap 5\ntotal_inactive_file 30\n",
                 ),
                 ("memory/docker/a/memory.oom_control", "oom_kill_disable 0\noom_kill 1\n"),
-                ("blkio/docker/a/blkio.throttle.io_service_bytes", "8:0 Read 11\n8:0 Write 22\nTotal 33\n"),
+                (
+                    "blkio/docker/a/blkio.throttle.io_service_bytes",
+                    "7:0 Read 0\n8:0 Read 10\n8:0 Write 20\n8:16 Read 1\nTotal 31\n",
+                ),
+                ("blkio/docker/a/blkio.throttle.io_serviced", "8:0 Read 3\n8:0 Write 4\n8:16 Read 1\nTotal 8\n"),
                 ("pids/docker/a/pids.current", "3\n"),
             ],
         );
         assert_eq!(v1, v2);
         let ContainerStats { cpu, memory, cgroup, .. } = v2.unwrap();
         assert_eq!((cpu, memory), (Duration::from_millis(1500), 70));
-        assert_eq!(cgroup.map(|stats| [stats.cache, stats.oom_kills, stats.written_bytes]), Some([40, 1, 22]));
+        let CgroupStats { cache, oom_kills, swap, disks, .. } = cgroup.unwrap();
+        assert_eq!([cache, oom_kills, swap], [40, 1, 5]);
+        let first = DiskStats { device: "8:0".to_owned(), reads: 3, writes: 4, read_bytes: 10, written_bytes: 20 };
+        let second = DiskStats { device: "8:16".to_owned(), reads: 1, read_bytes: 1, ..DiskStats::default() };
+        assert_eq!(disks, [first, second]);
     }
 
     #[test]
