@@ -14,6 +14,7 @@ mod encoding;
 mod frontend;
 mod handler;
 mod health;
+mod kubelet;
 mod negotiation;
 mod protobuf;
 mod proxy;
@@ -28,6 +29,7 @@ mod verbs;
 
 pub use self::{
     access::Client,
+    discovery::version,
     frontend::{Authenticator, Frontend, UserHandler},
     server::{Backend, serve},
 };

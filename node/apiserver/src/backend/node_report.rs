@@ -18,6 +18,8 @@ pub enum NodeReport {
         /// The UID of a pod, or `None` for the machine.
         pod: Option<String>,
     },
+    /// `/metrics/probes`: the results of the containers' probes. Release 0.2 cannot decode it.
+    Probes,
 }
 
 impl NodeReport {
@@ -27,6 +29,7 @@ impl NodeReport {
             "/metrics" => Some(Self::Metrics),
             "/metrics/cadvisor" => Some(Self::Cadvisor),
             "/metrics/resource" => Some(Self::Resource),
+            "/metrics/probes" => Some(Self::Probes),
             "/stats/summary" => Some(Self::Summary),
             _ => None,
         }
@@ -36,7 +39,7 @@ impl NodeReport {
     /// `/metrics` is a non-resource URL, as on kube-apiserver.
     pub(crate) const fn subresource(&self) -> Option<&'static str> {
         match self {
-            Self::Cadvisor | Self::Resource => Some("metrics"),
+            Self::Cadvisor | Self::Resource | Self::Probes => Some("metrics"),
             Self::Summary => Some("stats"),
             Self::Metrics | Self::History { .. } => None,
         }
@@ -44,7 +47,9 @@ impl NodeReport {
 
     pub(crate) const fn content_type(&self) -> &'static str {
         match self {
-            Self::Metrics | Self::Cadvisor | Self::Resource => "text/plain; version=0.0.4; charset=utf-8",
+            Self::Metrics | Self::Cadvisor | Self::Resource | Self::Probes => {
+                "text/plain; version=0.0.4; charset=utf-8"
+            }
             Self::Summary | Self::History { .. } => "application/json",
         }
     }

@@ -172,7 +172,7 @@ fn no_credentials() -> ApiError {
         .hint("`quorate kubeconfig` prints credentials for `kubectl`")
 }
 
-fn path_and_query(uri: &Uri) -> &str {
+pub(super) fn path_and_query(uri: &Uri) -> &str {
     uri.path_and_query().map_or("", |target| target.as_str())
 }
 

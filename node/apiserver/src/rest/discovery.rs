@@ -143,7 +143,9 @@ pub(crate) fn path(GroupVersion { group, version }: GroupVersion<'_>) -> String 
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-fn version(build_id: &str) -> Value {
+/// Returns the document of `/version`.
+#[must_use]
+pub fn version(build_id: &str) -> Value {
     let platform = format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" });
     json!({
         "major": "1", "minor": MINOR, "gitVersion": format!("v1.{MINOR}.0+quorate.{}", env!("CARGO_PKG_VERSION")),

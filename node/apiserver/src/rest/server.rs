@@ -83,6 +83,11 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Returns the name of a node if the connection serves only that node's kubelet API.
+    fn kubelet_node(&self) -> Option<&str> {
+        None
+    }
+
     /// Counts the connection towards the budgets of the party that has sent a request on it, unless
     /// it counts already. The default is for a backend that does not limit connections.
     ///
@@ -161,7 +166,10 @@ pub async fn serve<C>(
         async move {
             Ok::<_, Infallible>(match routed {
                 ControlFlow::Break(reply) => reply.await,
-                ControlFlow::Continue(request) => handler.authorize_and_handle(request).await,
+                ControlFlow::Continue(request) => match handler.backend.kubelet_node() {
+                    Some(node) => Box::pin(handler.handle_kubelet(node, request.into_parts().0)).await,
+                    None => handler.authorize_and_handle(request).await,
+                },
             })
         }
     });

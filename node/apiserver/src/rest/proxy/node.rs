@@ -29,7 +29,12 @@ impl<'a> NodeProxyTarget<'a> {
         let (id, rest) = request_path.strip_prefix("/api/v1/nodes/")?.split_once('/')?;
         let path = rest.strip_prefix("proxy").filter(|path| path.is_empty() || path.starts_with('/'))?;
         let name = id.rsplit(':').nth(1).unwrap_or(id);
-        Some(Self { name, path: path.trim_end_matches('/') })
+        Some(Self::new(name, path))
+    }
+
+    /// Addresses a path of a node's kubelet API.
+    pub(crate) fn new(name: &'a str, path: &'a str) -> Self {
+        Self { name, path: path.trim_end_matches('/') }
     }
 
     /// Returns the node's name and the report that the path addresses, if it does.
@@ -57,8 +62,8 @@ impl<'a> NodeProxyTarget<'a> {
             }
             other => {
                 let because = format!("a node does not serve `{}`", truncate(other));
-                let hint =
-                    "use `/healthz`, `/pods`, `/metrics`, `/metrics/cadvisor`, `/metrics/resource` or `/stats/summary`";
+                let hint = "use `/healthz`, `/pods`, `/metrics`, `/metrics/cadvisor`, `/metrics/probes`, \
+                    `/metrics/resource` or `/stats/summary`";
                 Err(ApiError::new(Reason::NotFound, "request failed", because).hint(hint).into())
             }
         }
