@@ -4,6 +4,7 @@ pub(crate) mod endpoint_drain;
 pub mod faults;
 pub(crate) mod heartbeat;
 pub mod ingress;
+pub mod kubelet_port;
 pub mod network;
 pub(crate) mod node_status;
 pub(crate) mod oidc_keys;

@@ -6,6 +6,7 @@
 
 pub(crate) mod certificates;
 mod containers;
+pub(crate) mod credentials;
 mod daemon;
 mod exposition;
 mod history;
@@ -14,6 +15,7 @@ mod machine;
 pub(crate) mod reports;
 mod summary;
 mod tasks;
+mod volumes;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

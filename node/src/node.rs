@@ -37,6 +37,7 @@ use crate::{
         LocalNode,
         faults::NodeFaults,
         heartbeat::{self, HeartbeatSender},
+        kubelet_port::KubeletPort,
         network::NetworkSetup,
         revocation,
         status_reporter::{self, ApiReporter},
@@ -95,6 +96,8 @@ pub struct NodeDeps {
     pub task_registry: TaskRegistry,
     /// The faults that the node reports in its status.
     pub faults: NodeFaults,
+    /// The port of the kubelet API, which the node reports in its status.
+    pub kubelet_port: watch::Sender<Option<KubeletPort>>,
     /// Time source.
     pub clock: Arc<dyn Clock>,
     /// Source of IDs, names and secrets.

@@ -90,6 +90,8 @@ pub enum StreamHeader {
     Clock,
     /// A request for the state or a package of an upgrade. Release 0.2 cannot decode it.
     Upgrade,
+    /// A client's TLS connection to a worker's port of the kubelet API. Release 0.2 cannot decode it.
+    KubeletClient,
 }
 
 /// The node that this one follows: the leader for a replica, and its member for a worker. `None`

@@ -18,6 +18,7 @@ pub(crate) mod pod_streams;
 pub(crate) mod quic;
 pub(crate) mod request_limits;
 pub(crate) mod unix_socket;
+pub(crate) mod worker_certificates;
 mod worker_requests;
 pub mod worker_services;
 
@@ -172,6 +173,12 @@ impl Services {
                 let via = via.map(|via| via.first().copied().unwrap_or(UNKNOWN_ADDRESS));
                 if let Some((tunnels, via)) = self.tunnels.get().zip(via) {
                     Box::pin(tunnels.serve(header, via, writer, reader)).await;
+                }
+                Ok(())
+            }
+            (ConnectionClass::Data, StreamHeader::KubeletClient) => {
+                if let Some(tunnels) = self.tunnels.get() {
+                    Box::pin(tunnels.serve_kubelet(from, &self.snapshots, writer, reader)).await;
                 }
                 Ok(())
             }

@@ -102,6 +102,7 @@ impl SingleNode {
             pod_network: None,
             upgrades: None,
             faults: NodeFaults::default(),
+            kubelet_port: tokio::sync::watch::Sender::new(None),
             task_registry: task_registry.clone(),
             clock,
             random,

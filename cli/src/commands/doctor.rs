@@ -7,6 +7,7 @@
 mod checks;
 mod finding;
 mod firewall;
+mod kubelet_api;
 mod plugins;
 
 use std::{
@@ -129,6 +130,9 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
             checks::ports(settings.listen, udp.map(drop), tcp.map(drop))
         }
     });
+    if let Some(node) = node.as_ref().filter(|node| is_running && node.role != NodeRole::Witness) {
+        findings.extend(Box::pin(kubelet_api::check(&settings.socket, &node.name)).await);
+    }
     findings.extend(firewall::check(&firewall_facts(settings.listen.port()).await, settings.listen.port()));
     let synchronized = stdout("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).await;
     findings.push(checks::clock(synchronized.ok().as_deref()));

@@ -38,6 +38,7 @@ use crate::{
         state::{self, KeyState},
     },
     membership::{join_approval::JoinSettings, roles},
+    metrics::credentials::record_node_certificate,
     peer::Upstream,
 };
 
@@ -143,6 +144,7 @@ impl CredentialKeeper {
         // The time may step at the moment at which it is confirmed, so read the quality first.
         let may_be_ahead = self.clock.quality() == TimeQuality::Unconfirmed;
         let (mut identity, wall) = (self.mesh.identity(), self.clock.wall());
+        record_node_certificate(identity.credentials.not_after);
         let (Ok(state), Some(node)) = (KeyState::read(snapshot), snapshot.node_by_id(identity.node)) else {
             return Ok(!is_due(identity.credentials.not_after, wall));
         };

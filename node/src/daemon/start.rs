@@ -2,6 +2,7 @@
 //!
 //! Invariant: incoming streams wait until the component that serves them is fully initialised.
 
+mod kubelet;
 mod replica;
 mod worker;
 
@@ -47,12 +48,12 @@ use crate::{
     cluster_time::{ClockSources, ClockSync},
     data_dir::NodeRecord,
     launcher::Installation,
-    local::{LocalNode, faults::NodeFaults, ingress, resolv_conf},
+    local::{LocalNode, faults::NodeFaults, ingress, kubelet_port::KubeletPortKeeper, resolv_conf},
     membership::{
         join_approval::{DeferredJoinApprover, JoinApprover},
         roster::{OwnRegistration, Roster},
     },
-    metrics::reports::NodeReports,
+    metrics::{credentials::RENEWAL_TASK, reports::NodeReports},
     node::NodeDeps,
     peer::{
         Upstream,
@@ -192,6 +193,7 @@ pub(super) async fn start(
     let Launch { mesh, deferred, listeners, deps } = Box::pin(prepare(daemon, record, identity, handles)).await?;
     let (links, runs_pods) = (Arc::clone(&deps.links), deps.pod_network.is_some());
     let faults = deps.faults.clone();
+    let kubelet_port = deps.kubelet_port.clone();
     let blocked_ports = deps.pod_network.as_ref().map(|setup| setup.blocked_ingress_ports.clone()).unwrap_or_default();
     let running = match role {
         NodeRole::Worker => worker::start(daemon, record, deps, handles)?,
@@ -217,7 +219,7 @@ pub(super) async fn start(
         sources,
         peers: mesh.peers(),
         links: Arc::clone(&links),
-        faults,
+        faults: faults.clone(),
         directory: daemon.data_dir.path().to_owned(),
     };
     spawner.spawn_until("clock", stop, |task| clock_sync.run(task));
@@ -228,6 +230,14 @@ pub(super) async fn start(
             snapshots: snapshots.clone(),
         }));
         spawner.spawn("usage_history", |task| reports.record_history(task, stop.clone()));
+        let keeper = KubeletPortKeeper {
+            address: mesh.local_address().ip(),
+            listen: kubelet::listen(&clients, record, handles),
+            snapshots: snapshots.clone(),
+            faults,
+            served: kubelet_port,
+        };
+        spawner.spawn_until("kubelet_port", stop, |task| keeper.run(task));
     }
     if runs_pods {
         let arguments = daemon.settings.ingress_arguments.clone();
@@ -287,7 +297,7 @@ pub(super) async fn start(
         clock: Arc::clone(clock),
         random: Arc::clone(random),
     };
-    let credentials = Box::pin(keeper.run(spawner.registry.register("credentials")));
+    let credentials = Box::pin(keeper.run(spawner.registry.register(RENEWAL_TASK)));
     Ok(StartedNode { replica, snapshots, member_state, later_start, upstream, credentials })
 }
 
@@ -354,6 +364,7 @@ async fn prepare(
         }),
         task_registry: handles.task_registry.clone(),
         faults: NodeFaults::default(),
+        kubelet_port: watch::Sender::new(None),
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
     };

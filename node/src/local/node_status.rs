@@ -9,6 +9,7 @@ use quorate_agent::{Allocatable, NodePressure, RuntimeInfo, StoredImage, kind_of
 use quorate_network::Mode;
 use quorate_objects::{
     address_conflict,
+    daemon_ports::{self, DaemonPorts},
     meta::quantity::Quantity,
     node_fault::NodeFault,
     object::Object,
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 
 use super::{
     faults::FaultMessages,
+    kubelet_port::KubeletPort,
     network::{POD_NETWORK_RELAYED, RelayReason, describe_mode},
 };
 use crate::membership::registration;
@@ -49,6 +51,8 @@ pub(crate) struct LocalStatus<'a> {
     pub version: &'a str,
     /// The node's addresses, best first. All use the same port.
     pub addresses: &'a [SocketAddr],
+    /// The port of the kubelet API, if the node serves it.
+    pub kubelet_port: Option<KubeletPort>,
     /// Runtime and machine information, or `None` if not yet known.
     pub info: Option<&'a RuntimeInfo>,
     /// Local images, largest first, or `None` if not yet known.
@@ -77,6 +81,10 @@ pub(crate) struct LocalStatus<'a> {
 pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Option<Value> {
     let mut desired = json!({ "conditions": conditions(node, own, wall) });
     registration::set_addresses(&mut desired, own.addresses);
+    // The same patch has the condition from which peers then take the API's port.
+    if let Some(port) = own.kubelet_port.filter(|port| port.is_published && !own.addresses.is_empty()) {
+        desired["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port.number}});
+    }
     if let Some(Value::Array(addresses)) = desired.get_mut("addresses") {
         addresses.push(json!({"type": "Hostname", "address": own.hostname}));
     }
@@ -194,6 +202,10 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
     let relayed = own.network.map(describe_mode);
     let relayed =
         relayed.map(|mode| condition(node, [POD_NETWORK_RELAYED, mode.status, mode.reason, &mode.message], wall));
+    let serving = own.kubelet_port.zip(own.addresses.first()).map(|(kubelet, address)| {
+        let ports = DaemonPorts { kubelet: kubelet.number, api: address.port() };
+        condition(node, [daemon_ports::CONDITION, "True", "Listening", &ports.encode()], wall)
+    });
     let pressures = own.pressure.into_iter().flat_map(|pressure| {
         let memory = match pressure.memory.as_deref() {
             Some(why) => [MEMORY_PRESSURE, "True", "KubeletHasInsufficientMemory", why],
@@ -211,6 +223,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
             || kind == PODS_UNREACHABLE
             || kind == address_conflict::CONDITION
             || kind == POD_NETWORK_RELAYED
+            || kind == daemon_ports::CONDITION
             || kind == DEVICES_WITHHELD && own.info.is_some()
             || (kind == MEMORY_PRESSURE || kind == DISK_PRESSURE) && own.pressure.is_some()
     };
@@ -221,6 +234,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
         .chain(unreachable)
         .chain(in_use)
         .chain(relayed)
+        .chain(serving)
         .chain(pressures)
         .chain(own.faults.into_iter().flat_map(|faults| fault_conditions(node, faults, wall)))
         .chain([ready])
@@ -311,6 +325,22 @@ mod tests {
         node.merge(&json!({ "status": status }));
         let condition = node.condition("Ready").unwrap();
         assert_eq!((&condition["reason"], &condition["status"]), (&json!("ContainersEnded"), &json!("False")));
+    }
+
+    #[test]
+    fn peers_dial_the_api_port_whichever_port_is_published() {
+        let addresses = ["10.99.0.1:7443".parse().unwrap()];
+        let serving = |is_published| Some(KubeletPort { number: 10250, is_published });
+        let mut node = node();
+        for (kubelet_port, published) in [(serving(false), 7443), (serving(true), 10250), (None, 7443)] {
+            let own = LocalStatus { addresses: &addresses, kubelet_port, ..LocalStatus::default() };
+            let status = patch(&node, &own, at(0)).unwrap();
+            node.merge(&json!({ "status": status }));
+            assert_eq!(node.as_node().status().kubelet_port(), Some(published));
+            assert_eq!(node.is_true(daemon_ports::CONDITION), kubelet_port.is_some());
+            assert_eq!(registration::addresses(&node), addresses);
+            assert_eq!(patch(&node, &own, at(60)), None);
+        }
     }
 
     #[test]

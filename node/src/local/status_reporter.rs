@@ -28,6 +28,7 @@ use crate::{
     local::{
         LocalNode,
         faults::{FaultMessages, NodeFaults},
+        kubelet_port::KubeletPort,
         network::NetworkStatus,
         node_status::{self, LocalStatus},
         resend_backoff::ResendBackoff,
@@ -75,12 +76,14 @@ pub(crate) struct StatusSources<'a> {
     pub network: Option<NetworkStatus>,
     /// The faults that other tasks have found.
     pub faults: &'a NodeFaults,
+    /// The port of the kubelet API.
+    pub kubelet_port: watch::Receiver<Option<KubeletPort>>,
 }
 
 /// Reports the node's status whenever it differs from the Node object, until `shutdown` is
 /// cancelled.
 pub(crate) async fn sync_node_status(
-    StatusSources { own, agent, network, faults }: StatusSources<'_>,
+    StatusSources { own, agent, network, faults, mut kubelet_port }: StatusSources<'_>,
     mut snapshots: Snapshots,
     reporter: &dyn Reporter,
     clock: &dyn Clock,
@@ -110,6 +113,7 @@ pub(crate) async fn sync_node_status(
             Ok(()) = capture_error.changed() => synced = None,
             Ok(()) = address_uses.changed() => synced = None,
             Ok(()) = faults.changed() => synced = None,
+            Ok(()) = kubelet_port.changed() => synced = None,
             Ok(()) = node_shutdown.changed() => synced = None,
             () = sleep_or_pend(retry) => {}
         }
@@ -132,6 +136,7 @@ pub(crate) async fn sync_node_status(
             hostname,
             version,
             addresses,
+            kubelet_port: *kubelet_port.borrow_and_update(),
             info,
             images,
             pressure,

@@ -13,6 +13,7 @@ use ipnet::Ipv4Net;
 use quorate_mesh::join::errors;
 use quorate_objects::{
     accessors::POD_CIDR_PREFIX_LEN,
+    daemon_ports::api_port,
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, Kind, NAMESPACES, NODES, PRIORITYCLASSES, STORAGECLASSES},
     meta::NAMESPACE_NAME_LABEL,
     node_address::{AddressError, AddressPolicy, MAX_ADDRESSES},
@@ -346,7 +347,7 @@ pub fn id_of(snapshot: &Snapshot, name: &str) -> Option<NodeId> {
 #[must_use]
 pub fn addresses(node: &Object) -> Vec<SocketAddr> {
     let status = node.as_node().status();
-    let Some(port) = status.kubelet_port().and_then(|port| u16::try_from(port).ok()) else { return Vec::new() };
+    let Some(port) = api_port(node) else { return Vec::new() };
     status
         .internal_ips()
         .filter_map(|address| address.parse().ok())

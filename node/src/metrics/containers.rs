@@ -1,8 +1,10 @@
 //! `/metrics/cadvisor` and `/metrics/resource`: container metrics under the kubelet's names (pure).
 
+use std::collections::BTreeMap;
+
 use quorate_agent::{
     MeasuredContainer, PodStats,
-    runtime::{CPU_PERIOD, CgroupStats, NetworkStats},
+    runtime::{CPU_PERIOD, CgroupStats, DiskStats, NetworkStats},
 };
 
 use super::{
@@ -27,17 +29,23 @@ const LIMITS: [Metric<MeasuredContainer, Option<f64>>; 4] = [
     ("container_spec_memory_limit_bytes", "Memory limit, or 0", |it| Some(it.limits.memory.unwrap_or(0) as f64)),
 ];
 
-const CGROUP: [Metric<CgroupStats, f64>; 10] = [
+const CGROUP: [Metric<CgroupStats, f64>; 9] = [
     ("container_cpu_cfs_periods_total", "CFS periods with runnable threads", |it| it.periods as f64),
     ("container_cpu_cfs_throttled_periods_total", "CFS periods at the limit", |it| it.throttled_periods as f64),
     ("container_cpu_cfs_throttled_seconds_total", "Time throttled", |it| it.throttled.as_secs_f64()),
     ("container_memory_usage_bytes", "All charged memory", |it| it.memory_usage as f64),
     ("container_memory_rss", "Anonymous memory in bytes", |it| it.rss as f64),
     ("container_memory_cache", "Page cache in bytes", |it| it.cache as f64),
+    ("container_memory_swap", "Swapped-out memory in bytes", |it| it.swap as f64),
     ("container_oom_events_total", "Processes killed for lack of memory", |it| it.oom_kills as f64),
-    ("container_fs_reads_bytes_total", "Bytes read from block devices", |it| it.read_bytes as f64),
-    ("container_fs_writes_bytes_total", "Bytes written to block devices", |it| it.written_bytes as f64),
     ("container_threads", "Threads", |it| it.threads as f64),
+];
+
+const DISK: [Metric<DiskStats, u64>; 4] = [
+    ("container_fs_reads_bytes_total", "Bytes read from a block device", |it| it.read_bytes),
+    ("container_fs_writes_bytes_total", "Bytes written to a block device", |it| it.written_bytes),
+    ("container_fs_reads_total", "Reads from a block device", |it| it.reads),
+    ("container_fs_writes_total", "Writes to a block device", |it| it.writes),
 ];
 
 const NETWORK: [Metric<NetworkStats, [u64; 2]>; 4] = [
@@ -61,8 +69,13 @@ fn containers(pods: &[PodStats]) -> impl Iterator<Item = (Labels, &MeasuredConta
 }
 
 /// Builds `/metrics/cadvisor`. There are no series for the cgroups of whole pods, so a sum over
-/// containers counts nothing twice.
-pub(super) fn cadvisor(machine: &MachineStats, pods: &[PodStats], now: i64) -> Exposition {
+/// containers counts nothing twice. `devices` has the paths of block devices by number.
+pub(super) fn cadvisor(
+    machine: &MachineStats,
+    devices: &BTreeMap<String, String>,
+    pods: &[PodStats],
+    now: i64,
+) -> Exposition {
     let mut metrics = Exposition::default();
     let mut containers: Vec<_> = containers(pods).collect();
     for (identity, MeasuredContainer { id, image, .. }) in &mut containers {
@@ -72,8 +85,26 @@ pub(super) fn cadvisor(machine: &MachineStats, pods: &[PodStats], now: i64) -> E
         metrics.add(name, help, containers.iter().filter_map(|(labels, it)| Some((labels.clone(), value(it)?))));
     }
     for (name, help, value) in CGROUP {
-        let samples = containers.iter().filter_map(|(labels, it)| Some((labels.clone(), value(&it.stats.cgroup?))));
+        let samples =
+            containers.iter().filter_map(|(labels, it)| Some((labels.clone(), value(it.stats.cgroup.as_ref()?))));
         metrics.add(name, help, samples);
+    }
+    let unused = DiskStats::default();
+    let mut disks: Vec<(Labels, &DiskStats)> = Vec::new();
+    for (identity, container) in &containers {
+        let Some(cgroup) = &container.stats.cgroup else { continue };
+        if cgroup.disks.is_empty() {
+            // A sum over the devices is then zero instead of absent.
+            disks.push((identity.clone(), &unused));
+        }
+        for disk in &cgroup.disks {
+            let mut identity = identity.clone();
+            identity.push(("device", devices.get(&disk.device).unwrap_or(&disk.device).clone()));
+            disks.push((identity, disk));
+        }
+    }
+    for (name, help, value) in DISK {
+        metrics.add(name, help, disks.iter().map(|(identity, disk)| (identity.clone(), value(disk) as f64)));
     }
     let seen = containers.iter().map(|(labels, _)| (labels.clone(), now as f64));
     metrics.add("container_last_seen", "Unix time of this scrape", seen);

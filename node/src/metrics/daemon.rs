@@ -6,13 +6,19 @@ use procfs::{
     ProcResult,
     process::{LimitValue, Process},
 };
-use quorate_objects::{kinds::NODES, node_fault::NodeFault, snapshot::Snapshot};
-use quorate_proto::task_health::TaskRegistry;
+use quorate_agent::MeasuredVolume;
+use quorate_objects::{
+    kinds::{APISERVICES, NODES},
+    node_fault::NodeFault,
+    snapshot::Snapshot,
+};
+use quorate_proto::{clock::Timestamp, task_health::TaskRegistry};
 use quorate_raft::Store;
 
 use super::{
+    credentials,
     exposition::{Exposition, labels},
-    leader, tasks,
+    leader, tasks, volumes,
 };
 use crate::local::LocalNode;
 
@@ -22,17 +28,24 @@ pub(super) fn collect(
     store: Option<&Store>,
     snapshot: &Snapshot,
     task_registry: &TaskRegistry,
+    measured: &[MeasuredVolume],
+    wall: Timestamp,
 ) -> io::Result<Exposition> {
     let mut metrics = Exposition::default();
     if let Some(store) = store {
         store.register_metrics(&mut metrics.0)?;
     }
     quorate_apiserver::register_metrics(&mut metrics.0);
+    quorate_agent::register_metrics(&mut metrics.0);
     quorate_dns::register_metrics(&mut metrics.0);
     quorate_network::register_metrics(&mut metrics.0);
     quorate_ingress::register_metrics(&mut metrics.0);
     leader::register(&mut metrics.0);
-    tasks::add(&mut metrics, &task_registry.list());
+    let task_health = task_registry.list();
+    tasks::add(&mut metrics, &task_health);
+    credentials::add(&mut metrics, &task_health, wall);
+    volumes::add(&mut metrics, measured);
+    add_kubernetes(&mut metrics, snapshot);
     metrics.add("quorate_build_info", "The daemon's version", [(labels([("version", local.version)]), 1.0)]);
     metrics.add("kubelet_node_name", "The node's name", [(labels([("node", &local.name)]), 1.0)]);
     let pods = snapshot.pods_on_node(&local.name).count();
@@ -48,6 +61,19 @@ pub(super) fn collect(
     metrics.add("quorate_faulty_nodes", "The nodes that report a fault, as this node sees them", faults);
     add_process(&mut metrics).map_err(io::Error::other)?;
     Ok(metrics)
+}
+
+/// Adds the version of the Kubernetes API, and the state of the aggregated APIs.
+fn add_kubernetes(metrics: &mut Exposition, snapshot: &Snapshot) {
+    let version = quorate_apiserver::rest::version("");
+    let fields = [("major", "major"), ("minor", "minor"), ("git_version", "gitVersion"), ("platform", "platform")];
+    let build = labels(fields.map(|(label, field)| (label, version[field].as_str().unwrap_or_default())));
+    metrics.add("kubernetes_build_info", "The version of the Kubernetes API", [(build, 1.0)]);
+    let services = snapshot.list(&APISERVICES).map(|service| {
+        let is_unavailable = !service.object.is_true("Available");
+        (labels([("name", service.object.name())]), f64::from(is_unavailable))
+    });
+    metrics.add("aggregator_unavailable_apiservice", "Whether an APIService is unavailable", services);
 }
 
 fn add_process(metrics: &mut Exposition) -> ProcResult<()> {

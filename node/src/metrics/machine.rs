@@ -1,6 +1,6 @@
 //! The resource usage of the whole machine, from `/proc`.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use procfs::{Current as _, CurrentSI as _, KernelStats, Meminfo, ProcResult};
 use quorate_agent::runtime::NetworkStats;
@@ -20,6 +20,14 @@ pub(super) struct MachineStats {
     /// The memory that is not available without swapping, in bytes.
     pub(super) memory: u64,
     pub(super) network: NetworkStats,
+}
+
+/// Returns the path of each block device by its number, such as `8:0`. Blocks briefly.
+pub(super) fn block_devices() -> BTreeMap<String, String> {
+    // Some sandboxes hide the file. The series then name the devices by number.
+    let disks = procfs::diskstats().inspect_err(|error| tracing::debug!(%error, "failed to list the block devices"));
+    let disks = disks.unwrap_or_default().into_iter();
+    disks.map(|disk| (format!("{}:{}", disk.major, disk.minor), format!("/dev/{}", disk.name))).collect()
 }
 
 /// Reads the machine's usage. Blocks briefly.

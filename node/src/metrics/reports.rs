@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use quorate_agent::{Agent, PodStats};
 use quorate_apiserver::NodeReport;
+use quorate_objects::{kinds::NODES, node_role, release::Release};
 use quorate_offload::offload;
 use quorate_proto::{
     clock::Clock,
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     MetricsReader, containers, daemon,
+    exposition::Exposition,
     history::{self, History, Series},
     machine, summary,
 };
@@ -72,6 +74,14 @@ impl NodeReports {
         }
         let id = registration::id_of(&snapshots.borrow(), name);
         let id = id.ok_or_else(|| failed(Reason::NotFound, "the cluster has no such node".to_owned()))?;
+        let is_old = snapshots
+            .borrow()
+            .find(&NODES, None, name)
+            .is_some_and(|node| node_role::runs_before(&node.object, Release::V0_3));
+        if is_old && *report == NodeReport::Probes {
+            let because = "its release has no metrics of probes".to_owned();
+            return Err(failed(Reason::NotFound, because).hint("upgrade the node to version 0.3"));
+        }
         let because = match tokio::time::timeout(PEER_TIMEOUT, self.fetch(id, report)).await {
             Ok(Ok(result)) => return result,
             Ok(Err(error)) => chain(&error),
@@ -104,19 +114,33 @@ impl NodeReports {
     async fn produce(&self, report: &NodeReport) -> Result<Bytes, Failure> {
         let pods = match report {
             NodeReport::Cadvisor | NodeReport::Resource | NodeReport::Summary => self.pods().await?,
-            NodeReport::Metrics | NodeReport::History { .. } => Vec::new(),
+            NodeReport::Metrics | NodeReport::Probes | NodeReport::History { .. } => Vec::new(),
+        };
+        // A witness and a node that is starting have no agent, but still have the daemon's metrics.
+        let volumes = match (report, self.reader.agent.get()) {
+            (NodeReport::Metrics | NodeReport::Summary, Some(agent)) => Box::pin(agent.volume_stats()).await,
+            _ => Vec::new(),
         };
         let (local, snapshot, now) =
             (&self.reader.local, Arc::clone(&self.reader.snapshots.borrow()), self.clock.wall());
         offload(|| {
             let text = match report {
                 NodeReport::Metrics => {
-                    daemon::collect(local, self.store.as_ref(), &snapshot, &self.task_registry)?.encode()?
+                    daemon::collect(local, self.store.as_ref(), &snapshot, &self.task_registry, &volumes, now)?
+                        .encode()?
                 }
-                NodeReport::Cadvisor => containers::cadvisor(&machine::read()?, &pods, now.as_second()).encode()?,
+                NodeReport::Cadvisor => {
+                    containers::cadvisor(&machine::read()?, &machine::block_devices(), &pods, now.as_second())
+                        .encode()?
+                }
                 NodeReport::Resource => containers::resource(&machine::read()?, &pods).encode()?,
+                NodeReport::Probes => {
+                    let mut metrics = Exposition::default();
+                    quorate_agent::register_probe_metrics(&mut metrics.0);
+                    metrics.encode()?
+                }
                 NodeReport::Summary => {
-                    summary::build(&local.name, &machine::read()?, &pods, &self.history(), now).to_string()
+                    summary::build(&local.name, &machine::read()?, &pods, &volumes, &self.history(), now).to_string()
                 }
                 NodeReport::History { pod } => {
                     let history = self.history();

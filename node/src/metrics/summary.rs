@@ -2,15 +2,22 @@
 
 use std::time::Duration;
 
-use quorate_agent::{MeasuredContainer, PodStats, runtime::NetworkStats};
+use quorate_agent::{MeasuredContainer, MeasuredVolume, PodStats, runtime::NetworkStats};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
-use super::{history::History, machine::MachineStats};
+use super::{history::History, machine::MachineStats, volumes::summarize};
 
 /// Builds the summary. `usageNanoCores` needs two samples, so it comes from `history` and is absent
 /// at first.
-pub(super) fn build(node: &str, machine: &MachineStats, pods: &[PodStats], history: &History, now: Timestamp) -> Value {
+pub(super) fn build(
+    node: &str,
+    machine: &MachineStats,
+    pods: &[PodStats],
+    volumes: &[MeasuredVolume],
+    history: &History,
+    now: Timestamp,
+) -> Value {
     let time = rfc3339(now);
     let cpu = |used: Duration, millicores: Option<f32>| {
         let mut cpu = json!({"time": time, "usageCoreNanoSeconds": u64::try_from(used.as_nanos()).unwrap_or(u64::MAX)});
@@ -30,7 +37,8 @@ pub(super) fn build(node: &str, machine: &MachineStats, pods: &[PodStats], histo
         let sum = |amount: fn(&MeasuredContainer) -> Option<u64>| containers.iter().map(amount).sum::<Option<u64>>();
         json!({
             "time": time, "workingSetBytes": sum(|it| Some(it.stats.memory)),
-            "usageBytes": sum(|it| Some(it.stats.cgroup?.memory_usage)), "rssBytes": sum(|it| Some(it.stats.cgroup?.rss)),
+            "usageBytes": sum(|it| Some(it.stats.cgroup.as_ref()?.memory_usage)),
+            "rssBytes": sum(|it| Some(it.stats.cgroup.as_ref()?.rss)),
         })
     };
     let pod = |PodStats { pod, started, network: traffic, containers, .. }: &PodStats| {
@@ -46,6 +54,7 @@ pub(super) fn build(node: &str, machine: &MachineStats, pods: &[PodStats], histo
             "containers": containers.iter().map(container).collect::<Value>(),
             "cpu": cpu(containers.iter().map(|it| it.stats.cpu).sum(), current),
             "memory": memory(containers), "network": traffic.map(network),
+            "volume": summarize(volumes, &pod.uid, &time),
         })
     };
     let booted = i64::try_from(machine.booted).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());

@@ -237,7 +237,9 @@ impl AgentTask {
         };
         let agent = Agent::start(for_agent, &self.tasks, &shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
-        let sources = StatusSources { own: &deps.local, agent, network: self.network, faults: &deps.faults };
+        let kubelet_port = deps.kubelet_port.subscribe();
+        let sources =
+            StatusSources { own: &deps.local, agent, network: self.network, faults: &deps.faults, kubelet_port };
         status_reporter::sync_node_status(sources, snapshots, &*self.reporter, &*deps.clock, &task, &shutdown).await;
     }
 }

@@ -1,7 +1,8 @@
 //! Passes the clients of a worker or witness through to a member.
 //!
 //! The client's TLS session ends at the member: over TCP as it is, and over QUIC as a connection
-//! inside a stream. The member sees the gateway's address as the client's.
+//! inside a stream. The member sees the gateway's address as the client's. That includes the clients of a
+//! worker's kubelet API, so a worker never sees the token of a scraper.
 //!
 //! Invariant: a gateway has no certificate that a client accepts as an API server's, so it can
 //! neither read nor forge requests.
@@ -14,7 +15,7 @@ use std::{
 use async_trait::async_trait;
 use ipnet::Ipv4Net;
 use quorate_mesh::{Handler, Stream, WeakMesh};
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{network_settings::NetworkSettings, node_role, release::Release, snapshot::Snapshot};
 use quorate_proto::{error::chain, ids::NodeId, limits::connection_pool::ConnectionPool, task_health::TaskHandle};
 use tokio::{
     io::{AsyncRead, AsyncWrite, copy_bidirectional, join},
@@ -23,7 +24,11 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::https::{self, HttpsServer};
+use super::{
+    UNKNOWN_ADDRESS,
+    https::{self, HttpsServer},
+    worker_certificates::WorkerCertificates,
+};
 use crate::{
     cache::Snapshots,
     membership::registration,
@@ -71,11 +76,19 @@ pub(crate) struct Gateway {
     snapshots: Snapshots,
     upstream: Upstream,
     connections: ConnectionPool<Source>,
+    /// The header of the streams that carry TCP connections.
+    tcp_header: StreamHeader,
 }
 
 impl Gateway {
     pub(crate) fn new(own: NodeId, links: Arc<dyn PeerTransport>, snapshots: Snapshots, upstream: Upstream) -> Self {
-        Self { own, links, snapshots, upstream, connections: ConnectionPool::new(MAX_CONNECTIONS) }
+        let connections = ConnectionPool::new(MAX_CONNECTIONS);
+        Self { own, links, snapshots, upstream, connections, tcp_header: StreamHeader::HttpsClient }
+    }
+
+    /// Leads TCP connections to this worker's kubelet API instead of the cluster's API.
+    pub(crate) fn for_kubelet(self) -> Self {
+        Self { tcp_header: StreamHeader::KubeletClient, ..self }
     }
 
     /// Passes TCP connections through until `shutdown` is cancelled.
@@ -92,7 +105,7 @@ impl Gateway {
             let source = Source::from_address(from.ip(), &snapshot);
             let gateway = self.clone();
             tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
-                gateway.serve_client(source, StreamHeader::HttpsClient, stream).await;
+                gateway.serve_client(source, gateway.tcp_header, stream).await;
             }));
         }
     }
@@ -111,6 +124,12 @@ impl Gateway {
     async fn pass_through(&self, header: StreamHeader, mut client: impl AsyncRead + AsyncWrite + Unpin) {
         let (preferred, mut members) =
             (*self.upstream.borrow(), registration::live_members(&self.snapshots.borrow(), self.own));
+        if header == StreamHeader::KubeletClient {
+            let snapshot = self.snapshots.borrow();
+            members.retain(|member| {
+                snapshot.node_by_id(*member).is_some_and(|node| !node_role::runs_before(&node.object, Release::V0_3))
+            });
+        }
         members.sort_by_key(|member| Some(*member) != preferred);
         for member in members {
             match peer::open(&*self.links, member, ConnectionClass::Data, header).await {
@@ -145,6 +164,7 @@ impl Handler for GatewayHandler {
 pub(crate) struct TunnelServer {
     pub mesh: WeakMesh,
     pub https: HttpsServer,
+    pub certificates: WorkerCertificates,
     pub shutdown: CancellationToken,
 }
 
@@ -159,6 +179,25 @@ impl TunnelServer {
         {
             tracing::debug!(%via, %error, "a tunnelled client's connection ended");
         }
+    }
+
+    /// Serves the kubelet API of `worker` to a client that it passes through.
+    pub(super) async fn serve_kubelet(&self, worker: NodeId, snapshots: &Snapshots, writer: Writer, reader: Reader) {
+        let snapshot = Arc::clone(&snapshots.borrow());
+        let is_enabled = NetworkSettings::read(&snapshot).kubelet_port.is_some();
+        let Some(node) = snapshot.node_by_id(worker).filter(|_| is_enabled) else { return };
+        let name = node.object.name();
+        let server = match self.certificates.acceptor(&node.object, &snapshot) {
+            Ok(acceptor) => self.https.clone().with_acceptor(acceptor).for_kubelet(name),
+            Err(error) => {
+                tracing::warn!(node = name, error = %chain(&error), "failed to serve the kubelet API of a worker");
+                return;
+            }
+        };
+        let via = registration::addresses(&node.object).first().copied().unwrap_or(UNKNOWN_ADDRESS);
+        // The connection may stay open for days.
+        drop(snapshot);
+        server.serve_connection(join(reader, writer), via, None, self.shutdown.clone()).await;
     }
 }
 

@@ -47,7 +47,10 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::server::{credential, pod_streams::PodStreams};
+use crate::{
+    metrics::credentials,
+    server::{credential, pod_streams::PodStreams},
+};
 
 /// Maximum number of concurrent handshakes per address.
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 128;
@@ -108,6 +111,8 @@ pub(crate) struct HttpsServer {
     /// The service range. Only its first address is meant for the API.
     services: Ipv4Net,
     frontend: Option<Arc<dyn Frontend>>,
+    /// The node whose kubelet API is served instead of the cluster's API.
+    kubelet: Option<Arc<str>>,
 }
 
 impl HttpsServer {
@@ -119,12 +124,22 @@ impl HttpsServer {
         random: Arc<dyn Random>,
     ) -> Self {
         let unauthenticated = ConnectionPool::new(MAX_UNAUTHENTICATED);
-        Self { https, pods, clock, random, unauthenticated, services, frontend: None }
+        Self { https, pods, clock, random, unauthenticated, services, frontend: None, kubelet: None }
     }
 
     /// Also serves a web application.
     pub(crate) fn with_frontend(self, frontend: Option<Arc<dyn Frontend>>) -> Self {
         Self { frontend, ..self }
+    }
+
+    /// Serves only the kubelet API of `node`.
+    pub(crate) fn for_kubelet(self, node: &str) -> Self {
+        Self { frontend: None, kubelet: Some(node.into()), ..self }
+    }
+
+    /// Presents the certificate of another acceptor.
+    pub(super) fn with_acceptor(self, https: Https) -> Self {
+        Self { https, ..self }
     }
 
     /// Serves connections until the token is cancelled.
@@ -168,10 +183,13 @@ impl HttpsServer {
             Ok(Err(error)) => return tracing::debug!(%from, error = %chain(&error), "TLS handshake failed"),
             Err(_) => return tracing::debug!(%from, "TLS handshake timed out"),
         };
+        if let Some(user) = &user {
+            credentials::record_client_certificate(user.not_after(), self.clock.wall());
+        }
         let certificate = user.as_ref().map(|user| credential(user.subject.clone()));
         let peer = Client { access: Arc::clone(self.pods.api.access()), certificate, address: Some(address) };
         let counted = Mutex::new(Counted::ForAddress { _slot: slot });
-        let requests = ConnectionBackend { pods: self.pods, counted, frontend: self.frontend };
+        let requests = ConnectionBackend { pods: self.pods, counted, frontend: self.frontend, kubelet: self.kubelet };
         let expired = OptionFuture::from(user.as_ref().map(HttpsUser::expired));
         tokio::select! {
             () = quorate_apiserver::rest::serve(stream, peer, Arc::new(requests), self.clock, self.random, shutdown) => {}
@@ -239,6 +257,7 @@ struct ConnectionBackend {
     pods: PodStreams,
     counted: Mutex<Counted>,
     frontend: Option<Arc<dyn Frontend>>,
+    kubelet: Option<Arc<str>>,
 }
 
 impl Backend for ConnectionBackend {
@@ -248,6 +267,10 @@ impl Backend for ConnectionBackend {
 
     fn frontend(&self) -> Option<&dyn Frontend> {
         self.frontend.as_deref()
+    }
+
+    fn kubelet_node(&self) -> Option<&str> {
+        self.kubelet.as_deref()
     }
 
     fn count_connection(&self, budgets: &PartyBudgets) -> Result<(), BudgetExceeded> {
@@ -352,7 +375,7 @@ mod tests {
         let connect = || {
             let slot = pool.admit(IpAddr::from([10, 0, 0, 1]), || {});
             let counted = Mutex::new(Counted::ForAddress { _slot: slot });
-            ConnectionBackend { pods: pods.clone(), counted, frontend: None }
+            ConnectionBackend { pods: pods.clone(), counted, frontend: None, kubelet: None }
         };
         let [shop, bank] =
             ["shop", "bank"].map(|name| pods.api.access().budgets().for_party(Party::Namespace(name.into())));

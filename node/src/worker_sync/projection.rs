@@ -3,8 +3,8 @@
 //! Invariant: fields are copied by name, so a field that is added to an object stays hidden.
 
 use quorate_objects::{
-    address_conflict,
-    node_role::{INGRESS_LABEL, ROLE_LABEL},
+    address_conflict, daemon_ports,
+    node_role::{self, INGRESS_LABEL, NodeRole, ROLE_LABEL},
     object::Object,
 };
 use serde_json::{Value, json};
@@ -87,6 +87,14 @@ pub(super) fn node(node: &Object) -> Object {
             &["status", "nodeInfo", "kubeletVersion"],
         ],
     );
+    // Workers of release 0.2 dial this port, so it is never that of the kubelet API.
+    if let Some(port) = daemon_ports::api_port(node) {
+        part.set(&["status", "daemonEndpoints"], json!({"kubeletEndpoint": {"Port": port}}));
+    }
+    // What a worker may report and send depends on the releases of the members and witnesses.
+    if let Some(version) = node_role::version(node).filter(|_| node_role::role(node) != NodeRole::Worker) {
+        part.set(&["status", "nodeInfo", "kubeletVersion"], format!("v{version}"));
+    }
     let addresses = node.items(&["status", "addresses"]).iter().filter(|address| address["type"] == "InternalIP");
     part.set(&["status", "addresses"], items(addresses, &["type", "address"]));
     let conditions = ["Ready", "PodNetworkRelayed"].into_iter().filter_map(|kind| node.condition(kind));
@@ -94,6 +102,10 @@ pub(super) fn node(node: &Object) -> Object {
     // Workers assign floating addresses themselves, so they need the whole list.
     if let (Value::Array(conditions), Some(in_use)) = (&mut conditions, node.condition(address_conflict::CONDITION)) {
         conditions.push(json!({"type": in_use["type"], "status": in_use["status"], "message": in_use["message"]}));
+    }
+    // No Service gets the port of the kubelet API on a node's address.
+    if let (Value::Array(conditions), Some(ports)) = (&mut conditions, node.condition(daemon_ports::CONDITION)) {
+        conditions.push(json!({"type": ports["type"], "status": ports["status"], "message": ports["message"]}));
     }
     part.set(&["status", "conditions"], conditions);
     part

@@ -124,6 +124,7 @@ mod tests {
         let headers = [WorkerSync, WorkerHeartbeats, PodToken, QuicClient, HttpsClient];
         assert_eq!(headers.each_ref().map(hex), ["0108", "0109", "010a", "010b", "010c"]);
         assert_eq!(hex(&StreamHeader::Clock), "010d");
+        assert_eq!(hex(&StreamHeader::KubeletClient), "010f");
 
         let sent = [WorkerMessage::Subscribe(vec![7]), WorkerMessage::Heartbeat, WorkerMessage::Routed(Revision(9))];
         assert_eq!(sent.each_ref().map(hex), ["01000107", "0101", "010209"]);

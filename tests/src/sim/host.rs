@@ -284,6 +284,7 @@ impl Host {
             upgrades: None,
             task_registry: TaskRegistry::new(Arc::clone(clock) as _),
             faults: NodeFaults::default(),
+            kubelet_port: watch::Sender::new(None),
             clock: Arc::clone(clock) as _,
             random: node_random,
         };

@@ -45,7 +45,7 @@ data: {audit-log-maxsize: '1', audit-log-maxbackup: '2'}
 ";
 
 /// Starts the member n1 with the namespace `shop`, and exports the administrator's certificate.
-fn start() -> LoopbackCluster {
+pub(crate) fn start() -> LoopbackCluster {
     let mut machines = LoopbackCluster::new();
     machines.start("n1", None);
     machines.wait_until_ready("n1", "n1");
@@ -82,7 +82,7 @@ fn post_as_administrator(machines: &LoopbackCluster, node: &str, path: &str, obj
 }
 
 /// Returns a new token of the `default` service account of a namespace.
-fn token(machines: &LoopbackCluster, namespace: &str) -> String {
+pub(crate) fn token(machines: &LoopbackCluster, namespace: &str) -> String {
     machines.wait_for_output("n1", &format!("get serviceaccount default -n {namespace}"), |_| true);
     let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/default/token");
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});

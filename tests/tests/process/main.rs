@@ -15,6 +15,7 @@ mod floating;
 mod image_failover;
 mod image_pins;
 mod isolation;
+mod kubelet_api;
 mod kv;
 mod membership;
 mod node_shutdown;

@@ -56,6 +56,12 @@ pub struct HttpsUser {
 }
 
 impl HttpsUser {
+    /// Returns the expiry of the user's certificate.
+    #[must_use]
+    pub const fn not_after(&self) -> Timestamp {
+        self.not_after
+    }
+
     /// Waits until the user's certificate expires or its CA is replaced. The caller must then
     /// close the connection, which would otherwise outlive it.
     pub async fn expired(&self) {
@@ -87,6 +93,16 @@ impl Https {
         let acceptor = tls::https(credentials, Arc::clone(&self.named), roots, Arc::clone(&self.clock))?;
         self.serving.store(Some(Arc::new(acceptor)));
         Ok(())
+    }
+
+    /// Returns a separate acceptor that presents only `credentials`.
+    ///
+    /// # Errors
+    /// Fails like [`Self::set_serving_certificate`].
+    pub fn with_serving_certificate(&self, credentials: &Credentials) -> Result<Self, IdentityError> {
+        let separate = Self::new(Arc::clone(&self.trust), Arc::clone(&self.clock));
+        separate.set_serving_certificate(credentials)?;
+        Ok(separate)
     }
 
     /// Presents `certificates` instead of the serving certificate to clients that ask for their names.

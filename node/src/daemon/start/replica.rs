@@ -33,7 +33,7 @@ use crate::{
     recovery::{scheduled_backup, volume_adoption},
     server::{
         audit_log::AuditLog, gateway::TunnelServer, https::HttpsServer, limited_api::LimitedApi, quic::NodeServices,
-        unix_socket,
+        unix_socket, worker_certificates::WorkerCertificates,
     },
 };
 
@@ -226,12 +226,13 @@ fn start_member_tasks(
         Arc::clone(clock),
         Arc::clone(random),
     );
+    let certificates = WorkerCertificates::new(tls.clone(), sealer.clone(), Arc::clone(clock), Arc::clone(random));
     let (pods, range, clock, random) =
         (services.pods.clone(), record.cluster.service_range, Arc::clone(clock), Arc::clone(random));
     let https_server =
         move || HttpsServer::new(tls.clone(), pods.clone(), range, Arc::clone(&clock), Arc::clone(&random));
     let https = https_server().with_frontend(daemon.settings.frontend.clone());
-    let tunnels = TunnelServer { mesh: mesh.downgrade(), https, shutdown: stop.clone() };
+    let tunnels = TunnelServer { mesh: mesh.downgrade(), https, certificates, shutdown: stop.clone() };
     let is_first = services.tunnels.set(tunnels).is_ok() & deferred.approver.set(approver).is_ok();
     debug_assert!(is_first, "each slot is set exactly once");
     Clients::Api(Box::new(services.clone()), Box::new(https_server))

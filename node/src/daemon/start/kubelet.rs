@@ -1,0 +1,50 @@
+//! The server behind the port of the kubelet API: a member's own, or a worker's gateway to a member.
+
+use std::net::SocketAddr;
+
+use super::Clients;
+use crate::{
+    daemon::shutdown::ShutdownHandles,
+    data_dir::NodeRecord,
+    local::kubelet_port::Listen,
+    server::{
+        gateway::Gateway,
+        https::{self, HttpsServer},
+        limited_api::LimitedApi,
+    },
+};
+
+/// Each has a connection pool of its own, so that clients of this port evict none of the API's.
+enum KubeletServer {
+    Member(Box<HttpsServer>),
+    Worker(Box<Gateway>),
+}
+
+/// Returns the function that starts to serve the kubelet API on an address.
+pub(super) fn listen(clients: &Clients, record: &NodeRecord, handles: &ShutdownHandles) -> Box<Listen> {
+    let server = match clients {
+        Clients::Api(_, https_server) => KubeletServer::Member(Box::new(https_server().for_kubelet(&record.name))),
+        Clients::Gateway(api) => {
+            let LimitedApi { local, links, snapshots, upstream, .. } = LimitedApi::clone(api);
+            KubeletServer::Worker(Box::new(Gateway::new(local.node, links, snapshots, upstream).for_kubelet()))
+        }
+    };
+    let (spawner, shutdown, services) = (handles.spawner(), handles.stop.clone(), record.cluster.service_range);
+    Box::new(move |address: SocketAddr| {
+        let listener = https::open(address)?;
+        let (tasks, stop) = (spawner.tracker.clone(), shutdown.child_token());
+        match &server {
+            KubeletServer::Member(server) => {
+                spawner.spawn("kubelet_server", |task| {
+                    HttpsServer::clone(server).serve(listener, tasks, task, stop.clone())
+                });
+            }
+            KubeletServer::Worker(gateway) => {
+                spawner.spawn("kubelet_gateway", |task| {
+                    Gateway::clone(gateway).serve(listener, services, tasks, task, stop.clone())
+                });
+            }
+        }
+        Ok(stop.drop_guard())
+    })
+}
