@@ -320,6 +320,12 @@ impl Agent {
         self.shared.info.clone()
     }
 
+    /// Watches the node's devices. The value is `None` until they are known.
+    #[must_use]
+    pub fn devices(&self) -> watch::Receiver<Option<crate::DeviceReport>> {
+        self.shared.device_manager.report()
+    }
+
     /// Returns this node's image manager.
     #[must_use]
     pub fn images(&self) -> &ImageManager {

@@ -30,12 +30,12 @@ mod volume;
 
 pub use agent::{Agent, AgentDependencies};
 pub use config::{Config, Ipv6Config};
+pub use device::{DeviceCount, DeviceReport};
 pub use eviction::{allocatable::Allocatable, node_pressure::NodePressure};
 pub use image::inventory::StoredImage;
 pub use image::{ImageManager, ImagePeers};
 pub use metrics::{register_metrics, register_probe_metrics};
 pub use pod_stats::{MeasuredContainer, PodStats};
-pub use runtime::cdi::kind as kind_of_device;
 pub use runtime::{ArchivedImage, Limits, ProbeHandler, ProbeResult, Runtime, RuntimeError, RuntimeInfo, Tls};
 pub use status::local_endpoints::LocalEndpoint;
 pub use status::reporter::{MAX_REPORT_BYTES, MAX_UPDATES, ReportError, Reporter};

@@ -27,6 +27,7 @@ mod image;
 mod ipam;
 mod limits;
 mod mount;
+mod plugin_devices;
 mod probe;
 mod process;
 pub mod simulated;
@@ -39,6 +40,7 @@ pub use image::{Archive, Credentials, Image, LocalImage, PullProgress};
 pub(crate) use limits::SANDBOX_OOM_SCORE;
 pub use limits::{CPU_PERIOD, Limits};
 pub use mount::{Mount, Propagation, RecursiveReadOnly, Relabel};
+pub use plugin_devices::PluginDevices;
 pub use probe::{GrpcCallError, ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
 pub use stats::{CgroupStats, ContainerStats, DiskStats, NetworkStats};
@@ -499,6 +501,8 @@ pub struct ContainerSpec {
     pub mounts: Vec<Mount>,
     /// The cgroup settings.
     pub limits: Limits,
+    /// What device plugins have added to the container.
+    pub plugin_devices: PluginDevices,
     /// The allocated devices, named as in [`RuntimeInfo`].
     pub devices: Vec<String>,
     /// The settings for which Kubernetes has no field. Their user is already part of `user`.

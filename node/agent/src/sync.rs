@@ -61,7 +61,7 @@ use self::{
 };
 use crate::{
     config::Config,
-    device::{self, DeviceAllocations},
+    device::{DeviceAllocations, manager::DeviceManager},
     pod::{
         BoundPod,
         cgroup_limits::MachineCapacity,
@@ -109,6 +109,7 @@ pub(crate) struct SyncLoop {
     pub(crate) plans: PlanCache,
     /// Whether to plan current pods too, to check that this has no effect.
     pub(crate) verify_incremental: bool,
+    pub(crate) device_manager: Arc<DeviceManager>,
     /// Current device allocations.
     pub(crate) devices: DeviceAllocations,
     /// Persistent volume removals by volume UID: the task, and the earliest retry time if the
@@ -408,9 +409,9 @@ impl SyncLoop {
 
     fn allocate_devices(&mut self, observed: &[&Container]) {
         let pods = self.pods.values().filter_map(|worker| worker.bound.as_deref());
-        let info = self.info.borrow();
-        let all = info.as_ref().map_or(&[][..], |info| &info.devices);
-        self.devices = device::allocate(all, &self.devices, pods, observed);
+        if let Some(info) = &*self.info.borrow() {
+            self.devices = self.device_manager.allocate(info, pods, observed);
+        }
     }
 
     fn machine(&self) -> MachineCapacity {

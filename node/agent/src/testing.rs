@@ -294,6 +294,16 @@ pub(crate) struct RunningAgent {
 
 impl RunningAgent {
     pub(crate) fn start(runtime: Arc<dyn Runtime>, store: &Arc<FakeStore>, clock: Arc<dyn Clock>) -> Self {
+        Self::start_in(runtime, store, clock, None)
+    }
+
+    /// Starts an agent that serves plugins if it has a kubelet directory.
+    pub(crate) fn start_in(
+        runtime: Arc<dyn Runtime>,
+        store: &Arc<FakeStore>,
+        clock: Arc<dyn Clock>,
+        kubelet_dir: Option<std::path::PathBuf>,
+    ) -> Self {
         let config = Config {
             cluster: quorate_proto::ids::ClusterId(1),
             node: "n1".to_owned(),
@@ -304,7 +314,7 @@ impl RunningAgent {
             allowed_unsafe_sysctls: vec!["net.core.*".parse().unwrap()],
             drain: Duration::from_secs(60),
             parallel_starts: 3,
-            kubelet_dir: None,
+            kubelet_dir,
         };
         let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
         let reporter: Arc<dyn Reporter> = Arc::new(Arc::clone(store));

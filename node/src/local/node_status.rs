@@ -5,13 +5,13 @@
 
 use std::net::SocketAddr;
 
-use quorate_agent::{Allocatable, NodePressure, RuntimeInfo, StoredImage, kind_of_device};
+use quorate_agent::{Allocatable, DeviceReport, NodePressure, RuntimeInfo, StoredImage};
 use quorate_network::Mode;
 use quorate_objects::{
     address_conflict,
     daemon_ports::{self, DaemonPorts},
     meta::quantity::Quantity,
-    node_fault::NodeFault,
+    node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     object::Object,
     pod::{CONTAINERS_ENDED, NODE_SHUTDOWN, huge_pages},
 };
@@ -31,9 +31,6 @@ const MAX_PODS: u32 = 110;
 /// Maximum number of images reported, as in the kubelet. The largest are reported because they take
 /// longest to pull.
 const MAX_IMAGES: usize = 50;
-
-/// Condition set when the machine has devices that cannot be allocated to containers.
-const DEVICES_WITHHELD: &str = "DevicesWithheld";
 
 /// Condition set when the node's rules or routes for pod traffic are missing or out of date.
 const PODS_UNREACHABLE: &str = "PodsUnreachable";
@@ -55,6 +52,8 @@ pub(crate) struct LocalStatus<'a> {
     pub kubelet_port: Option<KubeletPort>,
     /// Runtime and machine information, or `None` if not yet known.
     pub info: Option<&'a RuntimeInfo>,
+    /// The node's devices, or `None` if not yet known.
+    pub devices: Option<&'a DeviceReport>,
     /// Local images, largest first, or `None` if not yet known.
     pub images: Option<&'a [StoredImage]>,
     /// Resource pressure, or `None` if not yet known.
@@ -96,16 +95,6 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
             "pods": MAX_PODS.to_string(),
         });
         set_huge_pages(&mut resources, node, info);
-        // The node reports its complete set of devices, so remove previously reported resources
-        // that it no longer has, except those that users have added.
-        let reported =
-            [node.as_node().status().allocatable(), node.as_node().status().capacity()].into_iter().flatten();
-        let reported = reported.map(|(resource, _)| resource).filter(|resource| resource.contains('/'));
-        let reported = reported.filter(|resource| !node.as_node().has_extended_resource(resource));
-        for kind in reported.chain(info.devices.iter().map(|device| kind_of_device(device))) {
-            let count = info.devices.iter().filter(|device| kind_of_device(device) == kind).count();
-            resources[kind] = if count > 0 { count.to_string().into() } else { Value::Null };
-        }
         desired["capacity"] = resources.clone();
         let Allocatable { cpu, memory, storage } = Allocatable::from_info(info);
         resources["cpu"] = Quantity::from_millis(cpu.into()).to_string().into();
@@ -113,6 +102,9 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
         resources["ephemeral-storage"] = format!("{}Ki", storage / 1024).into();
         desired["allocatable"] = resources;
         desired["nodeInfo"] = node_info(own.version, Some(info));
+        if let Some(devices) = own.devices {
+            set_devices(&mut desired, node, devices);
+        }
     }
     if let Some(images) = own.images {
         let reported = |image: &StoredImage| json!({"names": image.names, "sizeBytes": image.size});
@@ -132,6 +124,33 @@ fn set_huge_pages(resources: &mut Value, node: &Object, info: &RuntimeInfo) {
     for (page_size, bytes) in &info.huge_pages {
         resources[huge_pages::resource_name(*page_size)] = huge_pages::to_quantity(*bytes).to_string().into();
     }
+}
+
+/// Adds the node's devices to the capacity and the allocatable resources of a status patch.
+fn set_devices(desired: &mut Value, node: &Object, devices: &DeviceReport) {
+    // The node reports its complete set of devices, so remove previously reported resources that it
+    // no longer has, except those that users have added.
+    let reported = [node.as_node().status().allocatable(), node.as_node().status().capacity()].into_iter().flatten();
+    let reported = reported.map(|(resource, _)| resource).filter(|resource| resource.contains('/'));
+    for resource in reported.filter(|resource| !node.as_node().has_extended_resource(resource)) {
+        desired["capacity"][resource] = Value::Null;
+        desired["allocatable"][resource] = Value::Null;
+    }
+    for (resource, count) in &devices.resources {
+        desired["capacity"][resource] = count.capacity.to_string().into();
+        desired["allocatable"][resource] = count.allocatable.to_string().into();
+    }
+}
+
+/// Returns the condition that says why devices cannot be allocated, if there are any.
+fn withheld_condition(node: &Object, devices: &DeviceReport, wall: Timestamp) -> Option<Value> {
+    let causes = devices.withheld.iter().chain(&devices.plugin_faults);
+    let causes: Vec<String> = causes.map(|(resource, why)| format!("{resource}: {why}")).collect();
+    if causes.is_empty() {
+        return None;
+    }
+    let reason = if devices.plugin_faults.is_empty() { "RuntimeLacksSupport" } else { DEVICE_PLUGIN_FAULT };
+    Some(condition(node, [DEVICES_WITHHELD, "True", reason, &causes.join("; ")], wall))
 }
 
 /// Like [`patch`] for a witness, which has no capacity.
@@ -185,10 +204,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
         Some(trouble) => ["Ready", "False", "RuntimeNotReady", trouble],
     };
     let ready = condition(node, ready, wall);
-    let withheld = own.info.filter(|info| !info.withheld.is_empty()).map(|info| {
-        let why: Vec<_> = info.withheld.iter().map(|(kind, why)| format!("{kind}: {why}")).collect();
-        condition(node, [DEVICES_WITHHELD, "True", "RuntimeLacksSupport", &why.join("; ")], wall)
-    });
+    let withheld = own.devices.and_then(|devices| withheld_condition(node, devices, wall));
     let unreachable = own.capture_error.map(|why| {
         let why = match own.network {
             Some(Ok(_)) => format!("the pod network of this node is out of date: {why}"),
@@ -224,7 +240,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
             || kind == address_conflict::CONDITION
             || kind == POD_NETWORK_RELAYED
             || kind == daemon_ports::CONDITION
-            || kind == DEVICES_WITHHELD && own.info.is_some()
+            || kind == DEVICES_WITHHELD && own.devices.is_some()
             || (kind == MEMORY_PRESSURE || kind == DISK_PRESSURE) && own.pressure.is_some()
     };
     let others = node.as_node().status().conditions().filter(|condition| !condition.type_().is_some_and(is_replaced));
@@ -372,37 +388,53 @@ mod tests {
         let (info, mut node) = (info(), node());
         node.set(&["metadata", "annotations", quorate_objects::accessors::EXTENDED_RESOURCES], "example.com/dongle");
         node.set(&["status", "capacity", "example.com/dongle"], "4");
-        let own = LocalStatus { hostname: "box", info: Some(&info), ..LocalStatus::default() };
+        let devices = DeviceReport::default();
+        let own = LocalStatus { hostname: "box", info: Some(&info), devices: Some(&devices), ..LocalStatus::default() };
         node.merge(&json!({ "status": patch(&node, &own, at(0)).unwrap() }));
         assert_eq!(node.text(&["status", "capacity", "example.com/dongle"]), Some("4"));
     }
 
     #[test]
     fn devices_are_reported_only_while_present() {
-        let (mut info, mut node) = (info(), node());
-        for (gpus, reported) in [(0, None), (2, Some("2")), (0, None)] {
-            info.devices = (0..gpus).map(|number| format!("nvidia.com/gpu={number}")).collect();
-            let own = LocalStatus { hostname: "box", info: Some(&info), ..LocalStatus::default() };
-            node.merge(&json!({ "status": patch(&node, &own, at(0)).unwrap() }));
-            assert_eq!(node.text(&["status", "allocatable", "nvidia.com/gpu"]), reported);
+        let (info, mut node) = (info(), node());
+        let gpus = |capacity, allocatable| {
+            let count = quorate_agent::DeviceCount { capacity, allocatable };
+            DeviceReport { resources: [("nvidia.com/gpu".to_owned(), count)].into(), ..DeviceReport::default() }
+        };
+        for (devices, expected) in [
+            (Some(DeviceReport::default()), [None, None]),
+            (Some(gpus(2, 2)), [Some("2"), Some("2")]),
+            // A daemon that does not know its devices yet changes nothing.
+            (None, [Some("2"), Some("2")]),
+            (Some(gpus(2, 0)), [Some("2"), Some("0")]),
+            (Some(DeviceReport::default()), [None, None]),
+        ] {
+            let own = LocalStatus { info: Some(&info), devices: devices.as_ref(), ..LocalStatus::default() };
+            if let Some(status) = patch(&node, &own, at(0)) {
+                node.merge(&json!({ "status": status }));
+            }
+            let reported = ["capacity", "allocatable"].map(|field| node.text(&["status", field, "nvidia.com/gpu"]));
+            assert_eq!(reported, expected);
             assert_eq!(patch(&node, &own, at(1)), None);
         }
     }
 
     #[test]
     fn devices_withheld_condition_is_set_and_cleared() {
-        let (mut info, mut node) = (info(), node());
-        let mut report = |info: &RuntimeInfo| {
-            let own = LocalStatus { hostname: "box", info: Some(info), ..LocalStatus::default() };
+        let (mut devices, mut node) = (DeviceReport::default(), node());
+        let mut report = |devices: &DeviceReport| {
+            let own = LocalStatus { hostname: "box", devices: Some(devices), ..LocalStatus::default() };
             node.merge(&json!({ "status": patch(&node, &own, at(0)).unwrap() }));
             assert!(patch(&node, &own, at(1)).is_none() && node.is_true("Ready"));
-            node.condition("DevicesWithheld").map(|condition| condition["message"].clone())
+            node.condition("DevicesWithheld").map(|condition| json!([condition["reason"], condition["message"]]))
         };
         let why = [("a.b/c", "too old"), ("a.b/d", "no driver")];
-        info.withheld = why.map(|(kind, why)| (kind.to_owned(), why.to_owned())).into();
-        assert_eq!(report(&info), Some(json!("a.b/c: too old; a.b/d: no driver")));
-        info.withheld.clear();
-        assert_eq!(report(&info), None);
+        devices.withheld = why.map(|(kind, why)| (kind.to_owned(), why.to_owned())).into();
+        assert_eq!(report(&devices), Some(json!(["RuntimeLacksSupport", "a.b/c: too old; a.b/d: no driver"])));
+        devices.withheld.clear();
+        devices.plugin_faults.insert("a.b/e".to_owned(), "unhealthy".to_owned());
+        assert_eq!(report(&devices), Some(json!(["DevicePluginFault", "a.b/e: unhealthy"])));
+        assert_eq!(report(&DeviceReport::default()), None);
     }
 
     #[test]

@@ -96,6 +96,7 @@ pub(crate) async fn sync_node_status(
     let mut address_uses = address_uses.unwrap_or_else(|| watch::channel(Default::default()).1);
     let (mode, capture_error) = network.map(|network| (network.mode, network.failure)).unzip();
     let (mut pressure, mut capture_error) = (agent.pressure(), capture_error.unwrap_or_else(|| watch::channel(None).1));
+    let mut devices = agent.devices();
     let mut faults = faults.subscribe();
     let mut node_shutdown = agent.node_shutdown();
     let (mut retry, mut resends) = (None, ResendBackoff::default());
@@ -110,6 +111,7 @@ pub(crate) async fn sync_node_status(
             changed = info.changed() => if changed.is_err() { return } else { synced = None },
             changed = inventory.changed() => if changed.is_err() { return } else { synced = None },
             changed = pressure.changed() => if changed.is_err() { return } else { synced = None },
+            Ok(()) = devices.changed() => synced = None,
             Ok(()) = capture_error.changed() => synced = None,
             Ok(()) = address_uses.changed() => synced = None,
             Ok(()) = faults.changed() => synced = None,
@@ -131,6 +133,7 @@ pub(crate) async fn sync_node_status(
         let (hostname, addresses, capture_error) = (&*hostname, &*own.addresses, capture_error.as_deref());
         let addresses_in_use = address_conflict::encode(&address_uses.borrow_and_update());
         let version = own.version;
+        let current_devices = devices.borrow_and_update().clone();
         let current_faults = faults.borrow_and_update().clone();
         let state = LocalStatus {
             hostname,
@@ -138,6 +141,7 @@ pub(crate) async fn sync_node_status(
             addresses,
             kubelet_port: *kubelet_port.borrow_and_update(),
             info,
+            devices: current_devices.as_ref(),
             images,
             pressure,
             network: mode.as_ref(),

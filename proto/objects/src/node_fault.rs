@@ -5,6 +5,12 @@
 
 use crate::object::Object;
 
+/// The condition that is set while the machine has devices that cannot be allocated to containers.
+pub const DEVICES_WITHHELD: &str = "DevicesWithheld";
+
+/// The reason of [`DEVICES_WITHHELD`] if a device plugin is not connected or has unhealthy devices.
+pub const DEVICE_PLUGIN_FAULT: &str = "DevicePluginFault";
+
 /// A fault of a node's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeFault {

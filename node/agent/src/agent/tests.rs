@@ -19,6 +19,7 @@ use crate::{
 mod admission;
 mod agent_restart;
 mod completion;
+mod device_plugins;
 mod devices;
 mod engine;
 mod ephemeral;

@@ -139,7 +139,7 @@ impl ContainerEdits {
         let of_nodes = of_nodes.filter(|(name, _)| !HOST_DERIVED_FIELDS.contains(&name.as_str()));
         let of_mounts = self.mounts.iter().flat_map(|mount| &mount.others);
         let of_mounts =
-            of_mounts.filter(|(name, value)| *name != "type" || !matches!(value.as_str(), Some("" | "bind")));
+            of_mounts.filter(|(name, value)| *name != "type" || !matches!(value.as_str(), Some("" | "bind" | "none")));
         let mut others = self.others.iter().chain(of_nodes).chain(of_mounts);
         let options = || self.mounts.iter().flat_map(|mount| &mount.options);
         let other = others.find(|(_, value)| is_given(value)).map(|(name, _)| name);
@@ -228,11 +228,35 @@ fn is_valid_name(text: &str, between: &str) -> bool {
         && text.chars().all(|character| plain(character) || between.contains(character))
 }
 
-/// Returns the declared devices by `kind=name`, each with its complete container edits.
+/// Returns the devices to advertise by `kind=name`, each with its complete container edits.
+pub(crate) fn devices(directories: Vec<Vec<CdiSpec>>) -> BTreeMap<String, ContainerEdits> {
+    let declared = declared_edits(directories);
+    let mut devices = BTreeMap::new();
+    for (name, edits) in &declared {
+        if !belongs_to_plugin(kind(name)) && !is_redundant(name, &edits.own, &declared) {
+            devices.insert(name.clone(), edits.complete());
+        }
+    }
+    devices
+}
+
+/// Like [`devices`], but includes the names that are not advertised, which a device plugin may use.
+pub(crate) fn all_names(directories: Vec<Vec<CdiSpec>>) -> BTreeMap<String, ContainerEdits> {
+    declared_edits(directories).into_iter().map(|(name, edits)| (name, edits.complete())).collect()
+}
+
+/// Returns whether a kind exists only for a vendor's Kubernetes software, which advertises the
+/// hardware under another name. Such specs remain after the software is removed.
+fn belongs_to_plugin(kind: &str) -> bool {
+    let vendor = kind.split('/').next().unwrap_or_default();
+    vendor.ends_with(".cdi.k8s.io") || matches!(vendor, "k8s.device-plugin.nvidia.com" | "management.nvidia.com")
+}
+
+/// Returns the edits of every declared name.
 ///
 /// Later directories override earlier ones. A device that two files in one directory declare is
 /// ambiguous and is dropped.
-pub(crate) fn devices(directories: Vec<Vec<CdiSpec>>) -> BTreeMap<String, ContainerEdits> {
+fn declared_edits(directories: Vec<Vec<CdiSpec>>) -> BTreeMap<String, DeclaredEdits> {
     let mut declared: BTreeMap<String, DeclaredEdits> = BTreeMap::new();
     for specs in directories {
         let mut in_directory = BTreeMap::new();
@@ -249,16 +273,7 @@ pub(crate) fn devices(directories: Vec<Vec<CdiSpec>>) -> BTreeMap<String, Contai
         declared.extend(in_directory);
         declared.retain(|name, _| !ambiguous.contains(name));
     }
-
-    let mut devices = BTreeMap::new();
-    for (name, edits) in &declared {
-        if !is_redundant(name, &edits.own, &declared) {
-            let mut complete = edits.common.clone();
-            complete.merge(&edits.own);
-            devices.insert(name.clone(), complete);
-        }
-    }
-    devices
+    declared
 }
 
 /// The edits that a spec file declares for one device name.
@@ -266,6 +281,14 @@ struct DeclaredEdits {
     own: ContainerEdits,
     /// The edits for every device in the file.
     common: ContainerEdits,
+}
+
+impl DeclaredEdits {
+    fn complete(&self) -> ContainerEdits {
+        let mut complete = self.common.clone();
+        complete.merge(&self.own);
+        complete
+    }
 }
 
 /// Returns whether the hardware behind a name is advertised under other names of its kind.
@@ -293,8 +316,7 @@ fn is_redundant(name: &str, edits: &ContainerEdits, declared: &BTreeMap<String, 
 }
 
 /// Returns the kind of a device, which is also its extended resource name on the node.
-#[must_use]
-pub fn kind(device: &str) -> &str {
+pub(crate) fn kind(device: &str) -> &str {
     device.split('=').next().unwrap_or_default()
 }
 
@@ -332,6 +354,15 @@ containerEdits:
         let nodes: Vec<_> = gpu.device_nodes.iter().map(DeviceNode::source).collect();
         assert_eq!((nodes, gpu.env.len()), (vec!["/dev/nvidiactl", "/dev/nvidia1"], 1));
         assert_eq!(gpu.unsupported_feature(), Some("hooks"));
+    }
+
+    #[test]
+    fn specs_of_device_plugins_are_not_advertised() {
+        for kind in ["k8s.device-plugin.nvidia.com/gpu", "management.nvidia.com/gpu", "intel.cdi.k8s.io/gpu"] {
+            let spec = parse_spec(&GPUS.replace("nvidia.com/gpu", kind), "plugin.yaml").unwrap();
+            assert!(devices(vec![vec![spec.clone()]]).is_empty(), "{kind}");
+            assert_eq!(all_names(vec![vec![spec]]).len(), 4, "{kind}");
+        }
     }
 
     #[test]

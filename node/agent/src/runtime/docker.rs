@@ -489,7 +489,7 @@ impl Runtime for Docker {
         .await?;
         let mut body =
             container::convert::container_body(&container, &self.config, self.oom_floor, message.clone(), profiles);
-        device::inject(&mut body, &container.devices, &lock(&self.devices).offered)?;
+        self.inject_devices(&mut body, &container).await?;
         container::options::apply(&mut body, &container.options);
         let version = self.client().await?.client_version();
         volume::recursive_read_only::adapt_to_version(&mut body, version)?;

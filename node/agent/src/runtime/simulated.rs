@@ -86,6 +86,9 @@ struct SimState {
     /// See [`Simulated::assume_well_behaved_images`].
     assumes_well_behaved: bool,
     images: SimImages,
+    /// The specs of all created containers, in order.
+    #[cfg(test)]
+    specs: Vec<ContainerSpec>,
     /// Devices, named as in [`RuntimeInfo`].
     devices: Vec<String>,
     /// The machine's architecture, unless it is `amd64`.
@@ -493,6 +496,8 @@ impl Runtime for Arc<Simulated> {
             rows.images.find(reference).ok_or_else(|| RuntimeError::NotFound(format!("no such image: {reference}")))?;
         observed.image_id = image.id;
         rows.container(&container.sandbox)?;
+        #[cfg(test)]
+        rows.specs.push(container.clone());
         self.add(&mut rows, super::name(&container.name, &container.pod_ref(), attempt), observed, container.is_init)
     }
 

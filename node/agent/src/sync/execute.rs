@@ -24,6 +24,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    device::manager::DeviceManager,
     eviction::evictor::Eviction,
     image::ImageManager,
     pod::{
@@ -153,6 +154,7 @@ pub(crate) struct ActionExecutor {
     withdrawal: Arc<dyn EndpointDrain>,
     network_gate: Option<Arc<dyn NetworkGate>>,
     attach_gate: Arc<AttachGate>,
+    device_manager: Arc<DeviceManager>,
     starts: Arc<Semaphore>,
     pulls: Arc<Semaphore>,
     /// The `preStop` hooks of stopping containers. Each runs once, even if the stop is repeated. An
@@ -168,6 +170,7 @@ pub(crate) struct ExecutorInputs {
     pub(crate) withdrawal: Arc<dyn EndpointDrain>,
     pub(crate) network_gate: Option<Arc<dyn NetworkGate>>,
     pub(crate) attach_gate: Arc<AttachGate>,
+    pub(crate) device_manager: Arc<DeviceManager>,
     pub(crate) messages: mpsc::Sender<SyncMessage>,
     /// Maximum number of concurrent starts. Zero counts as one.
     pub(crate) parallel_starts: usize,
@@ -182,6 +185,7 @@ impl ActionExecutor {
             withdrawal,
             network_gate,
             attach_gate,
+            device_manager,
             messages,
             parallel_starts,
         } = inputs;
@@ -192,6 +196,7 @@ impl ActionExecutor {
             withdrawal,
             network_gate,
             attach_gate,
+            device_manager,
             messages,
             sandbox_suspected: Arc::default(),
             starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
@@ -452,13 +457,18 @@ impl ActionExecutor {
             }
             container.user = run_as::with_image_user(container.user.take(), &user);
         }
-        let permit = self.starts.acquire().await;
-        let name = &container.name;
         let failed = |reason, error: RuntimeError| {
             let error = error.with_hint();
             let event = Event::warning("Failed", format!("Error: {error}")).with_field_path(field);
             ActionError::new(reason, error, event)
         };
+        // This precedes the permit, so that a device plugin that hangs delays no other pod.
+        let preparing = Box::pin(self.device_manager.prepare(&mut container));
+        let Some(prepared) = cancel.run_until_cancelled(preparing).await else { return Ok(Outcome::Done) };
+        prepared
+            .map_err(|error| failed(WaitingReason::CreateContainerError, RuntimeError::Rejected(error.to_string())))?;
+        let permit = self.starts.acquire().await;
+        let name = &container.name;
         let id = self
             .runtime
             .create(&container)

@@ -263,6 +263,7 @@ pub(crate) fn container_spec(
         groups: pod.supplemental_groups.unwrap_or_default().into_iter().chain(pod.fs_group).collect(),
         strict_groups: pod.supplemental_groups_policy.as_deref() == Some("Strict"),
         mounts,
+        plugin_devices: Default::default(),
         limits: cgroup_limits::limits(&bound.spec, container, context.location.machine.memory),
         devices: context.devices,
         options,

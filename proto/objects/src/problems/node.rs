@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     kinds::NODES,
-    node_fault::NodeFault,
+    node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     object::{Object, PRESSURE_CONDITIONS},
 };
 
@@ -51,6 +51,14 @@ fn check(node: &Object) -> Vec<Finding> {
         if let Some(condition) = status.condition(pressure).filter(|found| found.is_true()) {
             findings.push(Finding::warning(pressure, message(condition)).since(changed(condition), 0));
         }
+    }
+    if let Some(condition) = status.condition(DEVICES_WITHHELD)
+        && condition.reason() == Some(DEVICE_PLUGIN_FAULT)
+    {
+        // Plugins are briefly absent whenever they or the daemon restart.
+        let finding = Finding::warning(DEVICE_PLUGIN_FAULT, message(condition));
+        findings
+            .push(finding.hint("check the device plugin's pod on this node").since(changed(condition), START_GRACE));
     }
     findings
 }

@@ -17,9 +17,9 @@ use std::{
 
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, Mount, MountType};
 
-use super::volume::if_exists;
+use super::{Docker, blocking, lock, volume::if_exists};
 use crate::runtime::{
-    RuntimeError,
+    ContainerSpec, RuntimeError,
     cdi::{self, CdiError, CdiSpec, ContainerEdits, kind},
 };
 
@@ -48,6 +48,8 @@ pub(super) struct Devices {
     pub(super) withheld: BTreeMap<String, String>,
     /// Errors found in the spec files.
     errors: BTreeSet<String>,
+    /// Whether the engine has native CDI support.
+    by_engine: bool,
 }
 
 impl Devices {
@@ -93,7 +95,60 @@ pub(super) fn discover(directories: &[PathBuf], engine: &[String]) -> Devices {
         }
     }
     withheld.retain(|of, _| !offered.keys().any(|device| kind(device) == of));
-    Devices { offered, withheld, errors }
+    Devices { offered, withheld, errors, by_engine }
+}
+
+impl Docker {
+    /// Adds a container's devices to its create request.
+    pub(super) async fn inject_devices(
+        &self,
+        body: &mut ContainerCreateBody,
+        container: &ContainerSpec,
+    ) -> Result<(), RuntimeError> {
+        let of_plugins = &container.plugin_devices;
+        let mut names = container.devices.clone();
+        names.retain(|name| !of_plugins.resources.contains(kind(name)));
+        let mut known = lock(&self.devices).offered.clone();
+        if !of_plugins.cdi_devices.is_empty() {
+            let by_engine = lock(&self.devices).by_engine;
+            let (wanted, directories) = (of_plugins.cdi_devices.clone(), self.config.devices.clone());
+            known.extend(blocking(move || resolve(wanted, &directories, by_engine)).await?);
+            names.extend(of_plugins.cdi_devices.iter().cloned());
+        }
+        if !of_plugins.annotations.is_empty() {
+            let annotations = of_plugins.annotations.clone().into_iter().collect();
+            body.host_config.get_or_insert_default().annotations = Some(annotations);
+        }
+        inject(body, &names, &known)
+    }
+}
+
+/// Finds the CDI devices that a plugin has named. The specs are read again, because the plugin may
+/// have just written them.
+fn resolve(
+    names: BTreeSet<String>,
+    directories: &[PathBuf],
+    by_engine: bool,
+) -> Result<BTreeMap<String, Injection>, RuntimeError> {
+    if by_engine {
+        return Ok(names.into_iter().map(|name| (name, Injection::Engine)).collect());
+    }
+    let mut errors = BTreeSet::new();
+    let mut declared = cdi::all_names(directories.iter().map(|directory| specs(directory, &mut errors)).collect());
+    let mut resolved = BTreeMap::new();
+    for name in names {
+        let Some(edits) = declared.remove(&name) else {
+            let skipped = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+            let why = format!("no CDI spec on this node declares the device plugin's device {name}{skipped}");
+            return Err(RuntimeError::Rejected(why));
+        };
+        if let Some(feature) = edits.unsupported_feature() {
+            let why = format!("CDI device {name} needs `{feature}`, which requires Docker 28.3 or later");
+            return Err(RuntimeError::Rejected(why));
+        }
+        resolved.insert(name, Injection::Edits(edits));
+    }
+    Ok(resolved)
 }
 
 /// Reads the spec files in a directory. Invalid files are skipped and recorded in `errors`.
@@ -136,7 +191,7 @@ fn read(path: &Path) -> Result<CdiSpec, CdiError> {
 }
 
 /// Adds the named devices to a container's create request.
-pub(super) fn inject(
+fn inject(
     body: &mut ContainerCreateBody,
     names: &[String],
     known: &BTreeMap<String, Injection>,
@@ -168,12 +223,17 @@ pub(super) fn inject(
         requests.push(request("cdi", engine));
     }
     host.device_requests = Some(requests).filter(|requests| !requests.is_empty());
-    let nodes = edits.device_nodes.iter().map(|node| DeviceMapping {
-        path_on_host: Some(node.source().to_owned()),
-        path_in_container: Some(node.path.clone()),
-        cgroup_permissions: Some(node.permissions.clone().unwrap_or_else(|| "rwm".to_owned())),
-    });
-    host.devices = Some(nodes.collect()).filter(|nodes: &Vec<_>| !nodes.is_empty());
+    for node in &edits.device_nodes {
+        let devices = host.devices.get_or_insert_default();
+        // A plugin may name a device both directly and through CDI.
+        if !devices.iter().any(|other| other.path_in_container.as_ref() == Some(&node.path)) {
+            devices.push(DeviceMapping {
+                path_on_host: Some(node.source().to_owned()),
+                path_in_container: Some(node.path.clone()),
+                cgroup_permissions: Some(node.permissions.clone().unwrap_or_else(|| "rwm".to_owned())),
+            });
+        }
+    }
     for mount in &edits.mounts {
         let mounts = host.mounts.get_or_insert_default();
         // The pod's own mounts take precedence.
@@ -245,7 +305,7 @@ mod tests {
         fs::write(dir.path().join("wrong.json"), "{").unwrap();
         let directories = [dir.path().to_owned(), dir.path().join("none")];
 
-        let Devices { offered: known, withheld, errors } = discover(&directories, &[]);
+        let Devices { offered: known, withheld, errors, .. } = discover(&directories, &[]);
         assert_eq!(errors.len(), 1, "{errors:?}");
         assert_eq!(known.keys().collect::<Vec<_>>(), ["a.b/c=x", "a.b/c=y"]);
         assert_eq!(withheld["a.b/d"], "the devices need `hooks`, which requires Docker 28.3 or later");
@@ -259,6 +319,13 @@ mod tests {
             created["HostConfig"]["Mounts"],
             json!([{"Type": "bind", "Source": "/usr/lib", "Target": "/lib", "ReadOnly": true}])
         );
+
+        let of_plugin = |name: &str, by_engine| resolve([name.to_owned()].into(), &directories, by_engine);
+        assert_eq!(of_plugin("a.b/c=x", false).unwrap()["a.b/c=x"], known["a.b/c=x"]);
+        assert_eq!(of_plugin("a.b/d=x", true).unwrap()["a.b/d=x"], Injection::Engine);
+        let hooks = "CDI device a.b/d=x needs `hooks`, which requires Docker 28.3 or later";
+        assert_eq!(of_plugin("a.b/d=x", false).unwrap_err().to_string(), hooks);
+        assert!(of_plugin("a.b/c=z", false).unwrap_err().to_string().starts_with("no CDI spec on this node declares"));
 
         let by_engine = discover(&[], &[dir.path().display().to_string()]);
         assert_eq!((by_engine.offered.len(), by_engine.withheld.get("a.b/d")), (4, None));

@@ -60,6 +60,12 @@ impl Simulated {
         self.rows().devices = devices;
     }
 
+    /// Returns the spec of the container that was last created for a pod.
+    #[cfg(test)]
+    pub(crate) fn last_spec(&self, pod: &str) -> Option<crate::runtime::ContainerSpec> {
+        self.rows().specs.iter().rfind(|spec| spec.pod == pod).cloned()
+    }
+
     /// Sets the machine's architecture. The agent picks it up when it starts.
     pub fn set_architecture(&self, architecture: &str) {
         self.rows().architecture = Some(architecture.to_owned());

@@ -1,0 +1,154 @@
+//! The device manager, which shares the state of the node's devices between the sync loop, the starts
+//! of containers, and the connections to device plugins.
+//!
+//! Invariant: the state is never locked during I/O.
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use quorate_objects::snapshot::Snapshot;
+use quorate_proto::{clock::Clock, task_health::TaskHandle};
+use tokio::sync::{Notify, watch};
+
+use super::{
+    allocation::DeviceAllocations,
+    checkpoint::{Checkpoint, CheckpointError},
+    ledger::{DeviceReport, Ledger, Records},
+    session::Session,
+};
+use crate::{
+    pod::BoundPod,
+    runtime::{Container, RuntimeInfo},
+};
+
+/// The directory of the registration socket and of the plugins' sockets, in the kubelet directory.
+pub(super) const PLUGIN_DIRECTORY: &str = "device-plugins";
+
+/// Delay before a failed write of the checkpoint is repeated.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The dependencies of the device manager.
+pub(crate) struct DeviceInputs {
+    pub(crate) node: String,
+    /// `None` if the node serves no plugins.
+    pub(crate) kubelet_dir: Option<PathBuf>,
+    pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Wakes the sync loop.
+    pub(crate) changed: Arc<Notify>,
+}
+
+/// Allocates the node's devices, and serves the device plugin and pod resources APIs.
+pub(crate) struct DeviceManager {
+    pub(super) inputs: DeviceInputs,
+    state: Mutex<State>,
+    checkpoint: Option<Checkpoint>,
+    /// The reason why the checkpoint was ignored at startup.
+    load_error: Option<CheckpointError>,
+    report: watch::Sender<Option<DeviceReport>>,
+    /// Notified when the checkpoint is out of date.
+    pub(super) unsaved: Notify,
+    /// Notified when a session waits to be run.
+    pub(super) registered: Notify,
+    /// Changes whenever a plugin connects.
+    pub(super) connected: watch::Sender<()>,
+}
+
+/// The mutable state of the device manager.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) ledger: Ledger,
+    /// The latest registration of each resource, until it ends.
+    pub(super) sessions: BTreeMap<String, Arc<Session>>,
+    /// The sessions that wait to be run, by resource.
+    pub(super) new_sessions: BTreeMap<String, Arc<Session>>,
+}
+
+impl DeviceManager {
+    /// Creates the manager from its checkpoint, which must be known before the first allocation.
+    pub(crate) fn new(inputs: DeviceInputs) -> Arc<Self> {
+        let opened = inputs.kubelet_dir.as_ref().map(|directory| Checkpoint::open(&directory.join(PLUGIN_DIRECTORY)));
+        let (checkpoint, loaded) = opened.unzip();
+        let (records, load_error) = match loaded {
+            Some(Ok(records)) => (records, None),
+            Some(Err(error)) => (Records::default(), Some(error)),
+            None => (Records::default(), None),
+        };
+        let ledger = Ledger::restore(records, inputs.clock.now());
+        Arc::new(Self {
+            inputs,
+            state: Mutex::new(State { ledger, ..State::default() }),
+            checkpoint,
+            load_error,
+            report: watch::Sender::new(None),
+            unsaved: Notify::new(),
+            registered: Notify::new(),
+            connected: watch::Sender::new(()),
+        })
+    }
+
+    /// Serves the plugins until the future is dropped. Returns at once without a kubelet directory.
+    pub(crate) async fn run(self: Arc<Self>, task: TaskHandle) {
+        let Some(kubelet_dir) = &self.inputs.kubelet_dir else { return };
+        if let Some(error) = &self.load_error {
+            tracing::warn!(%error, "device allocations are recovered from the running containers");
+            task.failed(error);
+        }
+        let sockets = Box::pin(Arc::clone(&self).serve_sockets(kubelet_dir, &task));
+        tokio::join!(sockets, self.run_sessions(), self.save_changes(&task));
+    }
+
+    /// Allocates devices to the containers of `pods`, and publishes the node's devices.
+    pub(crate) fn allocate<'a>(
+        &self,
+        info: &RuntimeInfo,
+        pods: impl Iterator<Item = &'a BoundPod>,
+        observed: &[&Container],
+    ) -> DeviceAllocations {
+        let now = self.inputs.clock.now();
+        let mut state = self.state();
+        let State { ledger, sessions, .. } = &mut *state;
+        let has_expired = ledger.expire(observed, |resource| sessions.contains_key(resource), now);
+        let has_released = ledger.allocate(&info.devices, pods, observed);
+        if has_expired || has_released {
+            self.unsaved.notify_one();
+        }
+        let report = Some(ledger.report(info, now));
+        self.report.send_if_modified(|published| {
+            let previous = std::mem::replace(published, report);
+            previous != *published
+        });
+        ledger.allocations.clone()
+    }
+
+    /// Watches the node's devices. The value is `None` until the first allocation.
+    pub(crate) fn report(&self) -> watch::Receiver<Option<DeviceReport>> {
+        self.report.subscribe()
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        // Poisoning is harmless, because the next allocation repairs a partial update.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the current records durable.
+    pub(super) async fn save(&self) -> Result<(), CheckpointError> {
+        let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
+        checkpoint.save(|| self.state().ledger.records.clone()).await
+    }
+
+    async fn save_changes(&self, task: &TaskHandle) {
+        loop {
+            self.unsaved.notified().await;
+            while let Err(error) = self.save().await {
+                task.failed(error);
+                tokio::time::sleep(SAVE_RETRY_DELAY).await;
+            }
+            task.succeeded();
+        }
+    }
+}
