@@ -26,6 +26,7 @@ mod security;
 mod service_account;
 mod size;
 mod stateful;
+mod volume_sources;
 
 fn changes(plans: &[WritePlan]) -> Vec<ChangeKind> {
     plans.iter().map(|plan| plan.change).collect()

@@ -6,6 +6,7 @@ use quorate_objects::identity::token::{MAX_LIFETIME_SECONDS, MIN_LIFETIME_SECOND
 use quorate_objects::k8s::api::core::v1::{
     Container, DownwardAPIVolumeFile, KeyToPath, Pod, PodSpec, ProjectedVolumeSource, Toleration, Volume,
 };
+use quorate_objects::meta::quantity::Quantity;
 
 use super::{
     UnionReasons, affinity, container,
@@ -192,6 +193,7 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
         let sources = [
             volume.config_map.is_some(),
             volume.secret.is_some(),
+            volume.nfs.is_some(),
             volume.downward_api.is_some(),
             volume.projected.is_some(),
             volume.empty_dir.is_some(),
@@ -232,9 +234,36 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
         if let Some(projected) = &volume.projected {
             self::projected(&format!("{path}.projected"), projected, errors);
         }
+        if let Some(source) = &volume.nfs {
+            nfs(&format!("{path}.nfs"), &source.server, &source.path, errors);
+        }
+        if let Some(medium) = volume.empty_dir.as_ref().and_then(|source| source.medium.as_deref()) {
+            empty_dir_medium(&format!("{path}.emptyDir.medium"), medium, errors);
+        }
         file_modes(&path, volume, errors);
     }
     seen
+}
+
+fn nfs(path: &str, server: &str, export: &str, errors: &mut Vec<FieldError>) {
+    // The server becomes part of an argument of `mount`.
+    let is_host_character = |character: char| character.is_ascii_alphanumeric() || ".-_:[]%".contains(character);
+    if server.is_empty() || server.starts_with('-') || !server.chars().all(is_host_character) {
+        let field = format!("{path}.server");
+        errors.push(FieldError::new(required_or_invalid(server), &field, "must be a host name or an IP address"));
+    }
+    if let Err(error) = names::host_path(export) {
+        errors.push(FieldError::new(required_or_invalid(export), &format!("{path}.path"), error));
+    }
+}
+
+/// Kubernetes accepts any medium, and the pod then never starts.
+fn empty_dir_medium(path: &str, medium: &str, errors: &mut Vec<FieldError>) {
+    let page_size = medium.strip_prefix("HugePages-").and_then(|size| size.parse::<Quantity>().ok());
+    if !matches!(medium, "" | "Memory" | "HugePages") && page_size.is_none_or(|size| size <= Quantity::ZERO) {
+        let problem = "must be `Memory`, `HugePages`, or `HugePages-` and a page size such as `2Mi`";
+        errors.push(FieldError::not_supported(path, problem));
+    }
 }
 
 /// Validates the default mode of a volume and the modes of its files.
