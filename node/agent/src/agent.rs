@@ -352,6 +352,16 @@ impl Agent {
         self.shared.available.borrow().clone()
     }
 
+    /// Returns the usage of the claims, CSI volumes, NFS volumes and `emptyDir` volumes of this node's
+    /// pods. Results are cached. It returns within about 2 s, without the volumes that have no result yet.
+    pub async fn volume_stats(&self) -> Vec<crate::volume::stats::MeasuredVolume> {
+        let shared = &self.shared;
+        let snapshot = Arc::clone(&shared.snapshots.borrow());
+        let stored = snapshot.pods_on_node(&shared.node);
+        let pods: Vec<BoundPod> = stored.filter_map(|pod| BoundPod::from_stored(pod, &shared.node)).collect();
+        shared.volumes.stats(&pods).await
+    }
+
     /// Samples the usage counters of this node's running containers. Each sample has its own
     /// timestamp.
     ///

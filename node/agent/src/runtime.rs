@@ -18,6 +18,7 @@ pub(crate) mod archive;
 pub(crate) mod cdi;
 #[cfg(test)]
 mod conformance;
+mod csi_volume;
 pub mod docker;
 mod error;
 #[cfg(test)]
@@ -32,18 +33,22 @@ mod probe;
 mod process;
 pub mod simulated;
 mod stats;
+mod volume_stats;
 
 pub use archive::ArchivedImage;
+pub use csi_volume::CsiVolume;
+pub(crate) use csi_volume::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret};
 pub use error::{FailureCause, RuntimeError};
 pub(crate) use image::OWNERSHIP_TAG_REPOSITORY;
 pub use image::{Archive, Credentials, Image, LocalImage, PullProgress};
 pub(crate) use limits::SANDBOX_OOM_SCORE;
 pub use limits::{CPU_PERIOD, Limits};
-pub use mount::{Mount, Propagation, RecursiveReadOnly, Relabel};
+pub use mount::{HostDevice, Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use plugin_devices::PluginDevices;
 pub use probe::{GrpcCallError, ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
 pub use stats::{CgroupStats, ContainerStats, DiskStats, NetworkStats};
+pub use volume_stats::{VolumeExtent, VolumeStats};
 
 /// Retry delay after a failure caused by an unavailable runtime.
 pub(crate) const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -132,6 +137,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns a pod's current ephemeral storage usage: its own volumes, and its running containers
     /// with their logs.
     async fn usage(&self, pod: &PodRef) -> Result<StorageUsage, RuntimeError>;
+
+    /// Measures the volume at a host path. Returns `None` if the runtime's volumes have no contents.
+    async fn volume_stats(&self, _path: &str, _extent: VolumeExtent) -> Result<Option<VolumeStats>, RuntimeError> {
+        Ok(None)
+    }
 
     /// Removes a persistent volume and its contents. Idempotent.
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError>;
@@ -499,6 +509,8 @@ pub struct ContainerSpec {
     pub strict_groups: bool,
     /// Volume mounts.
     pub mounts: Vec<Mount>,
+    /// Device files of the node, such as raw block volumes.
+    pub host_devices: Vec<HostDevice>,
     /// The cgroup settings.
     pub limits: Limits,
     /// What device plugins have added to the container.
@@ -611,27 +623,50 @@ pub enum VolumeSource {
         /// Size limit in bytes. Enforced here only for a tmpfs.
         size: Option<u64>,
     },
+    /// An empty hugetlbfs that lives as long as the pod.
+    HugePages {
+        /// The size of a page in bytes.
+        page_size: u64,
+        /// Size limit in bytes.
+        size: u64,
+    },
     /// A directory that outlives the pods that use it.
     Persistent {
         /// The persistent volume's name.
         volume: String,
     },
-    /// An existing directory that is a `local` persistent volume, by path.
-    Local(String),
+    /// An existing directory that is a `local` persistent volume.
+    Local {
+        /// The persistent volume's name.
+        volume: String,
+        /// The directory.
+        path: String,
+    },
     /// An NFS export.
     Nfs {
+        /// The persistent volume's name, or `None` if the pod itself names the export.
+        volume: Option<String>,
         /// The export, as `server:/path`.
         export: String,
         /// The mount options.
         options: Vec<String>,
     },
-    /// A `hostPath` volume.
+    /// A `hostPath` volume, or the device of a `local` block volume.
     Host {
         /// The path.
         path: String,
         /// The `hostPath` type, such as `Directory` or `FileOrCreate`. Empty accepts anything.
         kind: String,
     },
+    /// A `hostPath` persistent volume. Unlike a pod's own host paths, it is measured.
+    HostPersistent {
+        /// The path.
+        path: String,
+        /// The `hostPath` type.
+        kind: String,
+    },
+    /// A volume that a CSI driver mounts. It is never passed to a runtime.
+    Csi(Box<CsiVolume>),
 }
 
 /// A file in a volume.

@@ -24,6 +24,7 @@ pub(crate) mod pod_worker;
 pub(crate) mod runtime_spec;
 pub(crate) mod sandbox_health;
 pub(crate) mod stop_all;
+mod volume_cleanup;
 pub(crate) mod wall_steps;
 
 use std::{
@@ -41,7 +42,6 @@ use quorate_proto::{
     kv::txn::Revision,
     limits::duty_cycle::DutyCycle,
     random::Random,
-    rpc::StatusUpdate,
     task_health::TaskHandle,
 };
 use tokio::{
@@ -68,12 +68,12 @@ use crate::{
         observed::{current, current_sandbox, pod_ip},
         resize::deferred,
     },
-    runtime::{Container, PodRef, RUNTIME_RETRY_DELAY, Role, Runtime, RuntimeError, RuntimeInfo},
+    runtime::{Container, RUNTIME_RETRY_DELAY, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self, ReportedStatus, StatusInputs, event::Event, inputs::Termination, local_endpoints::LocalEndpoint,
         reporter::Outbox, runtime_health::RuntimeHealth,
     },
-    volume::persistent::{self, TerminatingPod},
+    volume::persistent::TerminatingPod,
 };
 
 /// Time for which a previously responsive runtime may fail before the node is reported unhealthy. A
@@ -251,19 +251,6 @@ impl SyncLoop {
         prepared
     }
 
-    /// Finds, once at startup, the volumes of pods that have no containers left and may have been
-    /// deleted.
-    async fn adopt_orphaned_volumes(&mut self, listed: &[Container]) -> Result<(), RuntimeError> {
-        let now = self.clock.now();
-        for uid in self.executor.runtime.pods_with_volumes().await? {
-            if !listed.iter().any(|container| container.pod.uid == uid) {
-                let reference = PodRef { namespace: String::new(), name: String::new(), uid: uid.clone() };
-                self.pods.insert(uid, PodWorker::new(reference, now));
-            }
-        }
-        Ok(())
-    }
-
     /// Plans every pod whose plan is not current and starts the planned actions. Returns the time of
     /// the next pass.
     fn sync_pods(&mut self, snapshot: &Snapshot) -> Option<Instant> {
@@ -418,29 +405,6 @@ impl SyncLoop {
         self.info.borrow().as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info)
     }
 
-    /// Removes the persistent volumes that are marked for removal. Removal is idempotent, so it is
-    /// repeated if it failed or was not reported.
-    fn remove_volumes(&mut self, snapshot: &Snapshot, now: Instant) {
-        // Removing a large volume is slow. Do not start a second removal while one is running.
-        self.removals.retain(|_, (removal, retry_at)| *retry_at > now || !removal.is_finished());
-        for volume in persistent::volumes_to_remove(snapshot, &self.config.node) {
-            let uid = volume.object.uid().to_owned();
-            if !self.removals.contains_key(&uid) {
-                let (runtime, outbox) = (Arc::clone(&self.executor.runtime), Arc::clone(&self.outbox));
-                let (name, removed) = (volume.object.name().to_owned(), uid.clone());
-                let removal = self.spawn_background(async move {
-                    match runtime.remove_volume(&name).await {
-                        Ok(()) => outbox.push_event(StatusUpdate::VolumeRemoved { volume: name, uid: removed }),
-                        Err(error) => {
-                            tracing::warn!(%error, "failed to remove the data of a deleted persistent volume");
-                        }
-                    }
-                });
-                self.removals.insert(uid, (removal, now + RESYNC_INTERVAL));
-            }
-        }
-    }
-
     /// Updates the workers from the pods bound to this node. Returns all their UIDs, including
     /// those of pods that cannot be decoded.
     fn read_pods<'a>(&mut self, snapshot: &'a Snapshot, now: Instant) -> BTreeSet<&'a str> {
@@ -591,6 +555,11 @@ impl SyncLoop {
                     self.pods.insert(pod.uid, worker);
                 }
                 return false;
+            }
+            SyncMessage::MountPending { uid, message } => {
+                if let Some(worker) = self.pods.get_mut(&uid) {
+                    worker.record_pending_mount(message);
+                }
             }
             SyncMessage::EndpointDrained { uid } => {
                 if let Some(worker) = self.pods.get_mut(&uid) {

@@ -40,7 +40,7 @@ use super::{
     DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Runtime, RuntimeError,
     RuntimeInfo, SandboxSpec, StorageUsage, Volume, name,
 };
-use crate::runtime::{Limits, ProbeHandler, ProbeResult, Tls};
+use crate::runtime::{Limits, ProbeHandler, ProbeResult, Tls, VolumeExtent, VolumeStats};
 
 mod client;
 mod container;
@@ -52,7 +52,7 @@ mod node_stats;
 mod probe;
 mod sandbox;
 mod streaming;
-mod volume;
+pub(crate) mod volume;
 
 #[cfg(test)]
 pub(crate) use self::sandbox::setup::scratch;
@@ -458,6 +458,10 @@ impl Runtime for Docker {
         .await
     }
 
+    async fn volume_stats(&self, path: &str, extent: VolumeExtent) -> Result<Option<VolumeStats>, RuntimeError> {
+        volume::stats::measure(path, extent).await.map(Some)
+    }
+
     async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError> {
         let (dir, name) = (self.config.dir.clone(), name.to_owned());
         blocking(move || volume::remove(&dir, &name)).await
@@ -481,6 +485,7 @@ impl Runtime for Docker {
         let root = *lock(&self.root);
         let (container, message, profiles) = blocking(move || {
             let profiles = container::security_profile::options(&container, &profiles)?;
+            container::host_devices::check(&container.host_devices)?;
             volume::subpath::mount(&dir, &mut container, root)?;
             let message =
                 if has_message_file { Some(container::termination_message::create(&dir, &container)?) } else { None };
@@ -491,6 +496,7 @@ impl Runtime for Docker {
             container::convert::container_body(&container, &self.config, self.oom_floor, message.clone(), profiles);
         self.inject_devices(&mut body, &container).await?;
         container::options::apply(&mut body, &container.options);
+        container::host_devices::apply(&mut body, &container);
         let version = self.client().await?.client_version();
         volume::recursive_read_only::adapt_to_version(&mut body, version)?;
         self.label_container(&mut body, &container, message).await?;

@@ -1,4 +1,5 @@
-//! Volume mounts of a container, with their propagation, read-only and relabelling options.
+//! Volume mounts of a container, with their propagation, read-only and relabelling options, and its
+//! device files.
 
 /// A volume mount in a container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -56,4 +57,16 @@ pub enum Propagation {
     /// In addition, the container's mounts propagate to the node and to other containers that
     /// receive propagation.
     Bidirectional,
+}
+
+/// A device file of the node in a container.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct HostDevice {
+    /// The path of the device on the node.
+    pub source: String,
+    /// The path in the container.
+    pub target: String,
+    /// The cgroup permissions: any of `r` (read), `w` (write) and `m` (mknod). They do not restrict a
+    /// privileged container.
+    pub permissions: String,
 }

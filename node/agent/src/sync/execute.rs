@@ -47,11 +47,15 @@ use crate::{
         pod_state::MountedVolumes,
         runtime_spec::ImageSource,
     },
-    volume::token::{self, TokenSource},
+    volume::{
+        plugin::{Published, Volumes},
+        token::TokenSource,
+    },
 };
 
 mod image_choice;
 mod image_pull;
+mod mount;
 
 use crate::sync::execute::image_pull::ImageRequest;
 
@@ -92,6 +96,8 @@ pub(crate) enum SyncMessage {
     ActionFinished { uid: String, slot: String, outcome: Outcome },
     /// An event to record for a pod.
     PodEvent { pod: PodRef, event: Event },
+    /// A mount is still running, and waits for what the message says.
+    MountPending { uid: String, message: String },
     /// A probe has returned a result.
     ProbeFinished {
         uid: String,
@@ -125,6 +131,7 @@ impl SyncMessage {
     pub(crate) fn pod_uid(&self) -> Option<&str> {
         match self {
             Self::ActionFinished { uid, .. }
+            | Self::MountPending { uid, .. }
             | Self::ProbeFinished { uid, .. }
             | Self::StorageMeasured { uid, .. }
             | Self::Evict(Eviction { uid, .. })
@@ -146,6 +153,7 @@ type PreStopHooks = BTreeMap<String, Shared<BoxFuture<'static, HookResult>>>;
 #[derive(Clone)]
 pub(crate) struct ActionExecutor {
     pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) volumes: Volumes,
     pub(crate) messages: mpsc::Sender<SyncMessage>,
     /// Notified when a sandbox fails, which may be a fault of the node.
     pub(crate) sandbox_suspected: Arc<Notify>,
@@ -165,6 +173,7 @@ pub(crate) struct ActionExecutor {
 /// The parts of the agent that actions use, and their concurrency limit.
 pub(crate) struct ExecutorInputs {
     pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) volumes: Volumes,
     pub(crate) images: ImageManager,
     pub(crate) tokens: Arc<dyn TokenSource>,
     pub(crate) withdrawal: Arc<dyn EndpointDrain>,
@@ -180,6 +189,7 @@ impl ActionExecutor {
     pub(crate) fn new(inputs: ExecutorInputs) -> Self {
         let ExecutorInputs {
             runtime,
+            volumes,
             images,
             tokens,
             withdrawal,
@@ -191,6 +201,7 @@ impl ActionExecutor {
         } = inputs;
         Self {
             runtime,
+            volumes,
             images,
             tokens,
             withdrawal,
@@ -235,7 +246,7 @@ impl ActionExecutor {
     }
 
     /// Executes one action and reports the outcome to the sync loop. Cancelling `cancel` aborts
-    /// waiting for an image, a `postStart` hook or a container stop.
+    /// waiting for volumes, an image, a `postStart` hook or a container stop.
     pub(crate) async fn execute(self, pod: PodRef, action: Action, cancel: CancellationToken) {
         let slot = action.slot().to_owned();
         let (name, began) = (action.name(), Instant::now());
@@ -251,21 +262,13 @@ impl ActionExecutor {
 
     async fn perform(&self, pod: &PodRef, action: Action, cancel: &CancellationToken) -> Result<Outcome, ActionError> {
         match action {
-            Action::Mount { mut volumes, tokens, version, rotate_at } => {
-                let mounted = match token::add_tokens(&*self.tokens, tokens, &mut volumes).await {
-                    Ok(retry_at) => {
-                        self.runtime.mount(pod, &volumes).await.map(|paths| (paths, retry_at.or(rotate_at)))
-                    }
-                    Err(error) => Err(RuntimeError::Host {
-                        what: "failed to issue a service account token".to_owned(),
-                        because: error.because,
-                    }),
+            Action::Mount { volumes, tokens, version, rotate_at } => {
+                let Published { paths, repeat_at } = tokio::select! {
+                    published = self.mount(pod, volumes, tokens, rotate_at) => published?,
+                    // The unmount that follows releases whatever has been set up.
+                    () = cancel.cancelled() => return Ok(Outcome::Done),
                 };
-                let (paths, rotate_at) = mounted.map_err(|error| {
-                    let event = Event::warning("FailedMount", error.to_string());
-                    ActionError::new(WaitingReason::FailedMount, error, event)
-                })?;
-                Ok(Outcome::Mounted(MountedVolumes { version, rotate_at, paths }))
+                Ok(Outcome::Mounted(MountedVolumes { version, rotate_at: repeat_at, paths }))
             }
             Action::StartSandbox(sandbox) => {
                 // Checked first, because this failure says nothing about the node's health.
@@ -336,10 +339,7 @@ impl ActionExecutor {
                 self.hooks().remove(&id);
                 Ok(Outcome::Done)
             }
-            Action::Unmount => {
-                self.runtime.unmount(&pod.uid).await.map_err(ActionError::without_event)?;
-                Ok(Outcome::Unmounted)
-            }
+            Action::Unmount => self.unmount(pod).await,
         }
     }
 

@@ -3,8 +3,9 @@
 //! Planning is level-triggered. The same state always produces the same actions, whether after an
 //! agent restart or after an event.
 //!
-//! Invariant: at most one action is in flight per slot (a container, or the pod itself). Containers
-//! start only in the pod's current sandbox, and a container whose sandbox is gone is recreated.
+//! Invariant: at most one action is in flight per slot (a container, the volumes, or the pod
+//! itself). Containers start only in the pod's current sandbox, and a container whose sandbox is gone
+//! is recreated.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +17,7 @@ use quorate_objects::{accessors::ContainerStatus, k8s::api::core::v1 as core, ki
 use quorate_proto::clock::{Instant, rfc3339};
 use serde_json::Value;
 
+use self::mount::MountState;
 use crate::{
     config::Config,
     device::DeviceAllocations,
@@ -38,14 +40,16 @@ use crate::{
         pod_state::{Admission, PodState},
         runtime_spec::{self, ImageSource, StartContext},
     },
-    volume::{
-        persistent::TerminatingPod,
-        token::{self, TokenFile},
-    },
+    volume::{persistent::TerminatingPod, token::TokenFile},
 };
 
 /// The slot for pod-level actions.
 pub(crate) const POD_SLOT: &str = "";
+
+/// The slots for volume actions. They are separate, so that the backoff of a failed mount delays
+/// neither a new sandbox nor the pod's deletion.
+pub(crate) const MOUNT_SLOT: &str = "/mount";
+pub(crate) const UNMOUNT_SLOT: &str = "/unmount";
 
 /// Exit code assumed for a container that is killed as unhealthy, regardless of its actual code.
 const UNHEALTHY_EXIT_CODE: i32 = 1;
@@ -92,7 +96,9 @@ impl Action {
     /// Returns the slot that the action occupies. Actions in the same slot are mutually exclusive.
     pub(crate) fn slot(&self) -> &str {
         match self {
-            Self::Mount { .. } | Self::StartSandbox(_) | Self::Unmount => POD_SLOT,
+            Self::StartSandbox(_) => POD_SLOT,
+            Self::Mount { .. } => MOUNT_SLOT,
+            Self::Unmount => UNMOUNT_SLOT,
             Self::Start { container, .. } => &container.name,
             // These use their own slots, so that they do not block stopping the container.
             Self::PostStart { slot, .. } | Self::UpdateLimits { slot, .. } => slot,
@@ -174,6 +180,10 @@ impl PodPlan {
     /// Saves the parts of this plan that later plans depend on.
     pub(crate) fn save_to(&self, memory: &mut PodState) {
         memory.stopping = self.stopping;
+        // A mount that fails or is cancelled may leave something to release too.
+        if self.actions.iter().any(|action| matches!(action, Action::Mount { .. })) {
+            memory.unmounted = false;
+        }
         for (name, id) in &self.replaced {
             memory.containers.entry(name.clone()).or_default().replaced = Some(id.clone());
         }
@@ -233,20 +243,19 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
     }
     plan_limit_updates(&decisions, observed, memory, context, &mut plan);
     plan_post_start_hooks(bound, &decisions, observed, memory, context, &mut plan);
-    let mounted = plan_mount(bound, memory, sandbox, context, &mut plan);
+    if let MountState::Pending(why) = mount::plan_mount(bound, memory, sandbox, context, &mut plan) {
+        mark_waiting(&decisions, why.as_ref(), &mut plan);
+        return plan;
+    }
     let Some(sandbox) = sandbox else {
         // Any container that still runs belongs to a lost sandbox and was planned to stop above.
         let running = observed.iter().any(|container| container.is_running());
-        if mounted && !running && context.busy.is_empty() && plan.actions.is_empty() {
+        if !running && context.busy.is_empty() && plan.actions.is_empty() {
             plan_sandbox_start(bound, observed, context, &mut plan);
         }
         mark_waiting(&decisions, memory.setup_error.as_ref(), &mut plan);
         return plan;
     };
-    if !mounted {
-        mark_waiting(&decisions, memory.setup_error.as_ref(), &mut plan);
-        return plan;
-    }
     plan_starts(bound, observed, memory, sandbox, decisions, context, &mut plan);
     plan
 }
@@ -446,56 +455,6 @@ fn is_finished(decisions: &[(&core::Container, Stage, ContainerAction)]) -> bool
     failed || (!decisions.is_empty() && mains.all(|(_, _, decision)| matches!(decision, ContainerAction::Done { .. })))
 }
 
-/// Plans a mount if the pod's volumes are missing or outdated. Returns whether they are mounted.
-fn plan_mount(
-    bound: &BoundPod,
-    memory: &PodState,
-    sandbox: Option<&Container>,
-    context: Context<'_>,
-    plan: &mut PodPlan,
-) -> bool {
-    // As part of the version, a step of the time also outdates a mount that was in flight.
-    let version = runtime_spec::volumes_version(bound, context.snapshot).wrapping_add(memory.wall_steps);
-    let is_mounted = memory.mounted.is_some();
-    let current = memory.mounted.as_ref().filter(|mounted| mounted.version == version);
-    if let Some(mounted) = current.filter(|mounted| mounted.rotate_at.is_none_or(|at| at > context.now)) {
-        mounted.rotate_at.into_iter().for_each(|at| plan.wake(at));
-        return true;
-    }
-    if !is_mounted && context.terminating_pods.iter().any(|pod| pod.may_share_claim_with(bound)) {
-        let why = "waiting for a terminating pod to release the same persistent volume";
-        for (container, _) in bound.containers() {
-            plan.waiting.insert(container.name.clone(), Waiting::new(WaitingReason::ContainerCreating, why));
-        }
-        return false;
-    }
-    let host = context.config.host_address.to_string();
-    let address = pod_ip(bound, sandbox, &host);
-    let location = PodLocation {
-        node: &context.config.node,
-        host: &host,
-        address: &address,
-        ipv6: context.config.ipv6,
-        machine: context.machine,
-    };
-    let volumes = runtime_spec::volumes(bound, context.snapshot, location);
-    match volumes.and_then(|volumes| Ok((volumes, token::files(bound, context.snapshot, location.node)?))) {
-        Ok((volumes, tokens)) => {
-            let rotate_at = token::rotation_period(&tokens).map(|period| context.now + period);
-            plan.push_action(context, Action::Mount { volumes, tokens, version, rotate_at });
-        }
-        // Mounted volumes keep their contents while their source is missing.
-        Err(_) if is_mounted => {}
-        Err(error) => {
-            let waiting = Waiting::new(WaitingReason::FailedMount, error.to_string());
-            for (container, _) in bound.containers() {
-                plan.waiting.insert(container.name.clone(), waiting.clone());
-            }
-        }
-    }
-    is_mounted
-}
-
 fn plan_sandbox_start(bound: &BoundPod, observed: &[&Container], context: Context<'_>, plan: &mut PodPlan) {
     let sandboxes = observed.iter().filter(|container| container.role == Role::Sandbox);
     let attempt = sandboxes.map(|container| container.attempt.saturating_add(1)).max().unwrap_or(0);
@@ -645,6 +604,7 @@ fn plan_start(
     }
 }
 
+mod mount;
 mod terminate;
 
 pub(crate) use terminate::plan_orphan;

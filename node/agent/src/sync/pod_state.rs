@@ -64,7 +64,7 @@ pub(crate) struct ContainerTracker {
 pub(crate) struct MountedVolumes {
     /// Fingerprint of the volumes' inputs.
     pub(crate) version: u64,
-    /// Time at which the service account tokens in the volumes must be replaced.
+    /// When to mount again, to replace service account tokens or because a plugin has asked for it.
     pub(crate) rotate_at: Option<Instant>,
     /// Host path of each volume, by name.
     pub(crate) paths: BTreeMap<String, String>,
@@ -91,7 +91,9 @@ pub(crate) struct PodState {
     /// The number of steps that the wall time has made. Each outdates the tokens in the volumes.
     pub(crate) wall_steps: u64,
     pub(crate) unmounted: bool,
-    /// The cause of the last failure to set up volumes or the sandbox, which will be retried.
+    /// Why the last mount failed, or what the running one waits for.
+    pub(crate) mount_waiting: Option<Waiting>,
+    /// The cause of the last failure to set up the sandbox, which will be retried.
     pub(crate) setup_error: Option<Waiting>,
     pub(crate) failures: FailureBackoff,
     /// When the deletion was first observed.
@@ -205,7 +207,7 @@ impl PodState {
         }
     }
 
-    /// Clears the error and backoff after volumes or the sandbox were set up.
+    /// Clears the error and backoff after the sandbox was set up.
     pub(crate) fn clear_setup_error(&mut self) {
         self.setup_error = None;
         self.failures = FailureBackoff::default();

@@ -11,7 +11,7 @@ use std::{
 };
 
 use quorate_objects::snapshot::Snapshot;
-use quorate_proto::clock::Instant;
+use quorate_proto::{clock::Instant, limits::backoff::Backoff};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
     sync::{
         backoff::FailureBackoff,
         execute::Outcome,
-        plan::{self, Action, POD_SLOT},
+        plan::{self, Action, MOUNT_SLOT, POD_SLOT, UNMOUNT_SLOT},
         pod_state::{PendingKill, PodState},
         runtime_spec,
     },
@@ -43,6 +43,10 @@ const MEASURE_DELAY_FACTOR: u32 = 20;
 /// Grace period for the containers of an evicted pod, as in the kubelet.
 const EVICTION_GRACE: Duration = Duration::from_secs(1);
 
+/// The delays after a failed volume action. They are shorter than others, because nothing signals
+/// that a driver or a server has recovered.
+const VOLUME_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+
 /// The sync loop's state for one pod.
 pub(crate) struct PodWorker {
     pub(crate) reference: PodRef,
@@ -53,7 +57,9 @@ pub(crate) struct PodWorker {
     pub(crate) busy: BTreeSet<String>,
     /// Slots whose last action failed, with the earliest retry time.
     pub(crate) backoff_until: BTreeMap<String, Instant>,
-    /// Cancelled when the pod terminates, which aborts its image pulls and `postStart` hooks.
+    /// Set if a volume action has failed since the last success or change of the pod's inputs.
+    volume_backoff: Option<Backoff>,
+    /// Cancelled when the pod terminates, which aborts its mount, image pulls and `postStart` hooks.
     pub(crate) pod_token: CancellationToken,
     /// The last known termination grace period.
     grace: Option<Duration>,
@@ -82,6 +88,7 @@ impl PodWorker {
             state: PodState::default(),
             busy: BTreeSet::new(),
             backoff_until: BTreeMap::new(),
+            volume_backoff: None,
             pod_token: CancellationToken::new(),
             grace: None,
             stop_token: CancellationToken::new(),
@@ -117,6 +124,7 @@ impl PodWorker {
         }
         self.inputs_fingerprint = sources;
         self.backoff_until.clear();
+        self.volume_backoff = None;
         self.outdated.clone_from(&self.busy);
         self.state.failures = FailureBackoff::default();
         for container in self.state.containers.values_mut() {
@@ -146,9 +154,11 @@ impl PodWorker {
             .map_or_else(|| !bound_here.contains(self.reference.uid.as_str()), |bound| bound.is_deleting())
     }
 
-    /// Returns whether the pod has a running container or an action in flight.
+    /// Returns whether the pod has a running container or an action in flight. Releasing volumes does
+    /// not count, so that a driver that hangs delays neither other pods nor a node shutdown.
     pub(crate) fn may_run(&self, observed: &[&Container]) -> bool {
-        !self.busy.is_empty() || observed.iter().any(|container| container.is_running_workload())
+        let is_busy = self.busy.iter().any(|slot| slot != UNMOUNT_SLOT);
+        is_busy || observed.iter().any(|container| container.is_running_workload())
     }
 
     /// Returns the reason for which the pod was terminated, once nothing of it can still be
@@ -185,10 +195,14 @@ impl PodWorker {
         match outcome {
             Outcome::Done => {}
             Outcome::SandboxStarted => memory.clear_setup_error(),
-            Outcome::Mounted(mounted) => {
+            Outcome::Mounted(mut mounted) => {
+                // An update leaves out the volumes whose source is missing, which stay mounted.
+                for (name, path) in memory.mounted.take().into_iter().flat_map(|earlier| earlier.paths) {
+                    mounted.paths.entry(name).or_insert(path);
+                }
                 memory.mounted = Some(mounted);
-                memory.unmounted = false;
-                memory.clear_setup_error();
+                memory.mount_waiting = None;
+                self.volume_backoff = None;
             }
             Outcome::Unmounted => {
                 memory.mounted = None;
@@ -223,6 +237,11 @@ impl PodWorker {
             }
             // The inputs have changed since the action started, so retry without backoff.
             Outcome::Failed(waiting) if outdated => self.set_waiting(slot, waiting),
+            Outcome::Failed(waiting) if slot == MOUNT_SLOT || slot == UNMOUNT_SLOT => {
+                let delay = self.volume_backoff.get_or_insert(VOLUME_BACKOFF).next_delay();
+                self.backoff_until.insert(slot.to_owned(), now + delay);
+                self.set_waiting(slot, waiting);
+            }
             Outcome::Failed(mut waiting) => {
                 let failures = match memory.containers.get_mut(slot) {
                     Some(container) => &mut container.failures,
@@ -247,8 +266,18 @@ impl PodWorker {
         }
     }
 
+    /// Records what a running mount waits for. A failure with the same inputs says more, and the
+    /// status would otherwise alternate between both on every retry.
+    pub(crate) fn record_pending_mount(&mut self, message: String) {
+        if self.volume_backoff.is_none() {
+            self.set_waiting(MOUNT_SLOT, Waiting::new(WaitingReason::ContainerCreating, message));
+        }
+    }
+
     fn set_waiting(&mut self, slot: &str, waiting: Waiting) {
-        if slot == POD_SLOT {
+        if slot == MOUNT_SLOT {
+            self.state.mount_waiting = Some(waiting);
+        } else if slot == POD_SLOT {
             self.state.setup_error = Some(waiting);
         } else if let Some(container) = self.state.containers.get_mut(slot) {
             container.start_error = Some(waiting);
@@ -358,6 +387,31 @@ mod tests {
         }
         worker.record_outcome("web", Outcome::Started { name: "web".into(), attempt: 1 }, now, 0);
         assert_eq!(worker.backoff_until.into_keys().collect::<Vec<_>>(), ["proxy/postStart"]);
+    }
+
+    #[test]
+    fn failed_mount_is_retried_soon_and_keeps_its_message() {
+        let now = Instant(Duration::from_secs(100));
+        let mut worker = PodWorker::new(pod(), now);
+        let message = |worker: &PodWorker| worker.state.mount_waiting.clone().unwrap().message;
+        worker.record_pending_mount("waiting".to_owned());
+        assert_eq!(message(&worker), "waiting");
+        for delay in [500, 1000] {
+            let refused = Waiting::new(WaitingReason::ContainerCreating, "refused");
+            worker.record_outcome(MOUNT_SLOT, Outcome::Failed(refused), now, 0);
+            assert_eq!(worker.backoff_until[MOUNT_SLOT], now + Duration::from_millis(delay));
+        }
+        worker.record_pending_mount("waiting".to_owned());
+        assert_eq!(message(&worker), "refused");
+    }
+
+    #[test]
+    fn pod_that_releases_its_volumes_no_longer_runs() {
+        let mut worker = PodWorker::new(pod(), Instant::default());
+        worker.busy.insert(UNMOUNT_SLOT.to_owned());
+        assert!(!worker.may_run(&[]));
+        worker.busy.insert(MOUNT_SLOT.to_owned());
+        assert!(worker.may_run(&[]));
     }
 
     #[test]

@@ -12,15 +12,14 @@ use quorate_objects::{
     dns_names::DNS_NETWORKS,
     image::{PinSlot, Variants, node_architecture},
     k8s::api::core::v1::{self as core, Capabilities, Container},
-    kinds::{CONFIGMAPS, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS, RUNTIMECLASSES, SECRETS},
-    meta::quantity::Quantity,
-    pod::{apparmor, container_options::ContainerOptions, huge_pages, resources::limit, sysctl},
+    kinds::{CONFIGMAPS, NAMESPACES, PODS, RUNTIMECLASSES, SECRETS},
+    pod::{apparmor, container_options::ContainerOptions, huge_pages, sysctl},
     pod_security::{PodSecurityDefaults, Violations},
     snapshot::Snapshot,
 };
 use quorate_proto::rpc::image::{ImageName, TemplateImage};
 
-use self::error::ContainerConfigError;
+use self::{error::ContainerConfigError, mounts::PodVolumes};
 use crate::{
     config::Config,
     image::pull_secrets,
@@ -30,17 +29,18 @@ use crate::{
         run_as::{self, RunAs},
     },
     runtime::{
-        ContainerSpec, DnsConfig, FsGroup, Mount, PodRef, Propagation, RecursiveReadOnly, Relabel, SandboxSpec,
-        SeLinuxLabel, SecurityProfile, Volume, VolumeSource,
+        ContainerSpec, DnsConfig, FsGroup, PodRef, SandboxSpec, SeLinuxLabel, SecurityProfile, Volume, VolumeSource,
     },
     status,
     volume::{
+        csi, empty_dir,
         error::{MountError, VolumeError},
         persistent, projected, token,
     },
 };
 
 mod error;
+mod mounts;
 
 /// Maximum hostname length in bytes (`HOST_NAME_MAX` minus the terminator).
 const MAX_HOSTNAME: usize = 63;
@@ -86,21 +86,6 @@ fn selinux_label(options: Option<&core::SELinuxOptions>) -> SeLinuxLabel {
     let core::SELinuxOptions { user, role, type_, level } = options.cloned().unwrap_or_default();
     let [user, role, type_, level] = [user, role, type_, level].map(|part| part.filter(|part| !part.is_empty()));
     SeLinuxLabel { user, role, type_, level }
-}
-
-/// Decides how a volume is relabelled. A host path never is, because its other users would lose
-/// access. A claim stays accessible to the other pods that mount it, unless the pod sets a level.
-fn relabel(bound: &BoundPod, snapshot: &Snapshot, name: &str, has_level: bool) -> Relabel {
-    match bound.spec.volumes.iter().flatten().find(|volume| volume.name == name) {
-        None | Some(core::Volume { host_path: Some(_), .. }) => Relabel::Never,
-        Some(core::Volume { persistent_volume_claim: Some(claim), .. })
-            if persistent::is_shared_with_host(snapshot, &bound.reference.namespace, &claim.claim_name) =>
-        {
-            Relabel::Never
-        }
-        Some(core::Volume { persistent_volume_claim: Some(_), .. }) if !has_level => Relabel::Shared,
-        Some(_) => Relabel::Private,
-    }
 }
 
 /// Returns a pod's DNS configuration from `dnsPolicy` and `dnsConfig`.
@@ -209,33 +194,8 @@ pub(crate) fn container_spec(
     let pod = bound.spec.security_context.clone().unwrap_or_default();
     let selinux = selinux_label(own.se_linux_options.as_ref().or(pod.se_linux_options.as_ref()));
     let has_level = selinux.level.is_some() || selinux_label(pod.se_linux_options.as_ref()).level.is_some();
-    let mut mounts = Vec::new();
-    for mount in container.volume_mounts.iter().flatten() {
-        let source = context
-            .volumes
-            .get(&mount.name)
-            .ok_or_else(|| ContainerConfigError::UnknownVolume { volume: mount.name.clone() })?;
-        let files = is_file_volume(bound, &mount.name);
-        mounts.push(Mount {
-            source: source.clone(),
-            sub_path: resolve_sub_path(mount, &known)?,
-            // A missing key of a ConfigMap or Secret must not become an empty directory.
-            create_sub_path: !files,
-            target: mount.mount_path.clone(),
-            read_only: files || mount.read_only == Some(true) || is_read_only(bound, &mount.name),
-            recursive: match mount.recursive_read_only.as_deref() {
-                Some("IfPossible") => RecursiveReadOnly::IfPossible,
-                Some("Enabled") => RecursiveReadOnly::Enabled,
-                _ => RecursiveReadOnly::Disabled,
-            },
-            propagation: match mount.mount_propagation.as_deref() {
-                Some("HostToContainer") => Propagation::HostToContainer,
-                Some("Bidirectional") => Propagation::Bidirectional,
-                _ => Propagation::None,
-            },
-            relabel: relabel(bound, snapshot, &mount.name, has_level),
-        });
-    }
+    let pod_volumes = PodVolumes { bound, snapshot, paths: context.volumes };
+    let mounts = pod_volumes.mounts(container, &known, has_level)?;
     let options = container_options(bound, &container.name, snapshot)?;
     let RunAs { user, run_as_non_root } = run_as::resolve(&pod, &own, options.user.as_deref())?;
     let privileged = own.privileged == Some(true);
@@ -264,6 +224,7 @@ pub(crate) fn container_spec(
         strict_groups: pod.supplemental_groups_policy.as_deref() == Some("Strict"),
         mounts,
         plugin_devices: Default::default(),
+        host_devices: pod_volumes.devices(container)?,
         limits: cgroup_limits::limits(&bound.spec, container, context.location.machine.memory),
         devices: context.devices,
         options,
@@ -320,46 +281,6 @@ fn profile(kind: &str, name: Option<String>) -> SecurityProfile {
         "Localhost" => SecurityProfile::Localhost(name.unwrap_or_default()),
         _ => SecurityProfile::RuntimeDefault,
     }
-}
-
-/// Returns a mount's subpath, which is empty for the whole volume.
-fn resolve_sub_path(
-    mount: &core::VolumeMount,
-    variables: &BTreeMap<String, String>,
-) -> Result<String, ContainerConfigError> {
-    let (sub_path, unknown) = match (&mount.sub_path, &mount.sub_path_expr) {
-        (_, Some(expression)) => env::expand_checked(expression, variables),
-        (path, None) => (path.clone().unwrap_or_default(), None),
-    };
-    if let Some(name) = unknown {
-        return Err(ContainerConfigError::UndefinedVariable {
-            mount_path: mount.mount_path.clone(),
-            variable: name.to_owned(),
-        });
-    }
-    // Variable expansion can produce a path that validation would have rejected.
-    if sub_path.starts_with('/') || sub_path.split('/').any(|name| name == "..") {
-        return Err(ContainerConfigError::SubPathEscapes { sub_path, volume: mount.name.clone() });
-    }
-    Ok(sub_path)
-}
-
-/// Returns whether a volume holds files from cluster objects, which are always mounted read-only.
-fn is_file_volume(bound: &BoundPod, name: &str) -> bool {
-    let volume = bound.spec.volumes.iter().flatten().find(|volume| volume.name == name);
-    volume.is_some_and(|volume| {
-        volume.config_map.is_some()
-            || volume.secret.is_some()
-            || volume.downward_api.is_some()
-            || volume.projected.is_some()
-    })
-}
-
-/// Returns whether a volume is a claim with `readOnly: true`.
-fn is_read_only(bound: &BoundPod, name: &str) -> bool {
-    let volume = bound.spec.volumes.iter().flatten().find(|volume| volume.name == name);
-    let claim = volume.and_then(|volume| volume.persistent_volume_claim.as_ref());
-    claim.is_some_and(|claim| claim.read_only == Some(true))
 }
 
 /// The `imagePullPolicy` of a container.
@@ -449,6 +370,7 @@ pub(crate) fn inputs_fingerprint(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     let namespace = Some(bound.reference.namespace.as_str());
     let version = |kind, name: &str| snapshot.find(kind, namespace, name).map(|stored| stored.modified);
     volumes_version(bound, snapshot).hash(&mut hasher);
+    persistent::hash_csi_prerequisites(snapshot, bound, &mut hasher);
     for secret in bound.spec.image_pull_secrets.iter().flatten() {
         version(&SECRETS, &secret.name).hash(&mut hasher);
     }
@@ -484,10 +406,13 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
             version(&CONFIGMAPS, &map.name).hash(&mut hasher);
         } else if let Some(name) = volume.secret.as_ref().and_then(|secret| secret.secret_name.as_deref()) {
             version(&SECRETS, name).hash(&mut hasher);
-        } else if let Some(claim) = &volume.persistent_volume_claim {
+        } else if persistent::is_csi(snapshot, bound, volume) {
+            // The source includes settings that can change, such as those of the CSIDriver.
+            let node = bound.spec.node_name.as_deref().unwrap_or_default();
+            external_source(bound, snapshot, node, volume).ok().hash(&mut hasher);
+        } else if let Some(claim) = persistent::find_claim(snapshot, bound, volume) {
             // Only the bound volume name matters.
-            let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(&bound.reference.namespace), &claim.claim_name);
-            claim.and_then(|claim| claim.object.text(&["spec", "volumeName"])).hash(&mut hasher);
+            claim.text(&["spec", "volumeName"]).hash(&mut hasher);
         } else if volume.downward_api.is_some() {
             fields.hash(&mut hasher);
         }
@@ -509,20 +434,36 @@ pub(crate) fn volumes(
     snapshot: &Snapshot,
     location: PodLocation<'_>,
 ) -> Result<Vec<Volume>, MountError> {
-    let volumes = bound.spec.volumes.iter().flatten();
-    volumes
-        .map(|volume| {
-            let source = source(bound, snapshot, location, volume)
-                .map_err(|source| MountError { volume: volume.name.clone(), source })?;
-            Ok(Volume { name: volume.name.clone(), source, group: group(bound, &volume.name) })
-        })
-        .collect()
+    bound.spec.volumes.iter().flatten().map(|volume| resolve_volume(bound, snapshot, location, volume)).collect()
 }
 
-/// Returns a volume's `fsGroup`. A read-only claim is skipped, so that its writers keep their
+/// Like [`volumes`], but leaves out those whose source is missing or invalid.
+pub(crate) fn available_volumes(bound: &BoundPod, snapshot: &Snapshot, location: PodLocation<'_>) -> Vec<Volume> {
+    let declared = bound.spec.volumes.iter().flatten();
+    declared.filter_map(|volume| resolve_volume(bound, snapshot, location, volume).ok()).collect()
+}
+
+fn resolve_volume(
+    bound: &BoundPod,
+    snapshot: &Snapshot,
+    location: PodLocation<'_>,
+    volume: &core::Volume,
+) -> Result<Volume, MountError> {
+    let source = source(bound, snapshot, location, volume)
+        .map_err(|source| MountError { volume: volume.name.clone(), source })?;
+    // A driver that applies the group as a mount option needs it for a read-only volume too.
+    let group = if matches!(source, VolumeSource::Csi(_)) { fs_group(bound) } else { group(bound, volume) };
+    Ok(Volume { name: volume.name.clone(), source, group })
+}
+
+/// Returns a local volume's `fsGroup`. A read-only claim is skipped, so that its writers keep their
 /// ownership.
-fn group(bound: &BoundPod, volume: &str) -> Option<FsGroup> {
-    let security = bound.spec.security_context.as_ref().filter(|_| !is_read_only(bound, volume))?;
+fn group(bound: &BoundPod, volume: &core::Volume) -> Option<FsGroup> {
+    fs_group(bound).filter(|_| !mounts::is_declared_read_only(volume))
+}
+
+fn fs_group(bound: &BoundPod) -> Option<FsGroup> {
+    let security = bound.spec.security_context.as_ref()?;
     let always = security.fs_group_change_policy.as_deref() != Some("OnRootMismatch");
     Some(FsGroup { id: u32::try_from(security.fs_group?).ok()?, always })
 }
@@ -565,28 +506,33 @@ fn source(
         return Ok(VolumeSource::Files { files: projected::projected(bound, snapshot, location, projected)?, secret });
     }
     if let Some(empty) = &volume.empty_dir {
-        let memory = empty.medium.as_deref() == Some("Memory");
-        let size = empty.size_limit.as_ref().map(|size| size.0.parse::<Quantity>());
-        let size = size.transpose().map_err(VolumeError::SizeLimit)?;
-        let size = size.and_then(|size| u64::try_from(size.units()).ok()).filter(|size| *size > 0);
-        // A tmpfs would otherwise default to half of the machine's memory.
-        let memory_limit = pod_memory_limit(bound).filter(|_| memory);
-        return Ok(VolumeSource::Empty { memory, size: [size, memory_limit].into_iter().flatten().min() });
-    }
-    if let Some(claim) = &volume.persistent_volume_claim {
-        return persistent::resolve_claim(snapshot, location.node, namespace, &claim.claim_name);
+        return empty_dir::resolve(bound, empty);
     }
     if let Some(host) = &volume.host_path {
         return Ok(VolumeSource::Host { path: host.path.clone(), kind: host.type_.clone().unwrap_or_default() });
     }
-    Err(VolumeError::UnsupportedType)
+    external_source(bound, snapshot, location.node, volume)
 }
 
-/// Returns the pod's total memory limit in bytes, or `None` if any container is unlimited.
-fn pod_memory_limit(bound: &BoundPod) -> Option<u64> {
-    let is_limited = |container: &Container| limit(container, "memory").is_some_and(|limit| limit > Quantity::ZERO);
-    let memory_limit = bound.limits.get("memory").and_then(|memory_limit| u64::try_from(memory_limit).ok());
-    memory_limit.filter(|_| bound.containers().all(|(container, _)| is_limited(container)))
+/// Returns the source of a claim, an inline CSI volume or an inline NFS volume.
+fn external_source(
+    bound: &BoundPod,
+    snapshot: &Snapshot,
+    node: &str,
+    volume: &core::Volume,
+) -> Result<VolumeSource, VolumeError> {
+    if let Some(claim) = persistent::claim_name(bound, volume) {
+        return persistent::resolve_claim(snapshot, node, bound, volume, &claim);
+    }
+    if let Some(inline) = &volume.csi {
+        let resolved = csi::resolve::inline(snapshot, node, bound, &volume.name, inline)?;
+        return Ok(VolumeSource::Csi(Box::new(resolved)));
+    }
+    if let Some(nfs) = &volume.nfs {
+        let options = if nfs.read_only == Some(true) { vec!["ro".to_owned()] } else { Vec::new() };
+        return Ok(VolumeSource::Nfs { volume: None, export: persistent::nfs_export(&nfs.server, &nfs.path), options });
+    }
+    Err(VolumeError::UnsupportedType)
 }
 
 #[cfg(test)]

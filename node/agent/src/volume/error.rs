@@ -3,7 +3,7 @@
 use quorate_objects::meta::quantity::QuantityError;
 use thiserror::Error;
 
-use crate::pod::source_error::SourceError;
+use crate::{pod::source_error::SourceError, volume::csi::resolve::ResolveError};
 
 /// A volume that cannot be set up, in the words of the kubelet's `FailedMount` event.
 #[derive(Debug, Error)]
@@ -28,6 +28,14 @@ pub(crate) enum VolumeError {
     ServiceAccountNotFound { name: String },
     #[error("invalid sizeLimit: {0}")]
     SizeLimit(#[source] QuantityError),
+    #[error("unknown medium `{medium}`; use `Memory`, `HugePages` or `HugePages-SIZE`")]
+    UnknownMedium { medium: String },
+    #[error("medium `{medium}` needs huge pages of its size; add a limit such as `hugepages-2Mi` to a container")]
+    NoHugePages { medium: String },
+    #[error("the pod uses several page sizes; choose one with a medium such as `HugePages-2Mi`")]
+    AmbiguousPageSize,
+    #[error(transparent)]
+    Csi(#[from] ResolveError),
     #[error("unsupported projected volume source")]
     UnsupportedProjection,
     #[error("unsupported volume type")]
@@ -36,6 +44,12 @@ pub(crate) enum VolumeError {
     ClaimNotFound { claim: String },
     #[error("persistentvolumeclaim {claim:?} is not bound: the first pod that uses it must not set nodeName")]
     ClaimUnbound { claim: String },
+    #[error("persistentvolumeclaim {claim:?} was not created for this pod; delete it, or rename the pod or the volume")]
+    ClaimNotOwned { claim: String },
+    #[error("persistentvolumeclaim {claim:?} and volume {volume} have different values of `volumeMode`")]
+    ModeMismatch { claim: String, volume: String },
+    #[error("volume {volume} cannot be a block device; use a `local` or CSI volume for `volumeMode: Block`")]
+    BlockUnsupported { volume: String },
     /// The volume that the claim names is missing, or belongs to another claim.
     #[error("persistentvolumeclaim {claim:?} is not bound to volume {volume}")]
     ClaimMismatch { claim: String, volume: String },

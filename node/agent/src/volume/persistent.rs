@@ -1,4 +1,4 @@
-//! Resolution and removal of node-local persistent volumes (pure).
+//! Resolution of claims, and removal of node-local persistent volumes (pure).
 //!
 //! Several pods may share a volume. However, a terminating pod is usually followed by its
 //! replacement, and two databases on the same data would corrupt it.
@@ -6,10 +6,15 @@
 //! Invariant: a volume is used or removed only on the node whose UID it records, and this node's
 //! UID comes only from the snapshot. No pod starts on a volume that a terminating pod still uses.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    hash::{Hash as _, Hasher},
+};
 
 use quorate_objects::{
-    kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
+    csi::{driver_of, ephemeral_claim_name, is_granted, is_in_use, unique_name_of},
+    k8s::api::core::v1 as core,
+    kinds::{CSINODES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume,
     snapshot::{Snapshot, Stored},
@@ -18,21 +23,51 @@ use quorate_objects::{
 use crate::{
     pod::BoundPod,
     runtime::{PodRef, VolumeSource},
-    volume::error::VolumeError,
+    volume::{csi, error::VolumeError},
 };
 
-/// Returns the source of the volume bound to a claim.
+/// Returns the name of the claim of a `persistentVolumeClaim` or `ephemeral` volume.
+pub(crate) fn claim_name(bound: &BoundPod, volume: &core::Volume) -> Option<String> {
+    if volume.ephemeral.is_some() {
+        return Some(ephemeral_claim_name(&bound.reference.name, &volume.name));
+    }
+    volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone())
+}
+
+/// Returns the claim of a pod's volume.
+pub(crate) fn find_claim<'a>(snapshot: &'a Snapshot, bound: &BoundPod, volume: &core::Volume) -> Option<&'a Object> {
+    let name = claim_name(bound, volume)?;
+    Some(&snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(&bound.reference.namespace), &name)?.object)
+}
+
+/// Returns the PersistentVolume that the claim of a pod's volume names.
+pub(crate) fn find_volume<'a>(snapshot: &'a Snapshot, bound: &BoundPod, volume: &core::Volume) -> Option<&'a Object> {
+    let name = find_claim(snapshot, bound, volume)?.text(&["spec", "volumeName"])?;
+    Some(&snapshot.find(&PERSISTENTVOLUMES, None, name)?.object)
+}
+
+/// Returns whether a claim or a PersistentVolume is a raw block device.
+pub(crate) fn is_block(object: &Object) -> bool {
+    object.text(&["spec", "volumeMode"]) == Some("Block")
+}
+
+/// Returns the source of the volume that is bound to the claim `name` of `pod_volume`.
 ///
 /// # Errors
-/// Fails if a pod on this node cannot use the claim.
+/// Fails if the pod cannot use the claim on this node.
 pub(crate) fn resolve_claim(
     snapshot: &Snapshot,
     node: &str,
-    namespace: &str,
+    bound: &BoundPod,
+    pod_volume: &core::Volume,
     name: &str,
 ) -> Result<VolumeSource, VolumeError> {
-    let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name);
-    let claim = &claim.ok_or_else(|| VolumeError::ClaimNotFound { claim: name.to_owned() })?.object;
+    let claim = find_claim(snapshot, bound, pod_volume);
+    let claim = claim.ok_or_else(|| VolumeError::ClaimNotFound { claim: name.to_owned() })?;
+    // The name is predictable, so the claim may hold another pod's data.
+    if pod_volume.ephemeral.is_some() && claim.controller().is_none_or(|owner| owner.uid != bound.reference.uid) {
+        return Err(VolumeError::ClaimNotOwned { claim: name.to_owned() });
+    }
     let Some(volume_name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
         // The scheduler creates the volume when it selects the node.
         return Err(VolumeError::ClaimUnbound { claim: name.to_owned() });
@@ -41,43 +76,74 @@ pub(crate) fn resolve_claim(
     let Some(volume) = volume.filter(|volume| persistent_volume::is_bound_to(volume, claim)) else {
         return Err(VolumeError::ClaimMismatch { claim: name.to_owned(), volume: volume_name.to_owned() });
     };
+    if is_block(claim) != is_block(volume) {
+        return Err(VolumeError::ModeMismatch { claim: name.to_owned(), volume: volume_name.to_owned() });
+    }
     let own = snapshot.find(&NODES, None, node);
-    if !persistent_volume::is_provisioned(volume) {
-        if !own.is_some_and(|own| persistent_volume::is_accessible_from(volume, &own.object)) {
-            return Err(VolumeError::NodeExcluded { volume: volume_name.to_owned() });
+    if persistent_volume::is_provisioned(volume) {
+        if !own.is_some_and(|own| persistent_volume::is_on(volume, &own.object)) {
+            let volume_node = persistent_volume::node_name(volume).unwrap_or_default();
+            return Err(VolumeError::DataOnOtherNode { claim: name.to_owned(), node: volume_node.to_owned() });
         }
-        return static_source(volume)
-            .ok_or_else(|| VolumeError::UnsupportedPersistentVolume { volume: volume_name.to_owned() });
+        if is_block(volume) {
+            return Err(VolumeError::BlockUnsupported { volume: volume_name.to_owned() });
+        }
+        return Ok(VolumeSource::Persistent { volume: volume_name.to_owned() });
     }
-    if !own.is_some_and(|own| persistent_volume::is_on(volume, &own.object)) {
-        let volume_node = persistent_volume::node_name(volume).unwrap_or_default();
-        return Err(VolumeError::DataOnOtherNode { claim: name.to_owned(), node: volume_node.to_owned() });
+    if !own.is_some_and(|own| persistent_volume::is_accessible_from(volume, &own.object)) {
+        return Err(VolumeError::NodeExcluded { volume: volume_name.to_owned() });
     }
-    Ok(VolumeSource::Persistent { volume: volume_name.to_owned() })
+    if driver_of(volume).is_some() {
+        let read_only = pod_volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
+        let resolved = csi::resolve::persistent(snapshot, node, bound, claim, volume, read_only)?;
+        return Ok(VolumeSource::Csi(Box::new(resolved)));
+    }
+    static_source(volume)
 }
 
-fn static_source(volume: &Object) -> Option<VolumeSource> {
+fn static_source(volume: &Object) -> Result<VolumeSource, VolumeError> {
+    let name = volume.name().to_owned();
     let text = |source: &str, field: &str| volume.text(&["spec", source, field]).map(str::to_owned);
+    if is_block(volume) {
+        let path = text("local", "path").ok_or(VolumeError::BlockUnsupported { volume: name })?;
+        return Ok(VolumeSource::Host { path, kind: "BlockDevice".to_owned() });
+    }
     if let Some(path) = text("hostPath", "path") {
-        return Some(VolumeSource::Host { path, kind: text("hostPath", "type").unwrap_or_default() });
+        return Ok(VolumeSource::HostPersistent { path, kind: text("hostPath", "type").unwrap_or_default() });
     }
     if let Some(path) = text("local", "path") {
-        return Some(VolumeSource::Local(path));
+        return Ok(VolumeSource::Local { volume: name, path });
     }
-    let (server, path) = (text("nfs", "server")?, text("nfs", "path")?);
-    let export = if server.contains(':') { format!("[{server}]:{path}") } else { format!("{server}:{path}") };
+    let Some((server, path)) = text("nfs", "server").zip(text("nfs", "path")) else {
+        return Err(VolumeError::UnsupportedPersistentVolume { volume: name });
+    };
     let read_only = volume.at(&["spec", "nfs", "readOnly"]).is_some_and(|flag| *flag == true).then_some("ro");
     let options = volume.items(&["spec", "mountOptions"]).iter().filter_map(|option| option.as_str());
-    Some(VolumeSource::Nfs { export, options: options.chain(read_only).map(str::to_owned).collect() })
+    let options = options.chain(read_only).map(str::to_owned).collect();
+    Ok(VolumeSource::Nfs { volume: Some(name), export: nfs_export(&server, &path), options })
 }
 
-/// Returns whether a claim is bound to a host path or an NFS export, which other programs may use
-/// too.
-pub(crate) fn is_shared_with_host(snapshot: &Snapshot, namespace: &str, claim: &str) -> bool {
-    let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), claim);
-    let volume =
-        claim.and_then(|claim| snapshot.find(&PERSISTENTVOLUMES, None, claim.object.text(&["spec", "volumeName"])?));
-    volume.is_some_and(|volume| ["hostPath", "nfs"].iter().any(|source| volume.object.at(&["spec", source]).is_some()))
+/// Returns an NFS export in the notation of `mount`, which needs an IPv6 address in brackets.
+pub(crate) fn nfs_export(server: &str, path: &str) -> String {
+    let needs_brackets = server.contains(':') && !server.starts_with('[');
+    if needs_brackets { format!("[{server}]:{path}") } else { format!("{server}:{path}") }
+}
+
+/// Returns whether a pod's volume is an inline CSI volume, or a claim that is bound to a CSI volume.
+pub(crate) fn is_csi(snapshot: &Snapshot, bound: &BoundPod, volume: &core::Volume) -> bool {
+    volume.csi.is_some() || find_volume(snapshot, bound, volume).and_then(driver_of).is_some()
+}
+
+/// Hashes what the mounts of a pod's CSI volumes wait for: the drivers that are registered on the
+/// node, the grant of each volume, and the node's report that it uses the volume.
+pub(crate) fn hash_csi_prerequisites(snapshot: &Snapshot, bound: &BoundPod, hasher: &mut impl Hasher) {
+    let node = bound.spec.node_name.as_deref().unwrap_or_default();
+    for volume in bound.spec.volumes.iter().flatten().filter(|volume| is_csi(snapshot, bound, volume)) {
+        snapshot.find(&CSINODES, None, node).map(|drivers| drivers.modified).hash(hasher);
+        let Some(name) = find_volume(snapshot, bound, volume).and_then(unique_name_of) else { continue };
+        let Some(own) = snapshot.find(&NODES, None, node) else { continue };
+        (is_granted(&own.object, &name), is_in_use(&own.object, &name)).hash(hasher);
+    }
 }
 
 /// A pod that is still terminating on this node.

@@ -125,6 +125,41 @@ async fn docker_static_volumes_use_their_directories() {
         store.pod(name, database(&engine.image, name));
         store.until_ready(name).await;
         assert_eq!(std::fs::read_to_string(directory.path().join("of/db/names")).unwrap(), format!("{name}\n"));
+        let measured = tokio::time::timeout(Duration::from_secs(60), async {
+            loop {
+                if let Some(own) = running.agent.volume_stats().await.into_iter().find(|found| found.pod.name == name) {
+                    return own;
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        });
+        let measured = measured.await.unwrap();
+        assert_eq!(measured.claim.as_deref(), Some("data"));
+        assert!(measured.stats.capacity > Some(0), "{measured:?}");
     }
     running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_that_waits_for_a_csi_driver_says_why_and_is_deleted_at_once() {
+    let sim = sim();
+    sim.store.put(json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "absent"},
+        "spec": {"volumeLifecycleModes": ["Ephemeral"]}}));
+    let mut spec = web();
+    spec["volumes"] = json!([{"name": "keys", "csi": {"driver": "absent"}}]);
+    sim.store.pod("waiting", spec);
+    let has_event = |store: &FakeStore| store.events().iter().any(|event| event.starts_with("FailedMount "));
+    sim.store.until("the mount failure is reported", has_event).await;
+    sim.store.pod("other", web());
+    sim.store.until_ready("other").await;
+    // Let the backoff grow.
+    tokio::time::sleep(Duration::from_secs(200)).await;
+    let state = sim.store.status("waiting").unwrap()["containerStatuses"][0]["state"].clone();
+    assert!(state["waiting"]["message"].is_string(), "{state}");
+
+    let deleted_at = tokio::time::Instant::now();
+    sim.store.delete("waiting", 30);
+    sim.store.until("the pod is removed", |store| store.status("waiting").is_none()).await;
+    assert!(deleted_at.elapsed() < Duration::from_secs(1));
+    sim.running.stop().await;
 }

@@ -67,3 +67,35 @@ async fn docker_sub_path_follows_links_only_inside_volume() {
     store.until("the pod reports the subPath error", output).await;
     running.stop().await;
 }
+
+#[tokio::test]
+async fn docker_mount_of_a_driver_reaches_a_running_pod() {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+    let engine = TestEngine::start().await;
+    let store = FakeStore::new();
+    let running = start_on_docker(&engine, &store);
+    // Like the kubelet directory, this is a shared mount.
+    let dir = tempfile::tempdir().unwrap();
+    mount(Some(dir.path()), dir.path(), None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+    mount(None::<&str>, dir.path(), None::<&str>, MsFlags::MS_SHARED, None::<&str>).unwrap();
+    let pod = |propagation: &str, script: &str| {
+        let script = format!("{script}; trap 'exit 0' TERM; while :; do busybox sleep 0.1; done");
+        let has_file = json!({"command": ["/bin/busybox", "test", "-f", "/pods/volume/file"]});
+        json!({
+            "volumes": [{"name": "pods", "hostPath": {"path": dir.path()}}],
+            "containers": [{"name": "c", "image": engine.image, "command": ["/bin/sh", "-c", script],
+                "securityContext": {"privileged": (propagation == "Bidirectional")},
+                "readinessProbe": {"exec": has_file, "periodSeconds": 1, "timeoutSeconds": 10},
+                "volumeMounts": [{"name": "pods", "mountPath": "/pods", "mountPropagation": propagation}]}],
+        })
+    };
+    store.pod("backup", pod("HostToContainer", ":"));
+    store.until("the pod is running", |store| store.status("backup").unwrap_or_default()["phase"] == "Running").await;
+    let script = "cd /pods; busybox mkdir volume; busybox mount -t tmpfs tmpfs volume && echo 1 > volume/file";
+    store.pod("driver", pod("Bidirectional", script));
+    store.until_ready("backup").await;
+    assert!(dir.path().join("volume/file").exists());
+    running.stop().await;
+    umount2(dir.path(), MntFlags::MNT_DETACH).unwrap();
+}

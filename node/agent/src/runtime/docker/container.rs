@@ -3,6 +3,7 @@
 pub(crate) mod cache;
 pub(crate) mod cgroup;
 pub(crate) mod convert;
+pub(crate) mod host_devices;
 pub(crate) mod huge_pages;
 mod list;
 pub(crate) mod log_links;

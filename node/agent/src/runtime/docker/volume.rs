@@ -15,7 +15,8 @@ pub(crate) mod durable;
 pub(crate) mod fs_group;
 mod nfs;
 pub(crate) mod recursive_read_only;
-mod submounts;
+pub(super) mod stats;
+pub(crate) mod submounts;
 pub(crate) mod subpath;
 
 use std::{
@@ -167,7 +168,7 @@ fn apply_fs_group_once(pod: &Path, volume: &Volume, path: &Path) -> io::Result<(
 }
 
 /// Checks that a name is a single path component that does not start with a dot.
-pub(super) fn component(name: &str) -> io::Result<&str> {
+pub(crate) fn component(name: &str) -> io::Result<&str> {
     if name.is_empty() || name.starts_with('.') || name.contains('/') {
         return Err(io::Error::other(format!("`{name}` is not a valid directory name")));
     }
@@ -175,7 +176,7 @@ pub(super) fn component(name: &str) -> io::Result<&str> {
 }
 
 /// Converts `NotFound` to `None`.
-pub(super) fn if_exists<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn if_exists<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -186,15 +187,19 @@ pub(super) fn if_exists<T>(found: io::Result<T>) -> io::Result<Option<T>> {
 fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf> {
     let path = pod.join(component(&volume.name)?);
     match &volume.source {
-        VolumeSource::Host { path, kind } => return check_host_path(Path::new(path), kind),
-        VolumeSource::Local(directory) => {
+        VolumeSource::Host { path, kind } | VolumeSource::HostPersistent { path, kind } => {
+            return check_host_path(Path::new(path), kind);
+        }
+        VolumeSource::Local { path: directory, .. } => {
             let directory = check_host_path(Path::new(directory), "Directory")?;
             return apply_fs_group_once(pod, volume, &directory).map(|()| directory);
         }
-        VolumeSource::Nfs { export, options } => nfs::mount(export, options, &path)?,
+        VolumeSource::Nfs { export, options, .. } => nfs::mount(export, options, &path)?,
         VolumeSource::Persistent { .. } => {
             return Err(io::Error::other("a persistent volume cannot be created in the pod directory"));
         }
+        VolumeSource::Csi(_) => return Err(io::Error::other("only its driver can mount a CSI volume")),
+        VolumeSource::HugePages { page_size, size } => mount_hugetlbfs(&path, *page_size, *size, volume.group, root)?,
         VolumeSource::Empty { memory: true, size } => {
             let (mode, group) = volume.group.map_or((0o777, None), |group| (0o2777, Some(group.id)));
             mount_tmpfs(&path, *size, mode, group, root)?;
@@ -245,8 +250,29 @@ fn mount_tmpfs(path: &Path, size: Option<u64>, mode: u32, group: Option<u32>, ro
     Ok(())
 }
 
+/// Mounts a hugetlbfs owned by `group`, unless one is already mounted.
+fn mount_hugetlbfs(
+    path: &Path,
+    page_size: u64,
+    size: u64,
+    group: Option<FsGroup>,
+    root: RemappedRoot,
+) -> io::Result<()> {
+    fs::create_dir_all(path)?;
+    if is_mount(path)? {
+        return Ok(());
+    }
+    let group = group.map_or_else(String::new, |group| format!(",gid={}", group.id));
+    let options = format!("mode=777,pagesize={page_size},size={size}{group}");
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    nix::mount::mount(Some("hugetlbfs"), path, Some("hugetlbfs"), flags, Some(options.as_str())).map_err(|error| {
+        io::Error::other(format!("failed to mount a hugetlbfs (the kernel needs pages of {page_size} bytes): {error}"))
+    })?;
+    root.assign_owner(path)
+}
+
 /// Returns whether a directory is on a different file system than its parent.
-pub(super) fn is_mount(path: &Path) -> io::Result<bool> {
+fn is_mount(path: &Path) -> io::Result<bool> {
     let (Some(own), Some(parent)) = (if_exists(fs::symlink_metadata(path))?, path.parent()) else { return Ok(false) };
     Ok(own.is_dir() && own.dev() != fs::metadata(parent)?.dev())
 }

@@ -154,6 +154,24 @@ fn new_pod_gets_volumes_then_sandbox_then_containers() {
 }
 
 #[test]
+fn failed_mount_blocks_only_a_pod_without_volumes() {
+    let mut failed = case(single_container("Always")).with_sandbox().container("a", 0, exited(1));
+    let refused = Waiting::new(WaitingReason::ContainerCreating, "the driver is not registered");
+    failed.memory.mount_waiting = Some(refused.clone());
+    failed.backoff_until.insert(MOUNT_SLOT.into(), NOW + Duration::from_secs(60));
+    failed.memory.mounted.as_mut().unwrap().rotate_at = Some(NOW);
+    assert_eq!(failed.actions(), ["start a 1"], "the volumes are outdated but mounted");
+
+    failed.memory.mounted = None;
+    let plan = failed.plan();
+    assert_eq!((summarize(&plan).len(), &plan.waiting["a"]), (0, &refused));
+
+    failed.observed.clear();
+    failed.bound.status = json!({"phase": "Failed"});
+    assert_eq!(failed.actions(), ["unmount"], "the backoff should not delay the release");
+}
+
+#[test]
 fn exited_container_follows_restart_policy() {
     for (policy, code, expected) in [
         ("Always", 0, vec!["start a 1"]),

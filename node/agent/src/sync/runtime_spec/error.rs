@@ -22,8 +22,12 @@ pub(crate) enum ContainerConfigError {
     /// The container whose processes an ephemeral container must see has stopped.
     #[error("the target container {target:?} is not running")]
     TargetNotRunning { target: String },
-    #[error("volumeMounts references unknown volume `{volume}`")]
-    UnknownVolume { volume: String },
+    #[error("{list} references unknown volume `{volume}`")]
+    UnknownVolume { list: &'static str, volume: String },
+    #[error("volume `{volume}` has volumeMode Block; list it in volumeDevices instead of volumeMounts")]
+    BlockVolumeMounted { volume: String },
+    #[error("volume `{volume}` has volumeMode Filesystem; list it in volumeMounts instead of volumeDevices")]
+    FileSystemAsDevice { volume: String },
     #[error("subPathExpr of {mount_path} references undefined variable `{variable}`")]
     UndefinedVariable { mount_path: String, variable: String },
     #[error("subPath `{sub_path}` escapes volume `{volume}`")]

@@ -1,11 +1,16 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pod::{
-    cgroup_limits::MachineCapacity,
-    env::tests::snapshot,
-    tests::{bound, with_metadata},
+use crate::{
+    pod::{
+        cgroup_limits::MachineCapacity,
+        env::tests::snapshot,
+        tests::{bound, with_metadata},
+    },
+    runtime::{Mount, Propagation, RecursiveReadOnly, Relabel},
 };
+
+mod claims;
 
 fn config() -> Config {
     Config {
@@ -261,7 +266,8 @@ fn fs_group_is_not_applied_to_read_only_claim() {
         let claim = json!({"claimName": "rows", "readOnly": read_only});
         let volumes = json!([{"name": "data", "persistentVolumeClaim": claim}]);
         let spec = json!({"securityContext": {"fsGroup": 3000}, "volumes": volumes, "containers": []});
-        group(&bound("backup", spec), "data")
+        let pod = bound("backup", spec);
+        group(&pod, &pod.spec.volumes.as_ref().unwrap()[0])
     };
     assert_eq!((group(false), group(true)), (Some(FsGroup { id: 3000, always: true }), None));
 }
@@ -360,6 +366,9 @@ fn host_path_is_never_relabelled() {
     for (volume, expected) in [
         (json!({"hostPath": {"path": "/srv"}}), [Relabel::Never; 2]),
         (json!({"emptyDir": {}}), [Relabel::Private; 2]),
+        (json!({"nfs": {"server": "nas", "path": "/media"}}), [Relabel::Never; 2]),
+        (json!({"csi": {"driver": "d"}}), [Relabel::Private; 2]),
+        (json!({"csi": {"driver": "d", "readOnly": true}}), [Relabel::Never; 2]),
         (json!({"persistentVolumeClaim": {"claimName": "db"}}), [Relabel::Shared, Relabel::Private]),
     ] {
         let options = [json!({"level": ""}), json!({"level": "s0:c1,c2"})];

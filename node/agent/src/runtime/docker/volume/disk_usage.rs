@@ -47,21 +47,23 @@ pub(crate) fn image_dir(engine: &SystemInfo, system_containerd: &Path) -> PathBu
     [root.join("containerd"), system_containerd.to_owned()].into_iter().find(|of| of.exists()).unwrap_or(root)
 }
 
-/// Returns the disk usage of each of a pod's own volumes. Memory-backed volumes are skipped.
+/// Returns the disk usage of each of a pod's own volumes. Mounts, such as a tmpfs or an NFS export
+/// that may hang, are skipped without being accessed.
 pub(crate) fn volume_usage(dir: &Path, uid: &str) -> io::Result<BTreeMap<String, u64>> {
     let mut volumes = BTreeMap::new();
     for entry in volume::if_exists(fs::read_dir(volume::pod_dir(dir, uid)?))?.into_iter().flatten() {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         // Entries that start with a dot are not volumes.
-        if !name.starts_with('.') && !volume::is_mount(&entry.path())? {
+        if !name.starts_with('.') && !volume::submounts::is_mount_point(&entry.path())? {
             volumes.insert(name, directory_usage(entry.path())?);
         }
     }
     Ok(volumes)
 }
 
-fn directory_usage(path: PathBuf) -> io::Result<u64> {
+/// Returns the disk usage of a directory, without the other file systems that are mounted in it.
+pub(super) fn directory_usage(path: PathBuf) -> io::Result<u64> {
     let Some(root) = volume::if_exists(fs::symlink_metadata(&path))? else { return Ok(0) };
     let (mut sum, mut open, mut linked) = (0, vec![path], BTreeSet::new());
     while let Some(path) = open.pop() {

@@ -39,7 +39,7 @@ pub(crate) fn unmount_and_remove(dir: &Path) -> io::Result<()> {
 
 /// Returns whether `path` is a mount point. It does not access the mounted file system, which may
 /// hang.
-pub(super) fn is_mount_point(path: &Path) -> io::Result<bool> {
+pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(false) };
     let Some(parent) = if_exists(fs::canonicalize(parent))? else { return Ok(false) };
     Ok(parse_mount_points(&fs::read("/proc/self/mountinfo")?).contains(&parent.join(name)))

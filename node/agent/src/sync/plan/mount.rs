@@ -1,0 +1,67 @@
+//! Planning of the mount of a pod's volumes (pure).
+//!
+//! Invariant: once the volumes are mounted, a failure to update them neither stops a container nor
+//! keeps one from restarting.
+
+use super::{Action, Context, PodPlan};
+use crate::{
+    pod::{BoundPod, env::PodLocation, observed::pod_ip},
+    runtime::Container,
+    status::inputs::{Waiting, WaitingReason},
+    sync::{pod_state::PodState, runtime_spec},
+    volume::token,
+};
+
+/// Whether a pod's containers can use its volumes.
+pub(super) enum MountState {
+    /// The volumes are mounted, although they may be outdated.
+    Mounted,
+    /// They are not mounted yet, for this reason if it is known.
+    Pending(Option<Waiting>),
+}
+
+/// Plans a mount if the pod's volumes are missing or outdated.
+pub(super) fn plan_mount(
+    bound: &BoundPod,
+    memory: &PodState,
+    sandbox: Option<&Container>,
+    context: Context<'_>,
+    plan: &mut PodPlan,
+) -> MountState {
+    // As part of the version, a step of the time also outdates a mount that was in flight.
+    let version = runtime_spec::volumes_version(bound, context.snapshot).wrapping_add(memory.wall_steps);
+    let is_mounted = memory.mounted.is_some();
+    let current = memory.mounted.as_ref().filter(|mounted| mounted.version == version);
+    if let Some(mounted) = current.filter(|mounted| mounted.rotate_at.is_none_or(|at| at > context.now)) {
+        mounted.rotate_at.into_iter().for_each(|at| plan.wake(at));
+        return MountState::Mounted;
+    }
+    if !is_mounted && context.terminating_pods.iter().any(|pod| pod.may_share_claim_with(bound)) {
+        let why = "waiting for a terminating pod to release the same persistent volume";
+        return MountState::Pending(Some(Waiting::new(WaitingReason::ContainerCreating, why)));
+    }
+    let host = context.config.host_address.to_string();
+    let address = pod_ip(bound, sandbox, &host);
+    let location = PodLocation {
+        node: &context.config.node,
+        host: &host,
+        address: &address,
+        ipv6: context.config.ipv6,
+        machine: context.machine,
+    };
+    let volumes = if is_mounted {
+        // A volume keeps its contents while its source is missing. The others still get updates and tokens.
+        Ok(runtime_spec::available_volumes(bound, context.snapshot, location))
+    } else {
+        runtime_spec::volumes(bound, context.snapshot, location)
+    };
+    let why = match volumes.and_then(|volumes| Ok((volumes, token::files(bound, context.snapshot, location.node)?))) {
+        Ok((volumes, tokens)) => {
+            let rotate_at = token::rotation_period(&tokens).map(|period| context.now + period);
+            plan.push_action(context, Action::Mount { volumes, tokens, version, rotate_at });
+            memory.mount_waiting.clone()
+        }
+        Err(error) => Some(Waiting::new(WaitingReason::FailedMount, error.to_string())),
+    };
+    if is_mounted { MountState::Mounted } else { MountState::Pending(why) }
+}

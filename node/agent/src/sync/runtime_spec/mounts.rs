@@ -1,0 +1,159 @@
+//! Conversion of a container's `volumeMounts` and `volumeDevices` (pure).
+//!
+//! Invariant: only a block volume becomes a device. Given a directory, a runtime would grant access
+//! to every device file in it.
+
+use std::collections::BTreeMap;
+
+use quorate_objects::{
+    k8s::api::core::v1::{self as core, Container},
+    snapshot::Snapshot,
+};
+
+use super::error::ContainerConfigError;
+use crate::{
+    pod::{BoundPod, env},
+    runtime::{HostDevice, Mount, Propagation, RecursiveReadOnly, Relabel},
+    volume::persistent,
+};
+
+/// The mounted volumes of a pod.
+pub(super) struct PodVolumes<'a> {
+    pub(super) bound: &'a BoundPod,
+    pub(super) snapshot: &'a Snapshot,
+    /// The host path of each volume, by name.
+    pub(super) paths: &'a BTreeMap<String, String>,
+}
+
+impl PodVolumes<'_> {
+    /// Returns a container's mounts. `variables` is its environment, and `has_level` is set if the pod
+    /// chooses its SELinux level.
+    pub(super) fn mounts(
+        &self,
+        container: &Container,
+        variables: &BTreeMap<String, String>,
+        has_level: bool,
+    ) -> Result<Vec<Mount>, ContainerConfigError> {
+        let mut mounts = Vec::new();
+        for mount in container.volume_mounts.iter().flatten() {
+            let (volume, source) = self.find("volumeMounts", &mount.name)?;
+            if self.is_block(volume) {
+                return Err(ContainerConfigError::BlockVolumeMounted { volume: mount.name.clone() });
+            }
+            let files = is_file_volume(volume);
+            mounts.push(Mount {
+                source,
+                sub_path: resolve_sub_path(mount, variables)?,
+                // A missing key of a ConfigMap or Secret must not become an empty directory.
+                create_sub_path: !files,
+                target: mount.mount_path.clone(),
+                read_only: files || mount.read_only == Some(true) || self.is_read_only(volume),
+                recursive: match mount.recursive_read_only.as_deref() {
+                    Some("IfPossible") => RecursiveReadOnly::IfPossible,
+                    Some("Enabled") => RecursiveReadOnly::Enabled,
+                    _ => RecursiveReadOnly::Disabled,
+                },
+                propagation: match mount.mount_propagation.as_deref() {
+                    Some("HostToContainer") => Propagation::HostToContainer,
+                    Some("Bidirectional") => Propagation::Bidirectional,
+                    _ => Propagation::None,
+                },
+                relabel: self.relabel(volume, has_level),
+            });
+        }
+        Ok(mounts)
+    }
+
+    /// Returns a container's raw block volumes.
+    pub(super) fn devices(&self, container: &Container) -> Result<Vec<HostDevice>, ContainerConfigError> {
+        let mut devices = Vec::new();
+        for device in container.volume_devices.iter().flatten() {
+            let (volume, source) = self.find("volumeDevices", &device.name)?;
+            if !self.is_block(volume) {
+                return Err(ContainerConfigError::FileSystemAsDevice { volume: device.name.clone() });
+            }
+            let permissions = if self.is_read_only(volume) { "r" } else { "rwm" };
+            devices.push(HostDevice {
+                source,
+                target: device.device_path.clone(),
+                permissions: permissions.to_owned(),
+            });
+        }
+        Ok(devices)
+    }
+
+    /// Returns the volume that an entry of the container's `list` names, and its host path.
+    fn find(&self, list: &'static str, name: &str) -> Result<(&core::Volume, String), ContainerConfigError> {
+        let volume = self.bound.spec.volumes.iter().flatten().find(|volume| volume.name == name);
+        let found = volume.zip(self.paths.get(name).cloned());
+        found.ok_or_else(|| ContainerConfigError::UnknownVolume { list, volume: name.to_owned() })
+    }
+
+    fn is_block(&self, volume: &core::Volume) -> bool {
+        persistent::find_claim(self.snapshot, self.bound, volume).is_some_and(persistent::is_block)
+    }
+
+    /// Returns whether the pod or a CSI PersistentVolume makes a volume read-only. Not every driver
+    /// enforces that itself.
+    fn is_read_only(&self, volume: &core::Volume) -> bool {
+        let stored = persistent::find_volume(self.snapshot, self.bound, volume);
+        let flag = stored.and_then(|stored| stored.at(&["spec", "csi", "readOnly"]));
+        is_declared_read_only(volume) || flag.is_some_and(|flag| *flag == true)
+    }
+
+    /// Decides how a volume is relabelled.
+    fn relabel(&self, volume: &core::Volume, has_level: bool) -> Relabel {
+        let stored = persistent::find_volume(self.snapshot, self.bound, volume);
+        let has_source = |source: &str| stored.is_some_and(|stored| stored.at(&["spec", source]).is_some());
+        // Other programs may use a host path or an export, and would lose access.
+        if volume.host_path.is_some() || volume.nfs.is_some() || has_source("hostPath") || has_source("nfs") {
+            return Relabel::Never;
+        }
+        // The driver has mounted the file system read-only, so its labels cannot be written.
+        if persistent::is_csi(self.snapshot, self.bound, volume) && self.is_read_only(volume) {
+            return Relabel::Never;
+        }
+        // A claim stays accessible to the other pods that mount it, unless the pod sets a level.
+        if volume.persistent_volume_claim.is_some() && !has_level { Relabel::Shared } else { Relabel::Private }
+    }
+}
+
+/// Returns whether a pod's volume has `readOnly: true` in its source.
+pub(super) fn is_declared_read_only(volume: &core::Volume) -> bool {
+    let flags = [
+        volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only),
+        volume.csi.as_ref().and_then(|csi| csi.read_only),
+        volume.nfs.as_ref().and_then(|nfs| nfs.read_only),
+    ];
+    flags.contains(&Some(true))
+}
+
+/// Returns whether a volume holds files from cluster objects, which are always mounted read-only.
+const fn is_file_volume(volume: &core::Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
+}
+
+/// Returns a mount's subpath, which is empty for the whole volume.
+fn resolve_sub_path(
+    mount: &core::VolumeMount,
+    variables: &BTreeMap<String, String>,
+) -> Result<String, ContainerConfigError> {
+    let (sub_path, unknown) = match (&mount.sub_path, &mount.sub_path_expr) {
+        (_, Some(expression)) => env::expand_checked(expression, variables),
+        (path, None) => (path.clone().unwrap_or_default(), None),
+    };
+    if let Some(name) = unknown {
+        return Err(ContainerConfigError::UndefinedVariable {
+            mount_path: mount.mount_path.clone(),
+            variable: name.to_owned(),
+        });
+    }
+    // Variable expansion can produce a path that validation would have rejected.
+    if sub_path.starts_with('/') || sub_path.split('/').any(|name| name == "..") {
+        return Err(ContainerConfigError::SubPathEscapes { sub_path, volume: mount.name.clone() });
+    }
+    Ok(sub_path)
+}

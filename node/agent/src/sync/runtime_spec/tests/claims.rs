@@ -1,0 +1,105 @@
+//! Tests of claims, generic ephemeral volumes, block volumes and inline NFS volumes.
+
+use super::*;
+use crate::runtime::HostDevice;
+
+/// Returns node `n1` and the claim `web-data`, which is controlled by `owner` and bound to a volume
+/// with this `spec`.
+fn cluster(owner: &str, mut spec: Value, node_status: &Value) -> Snapshot {
+    spec["claimRef"] = json!({"uid": "claim"});
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": owner, "controller": true});
+    snapshot(&[
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": node_status}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "web-data", "namespace": "shop", "uid": "claim", "ownerReferences": [owner]},
+            "spec": {"volumeName": "pv-1", "volumeMode": spec["volumeMode"]}}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pv-1"}, "spec": spec}),
+    ])
+}
+
+/// Returns a pod with the volume `data` and one container.
+fn pod(mut volume: Value, mut container: Value) -> BoundPod {
+    volume["name"] = json!("data");
+    container["name"] = json!("c");
+    bound("web", json!({"volumes": [volume], "containers": [container]}))
+}
+
+fn claim(read_only: bool) -> Value {
+    json!({"persistentVolumeClaim": {"claimName": "web-data", "readOnly": read_only}})
+}
+
+fn resolve(volume: Value, cluster: &Snapshot) -> Result<VolumeSource, VolumeError> {
+    let resolved = volumes(&pod(volume, json!({})), cluster, location());
+    resolved.map(|mut all| all.remove(0).source).map_err(|error| error.source)
+}
+
+fn start(pod: &BoundPod, cluster: &Snapshot) -> Result<ContainerSpec, ContainerConfigError> {
+    let paths = BTreeMap::from([("data".to_owned(), "/v/data".to_owned())]);
+    let context = StartContext { sandbox: "h", attempt: 0, devices: vec![], volumes: &paths, location: location() };
+    container_spec(pod, &pod.spec.containers[0], cluster, context)
+}
+
+#[test]
+fn ephemeral_volume_uses_only_a_claim_of_its_pod() {
+    let owned_by = |owner: &str| {
+        let cluster = cluster(owner, json!({"local": {"path": "/srv"}}), &json!({}));
+        resolve(json!({"ephemeral": {"volumeClaimTemplate": {"spec": {}}}}), &cluster)
+    };
+    assert_eq!(owned_by("uid-web").unwrap(), VolumeSource::Local { volume: "pv-1".into(), path: "/srv".into() });
+    assert!(matches!(owned_by("uid-predecessor"), Err(VolumeError::ClaimNotOwned { .. })));
+}
+
+#[test]
+fn inline_nfs_volume_names_its_export() {
+    for (server, expected) in [("nas", "nas:/m"), ("fd00::1", "[fd00::1]:/m"), ("[fd00::1]", "[fd00::1]:/m")] {
+        let source = resolve(json!({"nfs": {"server": server, "path": "/m", "readOnly": true}}), &Snapshot::default());
+        let expected = VolumeSource::Nfs { volume: None, export: expected.into(), options: vec!["ro".into()] };
+        assert_eq!(source.unwrap(), expected);
+    }
+}
+
+#[test]
+fn only_a_block_volume_becomes_a_device() {
+    let volume = |source: &str, mode: &str| {
+        cluster("uid-web", json!({source: {"path": "/dev/sdb"}, "volumeMode": mode}), &json!({}))
+    };
+    let (block, files) = (volume("local", "Block"), volume("local", "Filesystem"));
+    let expected = VolumeSource::Host { path: "/dev/sdb".into(), kind: "BlockDevice".into() };
+    assert_eq!(resolve(claim(false), &block).unwrap(), expected);
+    assert!(matches!(resolve(claim(false), &volume("hostPath", "Block")), Err(VolumeError::BlockUnsupported { .. })));
+
+    let as_device = json!({"volumeDevices": [{"name": "data", "devicePath": "/dev/xvda"}]});
+    for (read_only, permissions) in [(false, "rwm"), (true, "r")] {
+        let expected =
+            HostDevice { source: "/v/data".into(), target: "/dev/xvda".into(), permissions: permissions.into() };
+        assert_eq!(start(&pod(claim(read_only), as_device.clone()), &block).unwrap().host_devices, [expected]);
+    }
+    let refused = start(&pod(claim(false), as_device), &files);
+    assert!(matches!(refused, Err(ContainerConfigError::FileSystemAsDevice { .. })));
+    let as_mount = json!({"volumeMounts": [{"name": "data", "mountPath": "/m"}]});
+    let refused = start(&pod(claim(false), as_mount), &block);
+    assert!(matches!(refused, Err(ContainerConfigError::BlockVolumeMounted { .. })));
+}
+
+#[test]
+fn read_only_csi_volume_is_mounted_read_only_and_keeps_its_labels() {
+    let mounts = json!({"volumeMounts": [{"name": "data", "mountPath": "/m", "subPath": "db"}]});
+    let pod = pod(claim(false), mounts);
+    for (read_only, relabel) in [(false, Relabel::Shared), (true, Relabel::Never)] {
+        let spec = json!({"csi": {"driver": "d", "volumeHandle": "h", "readOnly": read_only}});
+        let mount = start(&pod, &cluster("uid-web", spec, &json!({}))).unwrap().mounts.remove(0);
+        assert_eq!((mount.read_only, mount.relabel, mount.sub_path.as_str()), (read_only, relabel, "db"));
+    }
+}
+
+#[test]
+fn grant_of_its_csi_volume_ends_the_backoff_of_a_pod() {
+    let pod = pod(claim(false), json!({}));
+    let fingerprint = |handle: &str| {
+        let status = json!({"volumesAttached": [{"name": format!("kubernetes.io/csi/d^{handle}"), "devicePath": ""}]});
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": "d", "volumeHandle": "own"}});
+        inputs_fingerprint(&pod, &cluster("uid-web", spec, &status))
+    };
+    assert_ne!(fingerprint("own"), fingerprint("other"));
+    assert_eq!(fingerprint("other"), fingerprint("third"));
+}

@@ -1,0 +1,150 @@
+//! The usage of the volumes of this node's pods, measured on demand and cached.
+//!
+//! Each pod is measured in a task of its own, which may outlast the request that started it. A
+//! volume that hangs therefore delays no other pod's figures, and never has two measurements at once.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use quorate_objects::k8s::api::core::v1 as core;
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+
+use super::{
+    persistent,
+    plugin::{VolumePlugin, VolumeStats},
+};
+use crate::{pod::BoundPod, runtime::PodRef};
+
+/// How long a request waits for the measurements that it has started.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum time for which a result is reused.
+const MIN_INTERVAL: Duration = Duration::from_secs(30);
+/// Walking a large volume is slow, so a result is reused for this multiple of the time that it took,
+/// up to `MAX_INTERVAL`.
+const INTERVAL_FACTOR: u32 = 20;
+const MAX_INTERVAL: Duration = Duration::from_secs(600);
+
+/// A volume of a pod and its usage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MeasuredVolume {
+    /// The pod.
+    pub pod: PodRef,
+    /// The volume's name in the pod.
+    pub name: String,
+    /// The name of the volume's PersistentVolumeClaim, if it has one.
+    pub claim: Option<String>,
+    /// The usage.
+    pub stats: VolumeStats,
+}
+
+/// The latest measurement of one pod.
+struct Measurement {
+    volumes: BTreeMap<String, VolumeStats>,
+    /// When the next measurement is due. `None` while one is running.
+    next_at: Option<Instant>,
+}
+
+#[derive(Default)]
+struct State {
+    /// By pod UID.
+    pods: BTreeMap<String, watch::Sender<Measurement>>,
+    tasks: JoinSet<()>,
+}
+
+/// The cached measurements. Dropping it aborts those that are running.
+#[derive(Default)]
+pub(super) struct StatsCache {
+    state: Mutex<State>,
+}
+
+impl StatsCache {
+    /// Returns the usage of the volumes of `pods`, which are all pods of the node. A pod whose
+    /// measurement takes longer than `WAIT_TIMEOUT` has its previous figures, if any.
+    pub(super) async fn collect(&self, plugins: &[Arc<dyn VolumePlugin>], pods: &[BoundPod]) -> Vec<MeasuredVolume> {
+        let started = self.start_due(plugins, pods);
+        let finished = async {
+            for mut measurement in started {
+                // An error means that a concurrent request has found the pod gone.
+                let _ = measurement.wait_for(|latest| latest.next_at.is_some()).await;
+            }
+        };
+        // A later request gets the results that are missing now.
+        let _ = timeout(WAIT_TIMEOUT, finished).await;
+        self.latest(pods)
+    }
+
+    /// Forgets the pods that are gone, and starts the measurements that are due.
+    fn start_due(&self, plugins: &[Arc<dyn VolumePlugin>], pods: &[BoundPod]) -> Vec<watch::Receiver<Measurement>> {
+        let now = Instant::now();
+        let mut state = self.state();
+        while state.tasks.try_join_next().is_some() {}
+        let mut known = std::mem::take(&mut state.pods);
+        let mut started = Vec::new();
+        for bound in pods.iter().filter(|bound| bound.spec.volumes.iter().flatten().any(has_usage)) {
+            let unmeasured = || watch::Sender::new(Measurement { volumes: BTreeMap::new(), next_at: Some(now) });
+            let result = known.remove(&bound.reference.uid).unwrap_or_else(unmeasured);
+            let is_due = result.borrow().next_at.is_some_and(|at| at <= now);
+            if is_due {
+                result.send_modify(|latest| latest.next_at = None);
+                started.push(result.subscribe());
+                state.tasks.spawn(measure(plugins.to_vec(), bound.reference.clone(), result.clone()));
+            }
+            state.pods.insert(bound.reference.uid.clone(), result);
+        }
+        started
+    }
+
+    fn latest(&self, pods: &[BoundPod]) -> Vec<MeasuredVolume> {
+        let state = self.state();
+        let mut measured = Vec::new();
+        for bound in pods {
+            let Some(result) = state.pods.get(&bound.reference.uid) else { continue };
+            let latest = result.borrow();
+            for volume in bound.spec.volumes.iter().flatten() {
+                let Some(stats) = latest.volumes.get(&volume.name) else { continue };
+                measured.push(MeasuredVolume {
+                    pod: bound.reference.clone(),
+                    name: volume.name.clone(),
+                    claim: persistent::claim_name(bound, volume),
+                    stats: stats.clone(),
+                });
+            }
+        }
+        measured
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // Poisoning is harmless, because this is a cache.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether a volume stores the pod's own data, unlike a host path or projected files.
+const fn has_usage(volume: &core::Volume) -> bool {
+    volume.persistent_volume_claim.is_some()
+        || volume.ephemeral.is_some()
+        || volume.csi.is_some()
+        || volume.nfs.is_some()
+        || volume.empty_dir.is_some()
+}
+
+async fn measure(plugins: Vec<Arc<dyn VolumePlugin>>, pod: PodRef, result: watch::Sender<Measurement>) {
+    let started_at = Instant::now();
+    let mut measured = BTreeMap::new();
+    for plugin in plugins {
+        measured.extend(plugin.measure(&pod).await);
+    }
+    let mut interval = (started_at.elapsed() * INTERVAL_FACTOR).min(MAX_INTERVAL);
+    // Without any result, the volumes may be about to be mounted.
+    if !measured.is_empty() {
+        interval = interval.max(MIN_INTERVAL);
+    }
+    result.send_replace(Measurement { volumes: measured, next_at: Some(Instant::now() + interval) });
+}
