@@ -123,12 +123,16 @@ fn find_mounting_process(volume: &str, data_dir: &Path) -> Option<u32> {
 }
 
 /// Returns whether a `mountinfo` file lists a bind mount of the volume or of a path in it. The
-/// agent's own `subPath` mounts below `data_dir` do not count, because they outlive containers.
+/// agent's own mounts below `data_dir` and at the kubelet's paths do not count, because they outlive
+/// containers.
 fn mounts_volume(mountinfo: &str, volume: &str, data_dir: &Path) -> bool {
     mountinfo.lines().any(|line| {
         let mut fields = line.split(' ').skip(3);
         let (Some(root), Some(mount_point)) = (fields.next(), fields.next()) else { return false };
-        root.split('/').any(|component| component == volume) && !Path::new(mount_point).starts_with(data_dir)
+        // Propagation also shows a kubelet path in the containers of drivers, under any prefix.
+        let is_kubelet_path = mount_point.contains("/volumes/kubernetes.io~local-volume/");
+        let is_agents = is_kubelet_path || Path::new(mount_point).starts_with(data_dir);
+        root.split('/').any(|component| component == volume) && !is_agents
     })
 }
 
@@ -168,5 +172,6 @@ mod tests {
         assert!(blocks("/pvc-1/tables", "/data"), "a subPath on a dedicated disk");
         assert!(!blocks("/var/lib/quorate/pods/volumes/pvc-10", "/data"));
         assert!(!blocks("/pvc-1/tables", "/var/lib/quorate/pods/pods/uid/subpath"));
+        assert!(!blocks("/pvc-1", "/host_pods/uid/volumes/kubernetes.io~local-volume/pvc-1"));
     }
 }
