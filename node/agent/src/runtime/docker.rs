@@ -494,9 +494,9 @@ impl Runtime for Docker {
         .await?;
         let mut body =
             container::convert::container_body(&container, &self.config, self.oom_floor, message.clone(), profiles);
-        self.inject_devices(&mut body, &container).await?;
         container::options::apply(&mut body, &container.options);
         container::host_devices::apply(&mut body, &container);
+        self.inject_devices(&mut body, &container).await?;
         let version = self.client().await?.client_version();
         volume::recursive_read_only::adapt_to_version(&mut body, version)?;
         self.label_container(&mut body, &container, message).await?;
