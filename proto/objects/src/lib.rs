@@ -41,6 +41,7 @@ pub mod problems;
 pub mod release;
 pub mod schema;
 pub mod security_settings;
+pub mod single_writer;
 pub mod snapshot;
 pub mod upgrade;
 pub mod workload;

@@ -254,6 +254,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Keeps a provisioned volume until its node has removed the data.",
     },
     Entry {
+        key: "quorate.dev/attach-hold",
+        kinds: &[&PERSISTENTVOLUMES],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "Keeps a CSI volume from being attached or detached, while a machine outside the cluster may use it.",
+    },
+    Entry {
         key: "quorate.dev/ingress",
         kinds: &[&INGRESSCLASSES],
         location: Location::Value,

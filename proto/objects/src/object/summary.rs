@@ -61,6 +61,7 @@ const METADATA: Projection = Only(&[
 const SPEC: Projection = Only(&[
     ("clusterIP", All),
     ("containers", CONTAINERS),
+    ("csi", Only(&[("driver", All), ("volumeHandle", All)])),
     ("defaultBackend", All),
     ("externalIPs", All),
     ("hostNetwork", All),
@@ -73,6 +74,7 @@ const SPEC: Projection = Only(&[
     ("ports", All),
     ("providerID", All),
     ("rules", Each(&Only(&[("host", All)]))),
+    ("source", Only(&[("persistentVolumeName", All)])),
     ("subdomain", All),
     ("taints", All),
     ("tls", All),
@@ -90,6 +92,8 @@ const STATUS: Projection = Only(&[
     ("phase", All),
     ("podIP", All),
     ("reason", All),
+    ("volumesAttached", All),
+    ("volumesInUse", All),
 ]);
 
 impl Object {

@@ -1,5 +1,5 @@
-//! Secondary indexes of a snapshot: by owner, UID, node, label, claim, pod CIDR, address, host, port
-//! and a few flags.
+//! Secondary indexes of a snapshot: by owner, UID, node, label, claim, volume, pod CIDR, address, host,
+//! port and a few flags.
 //!
 //! An index entry holds only the hash of its term and the object's key, so a status update leaves
 //! the index untouched. Each lookup checks the objects that it finds, so a hash collision costs
@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::{Claimable, Snapshot, Stored, covering_wildcard, term::Term};
 use crate::{
     accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, POD_CIDR_PREFIX_LEN, SYSCTL_FORBIDDEN},
-    kinds::{EVENTS, INGRESSES, Kind, NODES, PODS, SERVICES},
+    kinds::{EVENTS, INGRESSES, Kind, NODES, PERSISTENTVOLUMES, PODS, SERVICES, VOLUMEATTACHMENTS},
     meta::selector::Selector,
     node_role::{self, NodeRole},
     object::Object,
@@ -71,6 +71,21 @@ fn pod_range(node: &Object) -> Option<Ipv4Net> {
     node.as_node().spec().pod_cidr()?.parse().ok()
 }
 
+/// Returns the driver and the handle of a CSI PersistentVolume.
+fn volume_handle(volume: &Object) -> Option<(&str, &str)> {
+    volume.text(&["spec", "csi", "driver"]).zip(volume.text(&["spec", "csi", "volumeHandle"]))
+}
+
+/// Iterates over the unique names of the volumes that a Node is granted or lists in use.
+fn node_volumes(node: &Object) -> impl Iterator<Item = &str> {
+    let granted = node.items(&["status", "volumesAttached"]).iter().filter_map(|grant| grant["name"].as_str());
+    granted.chain(node.items(&["status", "volumesInUse"]).iter().filter_map(Value::as_str))
+}
+
+fn attachment_source(attachment: &Object) -> Option<&str> {
+    attachment.text(&["spec", "source", "persistentVolumeName"])
+}
+
 /// Returns the addresses that belong to a pod, a Node or a Service.
 fn addresses(key: &Key, object: &Object) -> Vec<IpAddr> {
     if PODS.matches_key(key) {
@@ -111,6 +126,11 @@ pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
     } else if NODES.matches_key(key) {
         terms.extend(object.as_node().id().map(Term::node_id));
         terms.extend(pod_range(object).map(|range| Term::pod_range(range.network())));
+        terms.extend(node_volumes(object).map(Term::node_volume));
+    } else if PERSISTENTVOLUMES.matches_key(key) {
+        terms.extend(volume_handle(object).map(|(driver, handle)| Term::volume_handle(driver, handle)));
+    } else if VOLUMEATTACHMENTS.matches_key(key) {
+        terms.extend(attachment_source(object).map(Term::attachment_source));
     } else {
         let requests = Claimable::requested_by(key, object);
         let wildcards: BTreeSet<String> = requests.iter().filter_map(|item| covering_wildcard(item.host()?)).collect();
@@ -208,6 +228,29 @@ impl Snapshot {
     pub fn pods_using_claim<'a>(&'a self, claim: &Object) -> impl Iterator<Item = &'a Arc<Stored>> {
         let pods = self.lookup(Term::claim(claim.namespace().unwrap_or_default(), claim.name()));
         pods.filter(|pod| PODS.matches_key(&pod.key) && pod.object.as_pod().uses_claim(claim))
+    }
+
+    /// Returns the PersistentVolumes that refer to a CSI volume, by name.
+    #[must_use]
+    pub fn volumes_with_handle(&self, driver: &str, handle: &str) -> Vec<&Stored> {
+        let found = self.lookup(Term::volume_handle(driver, handle));
+        let volumes = found.filter(|stored| PERSISTENTVOLUMES.matches_key(&stored.key));
+        volumes.filter(|volume| volume_handle(&volume.object) == Some((driver, handle))).map(AsRef::as_ref).collect()
+    }
+
+    /// Returns the Nodes that are granted a CSI volume or list it in use, by name.
+    #[must_use]
+    pub fn nodes_with_volume(&self, unique_name: &str) -> Vec<&Stored> {
+        let nodes = self.lookup(Term::node_volume(unique_name)).filter(|stored| NODES.matches_key(&stored.key));
+        nodes.filter(|node| node_volumes(&node.object).any(|name| name == unique_name)).map(AsRef::as_ref).collect()
+    }
+
+    /// Returns the VolumeAttachments that name a PersistentVolume, by name.
+    #[must_use]
+    pub fn attachments_of(&self, volume: &str) -> Vec<&Stored> {
+        let found = self.lookup(Term::attachment_source(volume));
+        let attachments = found.filter(|stored| VOLUMEATTACHMENTS.matches_key(&stored.key));
+        attachments.filter(|stored| attachment_source(&stored.object) == Some(volume)).map(AsRef::as_ref).collect()
     }
 
     /// Iterates over the Ingresses or Services of any class that request something, in key order.

@@ -71,6 +71,21 @@ impl Term {
         Self::new(("claim", namespace, name))
     }
 
+    /// The PersistentVolumes that refer to a CSI volume.
+    pub(super) fn volume_handle(driver: &str, handle: &str) -> Self {
+        Self::new(("volume-handle", driver, handle))
+    }
+
+    /// The Nodes that list a CSI volume in their status.
+    pub(super) fn node_volume(unique_name: &str) -> Self {
+        Self::new(("node-volume", unique_name))
+    }
+
+    /// The VolumeAttachments that name a PersistentVolume.
+    pub(super) fn attachment_source(volume: &str) -> Self {
+        Self::new(("attachment-source", volume))
+    }
+
     /// The objects of a resource in a namespace that have a label value.
     pub(super) fn label(resource: &str, namespace: &str, label: &str, value: &str) -> Self {
         Self::new(("label", resource, namespace, label, value))

@@ -1,0 +1,77 @@
+//! The rule that a single-node CSI volume has one writer: the parts of it that the attach/detach
+//! controller shares with node removal and disaster recovery.
+//!
+//! Grants in Node objects normally show where a volume may be written. An operation that discards that
+//! knowledge puts the volume on hold, until an operator confirms that no machine still writes to it.
+
+use quorate_proto::kv::txn::Txn;
+use serde_json::Value;
+
+use crate::{
+    csi,
+    object::Object,
+    snapshot::{Snapshot, Stored},
+};
+
+/// The annotation that keeps a PersistentVolume from being attached or detached. Its value is the cause.
+pub const ATTACH_HOLD: &str = "quorate.dev/attach-hold";
+
+/// Splits the name of a volume in a Node's status into its driver and its handle.
+#[must_use]
+pub fn parse_unique_name(unique_name: &str) -> Option<(&str, &str)> {
+    // A handle may contain the separator, but a driver's name may not.
+    unique_name.strip_prefix("kubernetes.io/csi/")?.split_once('^')
+}
+
+/// Returns the PersistentVolumes that refer to one volume, oldest first.
+#[must_use]
+pub fn volume_objects<'a>(snapshot: &'a Snapshot, unique_name: &str) -> Vec<&'a Stored> {
+    let Some((driver, handle)) = parse_unique_name(unique_name) else { return Vec::new() };
+    let mut objects = snapshot.volumes_with_handle(driver, handle);
+    objects.sort_by_key(|stored| stored.created);
+    objects
+}
+
+/// Returns whether one of the objects of a volume restricts it to a single node.
+#[must_use]
+pub fn is_single_node(objects: &[&Stored]) -> bool {
+    objects.iter().any(|stored| !csi::allows_several_nodes(&stored.object))
+}
+
+/// Returns the transaction that puts a PersistentVolume on hold. It is empty if the volume is on hold.
+#[must_use]
+pub fn hold(volume: &Stored, cause: &str) -> Txn {
+    if volume.object.annotation(ATTACH_HOLD).is_some() {
+        return Txn::new();
+    }
+    let mut held = volume.object.clone();
+    held.set(&["metadata", "annotations", ATTACH_HOLD], cause);
+    Txn::new().update(volume.key.clone(), volume.modified, held.to_document())
+}
+
+/// Returns whether a node is known to write to no volume: an operator has declared it out of service,
+/// and it is silent. A node that reports that it is not ready may still run containers.
+#[must_use]
+pub fn is_powered_off(node: &Object) -> bool {
+    csi::is_out_of_service(node) && node.as_node().ready_status() != Some("False")
+}
+
+/// Returns the unique names of the volumes to which a node may be writing.
+#[must_use]
+pub fn volumes_in_use(node: &Object) -> Vec<&str> {
+    if is_powered_off(node) {
+        return Vec::new();
+    }
+    node.items(&["status", "volumesInUse"]).iter().filter_map(Value::as_str).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unique_name_is_split_at_the_first_separator() {
+        assert_eq!(parse_unique_name(&csi::unique_name("disk.example.com", "a^b")), Some(("disk.example.com", "a^b")));
+        assert_eq!(parse_unique_name("kubernetes.io/nfs/a^b"), None);
+    }
+}
