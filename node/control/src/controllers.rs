@@ -4,6 +4,7 @@
 //! decision. It should read narrowly, by key or through an index, because it runs again whenever
 //! anything that it read changes. If its result depends on time, it must set `wake_at`.
 
+pub(crate) mod attach_detach;
 pub(crate) mod autoscaler;
 pub(crate) mod claims;
 pub(crate) mod cronjob;
@@ -34,8 +35,9 @@ pub(crate) mod ttl;
 use quorate_objects::{
     kinds::{
         CLAIMRECORDS, CLUSTERROLES, CONTROLLERREVISIONS, CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS,
-        DISRUPTIONBUDGETS, EVENTS, INGRESSES, JOBS, JOINTOKENS, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS,
+        DISRUPTIONBUDGETS, EVENTS, INGRESSES, JOBS, JOINTOKENS, Kind, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS,
         PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS, RESOURCEQUOTAS, SERVICES, STATEFULSETS,
+        VOLUMEATTACHMENTS,
     },
     snapshot::Stored,
 };
@@ -112,6 +114,9 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&RESOURCEQUOTAS), resource_quota::reconcile),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), persistent_volume::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),
+    Controller::Each(Scope::Kind(&NODES), attach_detach::reconcile_node),
+    Controller::Each(Scope::Kind(&VOLUMEATTACHMENTS), attach_detach::reconcile_attachment),
+    Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), attach_detach::reconcile_volume),
     Controller::Each(Scope::Kind(&SERVICES), load_balancer::reconcile),
     Controller::Each(Scope::Kind(&SERVICES), endpoints::reconcile),
     Controller::Cluster(ingress::reconcile_class),

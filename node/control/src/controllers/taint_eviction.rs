@@ -17,9 +17,11 @@
 //! taints the node as out of service, as in Kubernetes. A force-deleted pod is removed as soon as
 //! its node fails.
 //!
-//! Eviction from a healthy node that is leaving the cluster respects PodDisruptionBudgets.
+//! Eviction from a healthy node that is leaving the cluster respects PodDisruptionBudgets. Its daemon
+//! pods stay until its CSI volumes are released.
 //!
-//! Invariant: during a mass outage, no pod is evicted because its node failed.
+//! Invariant: during a mass outage, no pod is evicted because its node failed, unless the user has
+//! confirmed that the node is out of service.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +29,7 @@ use std::{
 };
 
 use quorate_objects::{
+    csi::OUT_OF_SERVICE,
     k8s::api::core::v1::{Taint, Toleration},
     kinds::NODES,
     object::Object,
@@ -46,11 +49,13 @@ use crate::{
     object::{
         edit::update,
         pod::{force_delete, mark_terminating},
-        taint::{self, NO_EXECUTE, NOT_READY, OUT_OF_SERVICE, UNREACHABLE, taints, tolerates, tolerations},
+        taint::{self, NO_EXECUTE, NOT_READY, UNREACHABLE, taints, tolerates, tolerations},
     },
     state::ClusterState,
     workload::displacement::{self, RECOVERY_PERIOD},
 };
+
+mod leave_order;
 
 /// Default toleration, in seconds, for a node that is unreachable or whose container runtime is down.
 const DEFAULT_TOLERATION: i64 = RECOVERY_PERIOD.as_secs().cast_signed();
@@ -74,6 +79,8 @@ struct TaintedNode<'a> {
     starting: bool,
     /// Whether an upgrade or a rollback is restarting the node's daemon.
     restarting: bool,
+    /// Whether the node is leaving, and its CSI drivers have volumes to release.
+    needs_drivers: bool,
 }
 
 /// Evicts the pods that do not tolerate the taints of their node.
@@ -94,6 +101,11 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let mut recounted = BTreeSet::new();
     let pods = tainted.iter().flat_map(|(name, node)| state.objects.pods_on_node(name).map(move |pod| (pod, node)));
     for (pod, tainted) in pods {
+        if tainted.needs_drivers && tainted.is_only_leaving() && leave_order::may_be_driver(state.objects, &pod.object)
+        {
+            decision.explain(&pod.key, "stays on the leaving node until its CSI volumes are released");
+            continue;
+        }
         let tolerations = tainted.effective_tolerations(&pod.object);
         if !pod.object.is_terminating()
             && tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some())
@@ -104,7 +116,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
             }
             continue;
         }
-        let suspended = outage.mass_outage.as_ref().filter(|_| tainted.is_failed());
+        let suspended = outage.mass_outage.as_ref().filter(|_| tainted.is_failed() && !tainted.is_out_of_service());
         let outcome = match suspended {
             _ if pod.object.is_terminating() => LostPodOutcome::Evicted,
             Some(reason) => {
@@ -180,7 +192,10 @@ impl<'a> TaintedNode<'a> {
         let starting = silent && state.previous_leader.is_none() && !state.last_heartbeat.contains_key(name);
         let has_turn = |upgrade: Upgrade| node.object.as_node().id().is_some_and(|id| upgrade.active.contains(&id));
         let restarting = silent && Upgrade::read(state.objects).is_some_and(has_turn);
-        Self { node, taints, unreachable: silent.then(|| outage.timeout_message(name)), starting, restarting }
+        let is_leaving = taints.iter().any(|taint| taint.key == LEAVING);
+        let needs_drivers = is_leaving && leave_order::needs_drivers(state.objects, &node.object);
+        let unreachable = silent.then(|| outage.timeout_message(name));
+        Self { node, taints, unreachable, starting, restarting, needs_drivers }
     }
 
     const fn is_affected(&self) -> bool {

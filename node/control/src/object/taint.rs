@@ -19,8 +19,6 @@ use serde_json::{Value, json};
 pub(crate) const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// The node reports that it cannot run pods.
 pub(crate) const NOT_READY: &str = "node.kubernetes.io/not-ready";
-/// The user has declared that the node is down and its pods have stopped.
-pub(crate) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// The node is cordoned.
 pub(crate) const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// The node is low on disk space.

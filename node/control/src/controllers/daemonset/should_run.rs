@@ -3,7 +3,7 @@
 //! Uses the same taints and tolerations as the scheduler and taint eviction, so the controller
 //! never creates a pod that they would reject or evict.
 
-use quorate_objects::{k8s::api::core::v1::Taint, object::Object};
+use quorate_objects::{csi, k8s::api::core::v1::Taint, object::Object, workload::disruption_budget::LEAVING};
 
 use super::spec::Spec;
 use crate::object::taint::{NO_EXECUTE, NO_SCHEDULE, taints, tolerates};
@@ -26,10 +26,13 @@ pub(super) fn eligibility(node: &Object, spec: &Spec) -> Eligibility {
         return Eligibility::Never;
     }
     let tolerated = |taint: &Taint| spec.tolerations.iter().any(|toleration| tolerates(toleration, taint));
-    let forbids = |effect: &str| taints(node).iter().any(|taint| taint.effect == effect && !tolerated(taint));
-    if forbids(NO_EXECUTE) {
+    let mut untolerated = taints(node);
+    untolerated.retain(|taint| !tolerated(taint));
+    // The pod may be a CSI driver, which taint eviction removes from a leaving node after its volumes.
+    let is_deferred = |taint: &Taint| taint.key == LEAVING && node.annotation(csi::NODE_IDS).is_some();
+    if untolerated.iter().any(|taint| taint.effect == NO_EXECUTE && !is_deferred(taint)) {
         Eligibility::Never
-    } else if forbids(NO_SCHEDULE) {
+    } else if untolerated.iter().any(|taint| taint.effect == NO_SCHEDULE || taint.effect == NO_EXECUTE) {
         Eligibility::KeepExisting
     } else {
         Eligibility::Run

@@ -310,6 +310,19 @@ fn out_of_service_taint_frees_pod_names() {
 }
 
 #[test]
+fn out_of_service_taint_applies_during_a_mass_outage() {
+    let mut cluster = Cluster::with_nodes(5);
+    cluster.apply(deployment("web", 5, "web:1"));
+    cluster.run();
+    cluster.partitioned = ["n3", "n4", "n5"].map(str::to_owned).into();
+    cluster.advance(10);
+    let taint = json!({"key": OUT_OF_SERVICE, "effect": "NoExecute"});
+    cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"spec": {"taints": [taint]}}));
+    cluster.advance(1);
+    assert_eq!(["n3", "n4", "n5"].map(|node| cluster.objects.pods_on_node(node).count()), [0, 1, 1]);
+}
+
+#[test]
 fn mass_outage_suspends_eviction_and_binding() {
     let mut cluster = Cluster::with_nodes(5);
     cluster.apply(deployment("web", 5, "web:1"));
