@@ -16,6 +16,7 @@ pub(crate) mod managed_fields;
 pub(crate) mod metadata;
 pub(crate) mod mutation;
 pub mod node_leave;
+mod node_volumes;
 pub(crate) mod patch;
 mod server_side_apply;
 mod service_allocator;

@@ -35,7 +35,7 @@ use serde_json::Value;
 
 use crate::{
     errors::{ErrorSubject, StatusError, Verb},
-    pipeline::{self, RequestContext, WritePlan, node_leave, service_allocator},
+    pipeline::{self, RequestContext, WritePlan, node_leave, node_volumes, service_allocator},
 };
 
 /// Default termination grace period in seconds.
@@ -43,6 +43,17 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 
 /// Plans a deletion.
 pub(crate) fn plan(
+    reference: &Reference,
+    options: &DeleteOptions,
+    snapshot: &Snapshot,
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, StatusError> {
+    let deletion = plan_object(reference, options, snapshot, context)?;
+    Ok(node_volumes::protect(deletion, snapshot))
+}
+
+/// Plans the change to the deleted object itself.
+fn plan_object(
     reference: &Reference,
     options: &DeleteOptions,
     snapshot: &Snapshot,
