@@ -10,6 +10,7 @@ use quorate_objects::{
     kinds::NODES,
     node_fault::NodeFault,
     node_role::{self, NodeRole},
+    single_writer,
     snapshot::{Flag, Snapshot},
     upgrade::Upgrade,
     workload::disruption_budget,
@@ -237,7 +238,13 @@ fn add_waits(overview: &mut ClusterHealth, plan: &Plan, snapshot: &Snapshot) {
     for node in snapshot.list(&NODES).filter(|node| node_leave::is_leaving(&node.object)) {
         let name = node.object.name();
         let is_learner = overview.members.iter().all(|member| member.name != name || member.role == Role::Learner);
+        let has_volumes = !single_writer::volumes_in_use(&node.object).is_empty();
         let wait = match voters::blocking_pod_count(snapshot, name) {
+            _ if has_volumes => format!(
+                "{name} will leave once its pods have terminated and its CSI volumes are unstaged (delete any pod \
+                 with such a volume that tolerates the leave){}",
+                eviction_blocker(snapshot, name)
+            ),
             0 if is_learner => format!("{name} will leave once it has received the request"),
             0 => format!("{name} will leave once it is no longer a voter"),
             1 => format!("{name} will leave once its last pod has terminated{}", eviction_blocker(snapshot, name)),

@@ -18,6 +18,7 @@ use quorate_objects::{
     kinds::NODES,
     node_role,
     object::Object,
+    single_writer,
     snapshot::{Flag, Snapshot, Stored},
 };
 use quorate_proto::{
@@ -218,12 +219,14 @@ fn is_lost(node: &Object, wall: Timestamp) -> bool {
         && joined.is_none_or(|joined| wall.duration_since(joined).unsigned_abs() >= STARTUP_PERIOD)
 }
 
-/// Returns the leaving nodes that no longer vote or run pods.
+/// Returns the leaving nodes that no longer vote, run pods or use CSI volumes. The deletion of a Node
+/// releases its volumes, and pods that were deleted by force or tolerate the leave may still write to them.
 fn departures<'a>(snapshot: &'a Snapshot, voters: &BTreeSet<NodeId>) -> Vec<&'a Stored> {
     let leaving = snapshot.list(&NODES).filter(|stored| node_leave::is_leaving(&stored.object));
     let free = leaving.filter(|stored| {
         registration::node_id(&stored.object).is_none_or(|id| !voters.contains(&id))
             && blocking_pod_count(snapshot, stored.object.name()) == 0
+            && single_writer::volumes_in_use(&stored.object).is_empty()
     });
     free.map(AsRef::as_ref).collect()
 }
@@ -351,6 +354,12 @@ mod tests {
         let always = json!([{"operator": "Exists"}]);
         assert_eq!(departing(&[n2(), pod("a", &json!([]), "Succeeded"), pod("b", &always, "Running")], &[1]), ["n2"]);
         assert_eq!(departing(&[node("n2", 2, &json!({}))], &[1]), Vec::<String>::new(), "the node is not leaving");
+
+        let mut writing = n2();
+        writing["status"] = json!({"volumesInUse": ["kubernetes.io/csi/disk^7"]});
+        assert_eq!(departing(std::slice::from_ref(&writing), &[1]), Vec::<String>::new(), "a volume is still staged");
+        writing["spec"]["taints"] = json!([{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]);
+        assert_eq!(departing(&[writing], &[1]), ["n2"]);
 
         let mut ends = pod("a", &json!([]), "Running");
         ends["metadata"]["deletionTimestamp"] = "2027-01-01T12:00:30Z".into();

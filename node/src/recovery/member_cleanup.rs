@@ -6,6 +6,9 @@
 //! Those with a controller are deleted so that it recreates them. The others are unbound and become
 //! pending.
 //!
+//! Single-node CSI volumes are put on hold. Former members may still write to them, and the latest
+//! grants may be among the lost writes.
+//!
 //! Invariant: each step is derived from the snapshot, so the cleanup resumes after a crash without
 //! repeating work. Pods are handled before nodes, so a pod is never attributed to a new node that
 //! reuses an old name.
@@ -13,9 +16,11 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, NODES, PODS},
+    csi,
+    kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, NODES, PERSISTENTVOLUMES, PODS},
     node_role::{self, NodeRole},
     object::Object,
+    single_writer,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
@@ -80,6 +85,10 @@ pub(crate) fn next_txn(
     successor: &SuccessorNode<'_>,
     context: &CreationContext<'_>,
 ) -> Result<Option<Txn>, ApiError> {
+    let holds = volume_holds(snapshot, successor);
+    if holds.is_some() {
+        return Ok(holds);
+    }
     let pods = pack(orphaned_pods(snapshot, successor).map(|pod| release_pod(pod, context)));
     if pods.is_some() {
         return Ok(pods);
@@ -107,6 +116,19 @@ fn former_nodes<'a>(
         registration::node_id(node) == Some(own) || keeps_workers && node_role::role(node) == NodeRole::Worker
     };
     nodes.filter(move |node: &&Stored| !stays(&node.object))
+}
+
+/// Returns the next transaction that puts single-node CSI volumes on hold. The recovery of the only
+/// member has lost nothing, and needs none.
+fn volume_holds(snapshot: &Snapshot, successor: &SuccessorNode<'_>) -> Option<Txn> {
+    former_nodes(snapshot, successor).next()?;
+    let cause = match successor.kind {
+        RecoveryKind::Recovered => "the cluster was recovered from a quorum loss",
+        RecoveryKind::Restored { .. } => "the cluster was restored from a backup",
+    };
+    let is_single_node = |volume: &Object| csi::driver_of(volume).is_some() && !csi::allows_several_nodes(volume);
+    let volumes = snapshot.list(&PERSISTENTVOLUMES).filter(|volume| is_single_node(&volume.object));
+    pack(volumes.map(|volume| single_writer::hold(volume, cause)))
 }
 
 /// Returns the pods without an agent: those bound to a former member or to an unknown node.

@@ -95,6 +95,23 @@ fn restored() -> RecoveryKind {
 }
 
 #[test]
+fn single_node_csi_volumes_are_put_on_hold() {
+    for kind in [restored(), RecoveryKind::Recovered] {
+        let mut snapshot = populated_state();
+        for (name, mode) in [("disk", "ReadWriteOnce"), ("share", "ReadWriteMany")] {
+            let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name},
+                "spec": {"accessModes": [mode], "csi": {"driver": "example.com", "volumeHandle": name}}});
+            put(&mut snapshot, &PERSISTENTVOLUMES, volume);
+        }
+        let settings = settings(7);
+        run_cleanup(&mut snapshot, &SuccessorNode { settings: &settings, node: NodeId(1), name: "n1", kind: &kind });
+        let volumes = snapshot.list(&PERSISTENTVOLUMES).map(|volume| &volume.object);
+        let held = volumes.filter(|volume| volume.annotation(single_writer::ATTACH_HOLD).is_some());
+        assert_eq!(held.map(Object::name).collect::<Vec<_>>(), ["disk"]);
+    }
+}
+
+#[test]
 fn restore_keeps_user_objects_and_removes_old_members() {
     let mut snapshot = populated_state();
     let (settings, adoption) = (settings(8), restored());
