@@ -70,6 +70,12 @@ pub trait ObjectStore: Send + Sync + 'static {
     /// `Expired` if the revision was compacted or the reader was too slow.
     fn changes(&self, prefix: String, after: Revision, read: ReadConsistency) -> ChangeStream;
 
+    /// Returns the keys that a revision changed. This node must have reached the revision.
+    ///
+    /// # Errors
+    /// Returns `Expired` if its changes were compacted.
+    async fn changed_keys(&self, revision: Revision) -> Result<Vec<Key>, ApiError>;
+
     /// Returns a key's value at a revision that this node has reached.
     ///
     /// # Errors

@@ -19,6 +19,7 @@ mod pod_review;
 mod problems;
 mod request_scope;
 mod selection;
+mod shared_revision;
 mod status_report;
 mod upstream;
 mod users;
@@ -54,6 +55,7 @@ use tokio::sync::Semaphore;
 pub use self::identity_provider::KeyRefreshError;
 pub use self::pod_review::{PodReviewError, PodReviewer};
 use self::{
+    shared_revision::ReplayCounter,
     status_report::ReportContext,
     watch::{ObjectWatch, VersionCache},
     write::IdOrigin,
@@ -96,6 +98,7 @@ struct Shared {
     /// The CustomResourceDefinition that the request addresses.
     definition: Option<Key>,
     version_cache: VersionCache,
+    replays: Arc<ReplayCounter>,
     access: Arc<AccessControl>,
     admission_rules: Arc<RulesCache>,
     report_permits: Arc<Semaphore>,
@@ -133,6 +136,7 @@ impl Api {
                 runs_user_schema: false,
                 definition: None,
                 version_cache,
+                replays: Arc::default(),
                 access,
                 admission_rules: Arc::default(),
                 report_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REPORTS)),

@@ -8,6 +8,7 @@
 //! columns and subresources depend on the kind.
 
 pub(crate) mod access;
+mod collections;
 mod conversion;
 mod discovery;
 mod encoding;

@@ -364,6 +364,11 @@ impl ObjectStore for MemoryStore {
         .boxed()
     }
 
+    async fn changed_keys(&self, revision: Revision) -> Result<Vec<Key>, ApiError> {
+        let state = self.state.lock().unwrap();
+        Ok(state.log.iter().filter(|change| change.revision == revision).map(|change| change.key.clone()).collect())
+    }
+
     async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
         let state = self.state.lock().unwrap();
         let last = state.log.iter().rev().find(|change| change.key == *key && change.revision <= revision);

@@ -125,6 +125,13 @@ impl ObjectStore for RaftObjectStore {
         }
     }
 
+    async fn changed_keys(&self, revision: Revision) -> Result<Vec<Key>, ApiError> {
+        let Some(previous) = revision.0.checked_sub(1) else { return Ok(Vec::new()) };
+        let mut watch = self.store.watch(Revision(previous)).map_err(|error| watch_error(&error))?;
+        let changes = watch.next().await.map_err(|error| watch_error(&error))?;
+        Ok(changes.iter().map(|change| change.key.clone()).collect())
+    }
+
     async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
         let mut row = self.store.get_at(key, revision).map_err(|error| history_error(&error))?;
         if let Some(row) = &mut row {
@@ -224,7 +231,26 @@ pub(crate) fn propose_error(error: &ProposeError) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NAMESPACES;
+    use quorate_proto::random::Random as _;
+
     use super::*;
+    use crate::{
+        clock::SystemRandom,
+        testing::{SingleNode, namespace, within},
+    };
+
+    #[tokio::test]
+    async fn changed_keys_of_the_latest_revision_are_known_until_it_is_compacted() {
+        let alone = SingleNode::start().await;
+        let (objects, store) = (&alone.node.objects, &alone.node.services.store);
+        alone.put(namespace("shop")).await;
+        let key = NAMESPACES.key(None, "shop").unwrap();
+        let revision = objects.latest().get(&key).unwrap().modified;
+        assert_eq!(within(objects.changed_keys(revision)).await.unwrap(), [key]);
+        store.compact(SystemRandom.request_id(), revision).await.unwrap();
+        assert_eq!(within(objects.changed_keys(revision)).await.unwrap_err().reason, Reason::Expired);
+    }
 
     #[test]
     fn lagging_node_is_not_reported_as_quorum_loss() {

@@ -44,6 +44,10 @@ impl ObjectStore for ViewStore {
         stream::iter([Err(no_store())]).boxed()
     }
 
+    async fn changed_keys(&self, _: Revision) -> Result<Vec<Key>, ApiError> {
+        Err(no_store())
+    }
+
     async fn get_at(&self, _: &Key, _: Revision) -> Result<Option<Versioned>, ApiError> {
         Err(no_store())
     }

@@ -81,6 +81,7 @@ fn common_kubectl_workflows_work() {
 
     check_mutations(&kubectl);
     check_rollout_undo(&kubectl);
+    check_resumed_watch(&kubectl, third);
     let misspelt = pods::deployment("wrong", 1).replace("replicas:", "replica:");
     kubectl.assert_error("apply -f -", &misspelt, "unknown field");
 
@@ -140,6 +141,34 @@ fn check_mutations(kubectl: &Kubectl<'_>) {
     kubectl.run_ok("create cronjob yearly --image=shop/hello:1 --schedule=@yearly -- echo hello");
     assert_eq!(kubectl.run_ok("create job now --from=cronjob/yearly"), "job.batch/now created\n");
     kubectl.run_ok("wait --for=condition=complete job/now --timeout=60s");
+}
+
+/// Checks that a watch that is cut among the pods of one transaction misses none on another node.
+fn check_resumed_watch(kubectl: &Kubectl<'_>, other_context: &str) {
+    let url = "/api/v1/namespaces/shop/pods?labelSelector=app%3Dbatch";
+    let parse = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+    let list = parse(&kubectl.run_ok(&format!("get --raw {url}")));
+    let labels = serde_json::json!({"app": "batch"});
+    // No scheduler takes these pods, so each has one event.
+    let pod = serde_json::json!({"schedulerName": "none", "containers": [{"name": "main", "image": "shop/hello:1"}]});
+    let set = serde_json::json!({
+        "apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "batch"},
+        "spec": {"replicas": 5, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}},
+    });
+    let _ = CommandOutput::capture(&mut kubectl.command("apply -f -"), set.to_string().as_bytes()).expect_success();
+    wait_for("the ReplicaSet's pods", WAIT_TIMEOUT, || {
+        let names = kubectl.run_ok("get pods -l app=batch -o name");
+        ensure(names.lines().count() == 5, names)
+    });
+
+    let watch = |after: &serde_json::Value, options: &str| -> Vec<serde_json::Value> {
+        let version = after["metadata"]["resourceVersion"].as_str().unwrap();
+        let words = format!("get --raw {url}&watch=true&timeoutSeconds=1&resourceVersion={version} {options}");
+        kubectl.run_ok(&words).lines().map(parse).filter(|event| event["type"] == "ADDED").collect()
+    };
+    let events = watch(&list, "");
+    assert_eq!(events.len(), 5);
+    assert_eq!(watch(&events[0]["object"], &format!("--context {other_context}")), events[1..]);
 }
 
 /// Checks `rollout undo`. It removes fields that only the current template has, preserves the

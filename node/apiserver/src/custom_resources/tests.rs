@@ -50,7 +50,7 @@ fn selection(version: &str, fields: &str, format: OutputFormat) -> Selection {
 
 pub(crate) struct Server {
     pub(crate) api: Api,
-    store: Arc<MemoryStore>,
+    pub(crate) store: Arc<MemoryStore>,
     random: SeededRandom,
 }
 

@@ -256,6 +256,10 @@ impl ObjectStore for VersionedStore {
         .boxed()
     }
 
+    async fn changed_keys(&self, revision: Revision) -> Result<Vec<Key>, ApiError> {
+        self.0.store.changed_keys(revision).await
+    }
+
     async fn get_at(&self, key: &Key, revision: Revision) -> Result<Option<Versioned>, ApiError> {
         let Some(mut version) = self.0.store.get_at(key, revision).await? else { return Ok(None) };
         self.0.present_version(&mut version).await?;

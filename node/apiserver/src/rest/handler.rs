@@ -20,14 +20,10 @@ use hyper::{
     header::{ACCEPT, CONTENT_TYPE, HeaderName, USER_AGENT},
     upgrade::{self, OnUpgrade},
 };
-use quorate_objects::kinds::{Kind, Registry};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
-    kv::{
-        query::ReadConsistency,
-        txn::{Document, Revision},
-    },
+    kv::{query::ReadConsistency, txn::Document},
     random::Random,
     rpc::{Reference, Request, Response, Selection, write::WriteRequest},
 };
@@ -51,10 +47,8 @@ use crate::rest::{
     streaming::{self, PodConnections, StreamProtocol},
     verbs::{
         get::{GetRequest, parse_get},
-        list::ListEncoder,
         mutate::{self, Mutation, parse_object},
         pagination,
-        watch::WatchEncoder,
     },
 };
 use crate::scale::scale_of;
@@ -73,7 +67,7 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(2);
 const IDENTITY_FIELDS: [&str; 4] = ["labels", "name", "namespace", "uid"];
 
 /// The responses to a request after the first.
-type RemainingResponses = BoxStream<'static, Response>;
+pub(super) type RemainingResponses = BoxStream<'static, Response>;
 
 /// A streamed log.
 type LogChunks = BoxStream<'static, io::Result<Bytes>>;
@@ -260,37 +254,28 @@ impl RestHandler {
                 Ok(response::json(StatusCode::OK, &scale_of(kind, registry.kinds(), &object)))
             }
             GetRequest::Row(selection) => {
-                let (first, rest) = self.call(&Request::List(selection)).await?;
+                let (first, rest) = self.call(&Request::List(selection.clone())).await?;
                 if matches!(&first, Response::Table(table) if table.rows.is_empty()) {
                     return Err(not_found(target));
                 }
-                Ok(list(kind, registry.kinds(), form, first, rest))
+                Ok(Box::pin(self.stream_list(kind, form, &selection, first, rest)).await)
             }
             GetRequest::List(selection) => {
-                let (first, rest) = self.call(&Request::List(selection)).await?;
-                Ok(list(kind, registry.kinds(), form, first, rest))
+                let (first, rest) = self.call(&Request::List(selection.clone())).await?;
+                Ok(Box::pin(self.stream_list(kind, form, &selection, first, rest)).await)
             }
             GetRequest::Page(selection, page) => {
                 let after = page.after.clone();
-                match (self.call(&Request::ListPage { selection, page }).await, after) {
+                let called = self.call(&Request::ListPage { selection: selection.clone(), page }).await;
+                let (first, rest) = match (called, after) {
                     (Err(failure), Some(after)) if failure.error.reason == Reason::Expired => {
-                        Ok(pagination::expired(&after))
+                        return Ok(pagination::expired(&after));
                     }
-                    (result, _) => result.map(|(first, rest)| list(kind, registry.kinds(), form, first, rest)),
-                }
+                    (called, _) => called?,
+                };
+                Ok(Box::pin(self.stream_list(kind, form, &selection, first, rest)).await)
             }
-            GetRequest::Watch(mut watch) => {
-                if watch.starts_now {
-                    watch.after = Some(self.latest_revision(&watch.selection).await?);
-                }
-                let (first, rest) = self.call(&watch.request()).await?;
-                let mut watching = WatchEncoder::new(kind, form, watch.bookmarks, watch.send_initial_events);
-                let kind = kind.clone();
-                let lines = stream::iter([first]).chain(rest).filter_map(move |response| {
-                    future::ready(watching.encode(conversion::convert_response(&kind, response)).map(Ok))
-                });
-                Ok(response::streamed(JSON, lines.take_until(self.stream_deadline(watch.timeout_seconds))))
-            }
+            GetRequest::Watch(watch) => Box::pin(self.stream_watch(kind, form, watch)).await,
             GetRequest::Log(log) => {
                 let responses = match self.call_for_log(log.request).await {
                     Ok(responses) => responses,
@@ -309,22 +294,6 @@ impl RestHandler {
                 ))
             }
         }
-    }
-
-    /// Returns the revision at which a list of the selection would be served.
-    async fn latest_revision(&self, selection: &Selection) -> Result<Revision, HttpError> {
-        // Use a watch, which is the verb that the user is authorized for. Its first bookmark follows
-        // the existing objects.
-        let (first, rest) = self.call(&Request::WatchFrom { selection: selection.clone(), after: None }).await?;
-        let mut responses = stream::iter([first]).chain(rest);
-        while let Some(response) = responses.next().await {
-            match response {
-                Response::Bookmark(revision) => return Ok(revision),
-                Response::Error(error) => return Err(error.into()),
-                _ => {}
-            }
-        }
-        Err(HttpError::unexpected())
     }
 
     /// Marks the error for the log of a pod that does not exist. The reason alone does not tell,
@@ -452,23 +421,6 @@ async fn wait_to_retry(reason: Reason, deadline: Instant) -> bool {
         tokio::time::sleep(RETRY_DELAY).await;
     }
     retry
-}
-
-/// Streams a list response.
-pub(crate) fn list(
-    kind: &Kind,
-    registry: &Registry,
-    form: ResponseFormat,
-    first: Response,
-    rest: RemainingResponses,
-) -> Reply {
-    let mut listing = ListEncoder::new(kind, registry.list_kind(kind), form);
-    let (kind, responses) = (kind.clone(), stream::iter([first]).chain(rest));
-    response::streamed(
-        JSON,
-        responses
-            .filter_map(move |response| future::ready(listing.encode(conversion::convert_response(&kind, response)))),
-    )
 }
 
 /// Truncates a log to `limit` bytes. The stream ends there even if the container keeps writing.

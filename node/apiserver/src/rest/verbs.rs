@@ -6,5 +6,6 @@ pub(crate) mod get;
 pub(crate) mod list;
 pub(crate) mod mutate;
 pub(crate) mod pagination;
+pub(crate) mod resource_version;
 mod scale_patch;
 pub(crate) mod watch;

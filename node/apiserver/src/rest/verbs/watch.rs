@@ -1,8 +1,7 @@
 //! Encoding of watch responses as JSON lines, one per event.
 //!
-//! All events of one revision are flushed together. A client resumes from the revision of the last
-//! event it received and would otherwise miss the remaining events of that revision. A bookmark is
-//! sent for a revision that has no event.
+//! All events of one revision are flushed together. A bookmark follows a revision that has no event,
+//! and one that has several, because their version does not show that the client has read them all.
 //!
 //! Invariant: a watch ends on a revision boundary or with an `ERROR` event.
 
@@ -20,10 +19,22 @@ use serde_json::{Value, json};
 use crate::rest::{
     negotiation::{self, ResponseFormat},
     status::HttpError,
+    verbs::resource_version,
 };
 
 /// Buffer size, in bytes, at which initial events are flushed.
 const FLUSH_THRESHOLD: usize = 256 << 10;
+
+/// The part of a watch that the next bookmark ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The existing objects.
+    InitialEvents,
+    /// The start of a resumed watch. Its bookmark is not sent, because the client is at least as far.
+    Resuming,
+    /// One revision.
+    Following,
+}
 
 /// Encodes the events of one watch.
 pub(crate) struct WatchEncoder {
@@ -33,8 +44,15 @@ pub(crate) struct WatchEncoder {
     bookmarks: bool,
     /// Whether the first bookmark marks the end of the initial events (`sendInitialEvents`).
     send_initial_events: bool,
-    /// Whether the initial events are still being sent.
-    in_initial_events: bool,
+    phase: Phase,
+    /// Whether the revision of the initial events changed several of the collection's objects.
+    starts_at_shared_revision: bool,
+    /// The revision whose first event the client has read, and whose other events it may lack.
+    replayed: Option<Revision>,
+    /// Number of events since the last bookmark.
+    event_count: usize,
+    /// Size of the first of those events in bytes.
+    first_event_len: usize,
     columns: Vec<TableColumn>,
     /// The table row of the next event's object.
     row: Option<TableRow>,
@@ -48,11 +66,31 @@ impl WatchEncoder {
             form,
             bookmarks,
             send_initial_events,
-            in_initial_events: true,
+            phase: Phase::InitialEvents,
+            starts_at_shared_revision: false,
+            replayed: None,
+            event_count: 0,
+            first_event_len: 0,
             columns: Vec::new(),
             row: None,
             buffer: Vec::new(),
         }
+    }
+
+    /// Prepares for a watch without initial events. The first event of `replayed` is left out.
+    pub(crate) fn resume(&mut self, replayed: Option<Revision>) {
+        self.phase = Phase::Resuming;
+        self.replayed = replayed;
+    }
+
+    /// Returns whether the initial events are still being sent.
+    pub(crate) fn in_initial_events(&self) -> bool {
+        self.phase == Phase::InitialEvents
+    }
+
+    /// Records that the revision of the initial events changed several of the collection's objects.
+    pub(crate) fn mark_start_as_shared(&mut self) {
+        self.starts_at_shared_revision = true;
     }
 
     /// Encodes a response. Returns the buffered lines when they are ready to be flushed.
@@ -67,13 +105,14 @@ impl WatchEncoder {
             }
             Response::Event { kind, object } => {
                 self.event(kind, &object);
-                self.in_initial_events && self.buffer.len() >= FLUSH_THRESHOLD
+                self.event_count += 1;
+                if self.event_count == 1 {
+                    self.first_event_len = self.buffer.len();
+                }
+                self.in_initial_events() && self.buffer.len() >= FLUSH_THRESHOLD
             }
             Response::Bookmark(revision) => {
-                if self.bookmarks && (self.in_initial_events || self.buffer.is_empty()) {
-                    self.bookmark(revision);
-                }
-                self.in_initial_events = false;
+                self.end_revision(revision);
                 true
             }
             Response::Error(error) => {
@@ -83,6 +122,21 @@ impl WatchEncoder {
             _ => false,
         };
         (flush && !self.buffer.is_empty()).then(|| mem::take(&mut self.buffer).into())
+    }
+
+    fn end_revision(&mut self, revision: Revision) {
+        let event_count = mem::take(&mut self.event_count);
+        let first_event_len = mem::take(&mut self.first_event_len);
+        if self.replayed == Some(revision) {
+            self.buffer.drain(..first_event_len);
+        }
+        match self.phase {
+            _ if !self.bookmarks => {}
+            Phase::InitialEvents => self.bookmark(revision, self.starts_at_shared_revision),
+            Phase::Following if event_count != 1 => self.bookmark(revision, event_count > 1),
+            Phase::Following | Phase::Resuming => {}
+        }
+        self.phase = Phase::Following;
     }
 
     fn event(&mut self, kind: EventKind, object: &Document) {
@@ -103,12 +157,12 @@ impl WatchEncoder {
     }
 
     /// Writes a bookmark, which confirms that all events up to `revision` have been sent.
-    fn bookmark(&mut self, revision: Revision) {
-        let annotations = match self.in_initial_events && self.send_initial_events {
+    fn bookmark(&mut self, revision: Revision, is_shared: bool) {
+        let annotations = match self.in_initial_events() && self.send_initial_events {
             true => json!({"k8s.io/initial-events-end": "true"}),
             false => json!({}),
         };
-        let revision = revision.to_string();
+        let revision = resource_version::format_complete(revision, is_shared);
         let metadata = json!({"resourceVersion": revision, "creationTimestamp": null, "annotations": annotations});
         let object = match self.form {
             ResponseFormat::Objects => {
@@ -167,13 +221,16 @@ mod tests {
                 event(EventKind::Added, "a", "8"),
                 event(EventKind::Deleted, "b", "8"),
                 Response::Bookmark(Revision(8)),
-                Response::Bookmark(Revision(108)),
+                event(EventKind::Modified, "a", "9"),
+                Response::Bookmark(Revision(9)),
+                Response::Bookmark(Revision(109)),
             ]
         };
         let with = chunks(WatchEncoder::new(&PODS, ResponseFormat::Objects, true, false), responses());
-        assert_eq!(with, [vec!["ADDED old", "BOOKMARK 7"], vec!["ADDED a", "DELETED b"], vec!["BOOKMARK 108"]]);
+        let shared = vec!["ADDED a", "DELETED b", "BOOKMARK 08"];
+        assert_eq!(with, [vec!["ADDED old", "BOOKMARK 7"], shared, vec!["MODIFIED a"], vec!["BOOKMARK 109"]]);
         let without = chunks(WatchEncoder::new(&PODS, ResponseFormat::Objects, false, false), responses());
-        assert_eq!(without, [vec!["ADDED old"], vec!["ADDED a", "DELETED b"]]);
+        assert_eq!(without, [vec!["ADDED old"], vec!["ADDED a", "DELETED b"], vec!["MODIFIED a"]]);
     }
 
     #[test]
