@@ -34,15 +34,12 @@ use crate::{
         response::{self, Reply},
         server::admission,
         status::HttpError,
-        streaming::response_relay,
+        streaming::{TOKEN_SUBPROTOCOL, response_relay},
     },
 };
 
 /// The paths that need no credentials.
 const PUBLIC_PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
-
-/// The prefix of the WebSocket subprotocol in which a browser sends its bearer token.
-const TOKEN_SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// The client of one HTTPS connection.
 #[derive(Clone)]
@@ -80,7 +77,8 @@ impl RestHandler {
         let is_stream = attributes.verb == "watch" || attributes.subresource == "log";
         let revoked = (is_stream || attributes.subresource == "proxy")
             .then(|| access.stream_ended(&handler.user, attributes.verb == "watch"));
-        let handshake = is_stream.then(|| response_relay::accept(request.headers())).flatten();
+        let handshake =
+            is_stream.then(|| response_relay::accept(request.headers(), attributes.verb == "watch")).flatten();
         let handshake = handshake.map(|handshake| (handshake, upgrade::on(&mut request)));
         let mut reply = admission::hold_until_sent(handler.handle(request).await, permit);
         audit.finish(reply.status().as_u16());
@@ -89,8 +87,8 @@ impl RestHandler {
         }
         match handshake.filter(|_| reply.status().is_success()) {
             Some((Ok(handshake), upgrade)) => {
-                self.upgrade(upgrade, UpgradedConnection::Response(Box::new(reply)));
-                handshake
+                self.upgrade(upgrade, UpgradedConnection::Response(Box::new(reply), handshake.encoding));
+                handshake.reply
             }
             Some((Err(failure), _)) => response::error_status(&failure),
             None => reply,

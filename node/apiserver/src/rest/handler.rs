@@ -44,7 +44,7 @@ use crate::rest::{
     route::{self, NonResourcePath, Route, Subresource, Target},
     server::{Backend, backpressure::UnreadChunks, limits},
     status::{HttpError, HttpErrorKind, truncate},
-    streaming::{self, PodConnections, StreamProtocol},
+    streaming::{self, MessageEncoding, PodConnections, StreamProtocol},
     verbs::{
         get::{GetRequest, parse_get},
         mutate::{self, Mutation, parse_object},
@@ -93,7 +93,7 @@ pub(crate) enum UpgradedConnection {
     /// Connections to a pod, over a protocol.
     Pod(Box<dyn StreamProtocol>, Box<PodConnections>),
     /// A log or a watch, over WebSocket.
-    Response(Box<Reply>),
+    Response(Box<Reply>, MessageEncoding),
 }
 
 impl RestHandler {

@@ -218,8 +218,8 @@ where
             UpgradedConnection::Pod(mut protocol, pods) => {
                 pump(connection.into_inner(), early, &mut *protocol, *pods, shutdown).await;
             }
-            UpgradedConnection::Response(reply) => {
-                if let Err(error) = response_relay::relay(connection, early, *reply).await {
+            UpgradedConnection::Response(reply, encoding) => {
+                if let Err(error) = response_relay::relay(connection, early, *reply, encoding).await {
                     tracing::debug!(%error, "WebSocket connection failed");
                 }
             }

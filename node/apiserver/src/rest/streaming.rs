@@ -4,8 +4,8 @@
 //! `pump` moves bytes and knows no protocol. The protocols are sans-I/O state machines behind
 //! [`StreamProtocol`]: remote command and port forwarding, each over WebSocket and over SPDY.
 //!
-//! Invariant: the selected protocol is one that the client offered, and the request is validated
-//! before the upgrade.
+//! Invariant: the selected protocol is one that the client offered, if it offered any, and the
+//! request is validated before the upgrade.
 
 mod channels;
 mod port_forward;
@@ -26,14 +26,20 @@ use quorate_proto::{
     },
 };
 
-pub(crate) use self::pump::{PodConnections, pump};
 use self::spdy_tunnel::WebSocketTunnel;
+pub(crate) use self::{
+    pump::{PodConnections, pump},
+    websocket::MessageEncoding,
+};
 use crate::rest::{
     query::{Query, all_values},
     response::{self, Reply},
     route::{Subresource, Target},
     status::HttpError,
 };
+
+/// The prefix of the WebSocket subprotocol in which a browser sends its bearer token.
+pub(crate) const TOKEN_SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
 /// A sans-I/O streaming protocol between a client and pods.
 pub(crate) trait StreamProtocol: Send {
@@ -52,6 +58,14 @@ pub(crate) trait StreamProtocol: Send {
 
     /// Sends a keepalive ping.
     fn ping(&self, to: &mut BytesMut);
+
+    /// Returns how many bytes at the start of the encoded output may share a TLS record.
+    ///
+    /// The Python client polls its socket before it reads each WebSocket frame, so it does not see a
+    /// frame that arrived in the same record as the one before.
+    fn record_len(&self, output: &[u8]) -> usize {
+        output.len()
+    }
 
     /// Returns whether the session has finished.
     fn is_finished(&self) -> bool;
@@ -98,19 +112,17 @@ pub(crate) fn negotiate(
     headers: &HeaderMap,
 ) -> Result<(Reply, Box<dyn StreamProtocol>, PodTarget), HttpError> {
     let requested = SessionRequest::parse(target.subresource, query)?;
-    let header = |name: &str| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
-    let upgrade = header("upgrade");
+    let upgrade = headers.get("upgrade").and_then(|text| text.to_str().ok()).unwrap_or_default();
     let (reply, protocol) = if upgrade.eq_ignore_ascii_case("websocket") {
-        const NAME: &str = "sec-websocket-protocol";
-        let (name, protocol) = select_protocol(headers, NAME, |name| requested.over_websocket(name))?;
-        let accepted = websocket::accept_key(header("sec-websocket-key"));
-        (
-            response::switching_protocols("websocket", &[(NAME, name), ("sec-websocket-accept", accepted.as_str())])?,
-            protocol,
-        )
+        let mut offered = websocket::offered_protocols(headers);
+        if offered.is_empty() {
+            offered.push("");
+        }
+        let (name, protocol) = select_protocol(&offered, |name| requested.over_websocket(name))?;
+        (websocket::accept(headers, name)?, protocol)
     } else if upgrade.eq_ignore_ascii_case("SPDY/3.1") {
         const NAME: &str = "x-stream-protocol-version";
-        let (name, protocol) = select_protocol(headers, NAME, |name| requested.over_spdy(name))?;
+        let (name, protocol) = select_protocol(&header_list(headers, NAME), |name| requested.over_spdy(name))?;
         (response::switching_protocols("SPDY/3.1", &[(NAME, name)])?, protocol)
     } else {
         return Err(HttpError::bad_request("pod connections require an upgrade to WebSocket or SPDY/3.1"));
@@ -141,14 +153,22 @@ impl SessionRequest {
         }
     }
 
-    /// Returns the named WebSocket subprotocol, if it supports this session type.
+    /// Returns the named WebSocket subprotocol, if it supports this session type. The empty name
+    /// stands for a client that offers none.
     fn over_websocket(&self, name: &str) -> Option<Box<dyn StreamProtocol>> {
+        let encoding = match name {
+            "base64.channel.k8s.io" | "v4.base64.channel.k8s.io" => MessageEncoding::Base64,
+            _ => MessageEncoding::Binary,
+        };
         match (name, self) {
-            ("v5.channel.k8s.io" | "v4.channel.k8s.io" | "channel.k8s.io", Self::Process(purpose, _)) => {
-                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), name != "channel.k8s.io")))
+            ("v5.channel.k8s.io" | "v4.channel.k8s.io" | "v4.base64.channel.k8s.io", Self::Process(purpose, _)) => {
+                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), encoding, true)))
             }
-            ("v4.channel.k8s.io", Self::Ports(ports)) => {
-                Some(Box::new(port_forward::WebSocketPortForward::new(ports)?))
+            ("" | "channel.k8s.io" | "base64.channel.k8s.io", Self::Process(purpose, _)) => {
+                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), encoding, false)))
+            }
+            ("" | "v4.channel.k8s.io" | "v4.base64.channel.k8s.io", Self::Ports(ports)) => {
+                Some(Box::new(port_forward::WebSocketPortForward::new(ports, encoding)?))
             }
             ("SPDY/3.1+portforward.k8s.io", Self::Ports(_)) => {
                 Some(Box::new(WebSocketTunnel::<port_forward::SpdyPortForward>::default()))
@@ -171,18 +191,23 @@ impl SessionRequest {
     }
 }
 
-/// Selects the first supported protocol that the client offers in `header`.
+/// Returns the comma-separated items in all headers of a name.
+fn header_list<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
+    let texts = headers.get_all(name).iter().filter_map(|text| text.to_str().ok());
+    texts.flat_map(|text| text.split(',')).map(str::trim).filter(|item| !item.is_empty()).collect()
+}
+
+/// Selects the first supported protocol of those that the client offers.
 fn select_protocol<'a>(
-    headers: &'a HeaderMap,
-    header: &str,
+    names: &[&'a str],
     known: impl Fn(&str) -> Option<Box<dyn StreamProtocol>>,
 ) -> Result<(&'a str, Box<dyn StreamProtocol>), HttpError> {
-    let texts = headers.get_all(header).iter().filter_map(|names| names.to_str().ok());
-    let names: Vec<_> = texts.flat_map(|names| names.split(',')).map(str::trim).collect();
     names.iter().find_map(|&name| Some((name, known(name)?))).ok_or_else(|| {
         let because = format!("none of the offered protocols is supported for this request: `{}`", names.join(", "));
-        HttpError::bad_request(because)
-            .hint("use `v5.channel.k8s.io` or `v4.channel.k8s.io`, or `portforward.k8s.io` for ports")
+        HttpError::bad_request(because).hint(
+            "use `v4.channel.k8s.io`, or `portforward.k8s.io` for ports over SPDY; over WebSocket, \
+             `ports` must list 1 to 128 ports, or at most 40 with base64",
+        )
     })
 }
 

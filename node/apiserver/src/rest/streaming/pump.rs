@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use bytes::BytesMut;
+use bytes::{Buf as _, BytesMut};
 use futures_util::{
     Stream, StreamExt as _,
     future::BoxFuture,
@@ -112,6 +112,8 @@ pub(crate) async fn pump(
     let (mut from, mut to) = (BytesMut::with_capacity(READ_BUFFER_SIZE), BytesMut::new());
     from.extend_from_slice(early);
     let (mut waiting, mut flushed) = (None, true);
+    // The unwritten bytes of the record at the start of `to`.
+    let mut record_left = 0;
     let client_connected = 'speaking: loop {
         while waiting.is_none() && !protocol.is_finished() {
             match protocol.decode(&mut from, &mut to) {
@@ -138,13 +140,16 @@ pub(crate) async fn pump(
             break true;
         }
         from.reserve(MIN_READ_SPACE);
+        if record_left == 0 {
+            record_left = protocol.record_len(&to);
+        }
         tokio::select! {
             read = reader.read_buf(&mut from), if waiting.is_none() && to.len() < OUTPUT_HARD_LIMIT => {
                 if !read.is_ok_and(|size| size > 0) {
                     break false;
                 }
             }
-            written = write(&mut writer, &mut to, &mut flushed), if !flushed || !to.is_empty() => {
+            written = write(&mut writer, &mut to, &mut record_left, &mut flushed), if !flushed || !to.is_empty() => {
                 if written.is_err() {
                     break false;
                 }
@@ -160,13 +165,21 @@ pub(crate) async fn pump(
             }
         }
     };
+    let mut records = vec![to.split_to(record_left)];
+    while !to.is_empty() {
+        let length = protocol.record_len(&to);
+        records.push(to.split_to(length));
+    }
     let flush_output = async {
-        writer.write_all_buf(&mut to).await?;
-        writer.flush().await?;
+        for record in &records {
+            writer.write_all(record).await?;
+        }
+        // Some clients wait for the end of the stream before they close their side.
+        writer.shutdown().await?;
         // Drain before closing. Closing with unread data can reset the connection and discard
         // output in flight.
         drop(timeout(LINGER_TIMEOUT, copy(&mut reader, &mut sink())).await);
-        writer.shutdown().await
+        io::Result::Ok(())
     };
     // A client that is still connected may read slowly.
     let flush_timeout = if client_connected { Duration::MAX } else { LINGER_TIMEOUT };
@@ -177,18 +190,26 @@ fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> impl Strea
     stream::unfold(receiver, |mut receiver| async move { Some((receiver.recv().await?, receiver)) })
 }
 
-/// Writes part of the output buffer, or flushes if it is empty. Cancel-safe.
-async fn write(writer: &mut (impl AsyncWrite + Unpin), to: &mut BytesMut, flushed: &mut bool) -> io::Result<()> {
+/// Writes up to `record_left` bytes of the output buffer, or flushes if it is empty. Cancel-safe.
+async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    to: &mut BytesMut,
+    record_left: &mut usize,
+    flushed: &mut bool,
+) -> io::Result<()> {
     if to.is_empty() {
         writer.flush().await?;
         *flushed = true;
         return Ok(());
     }
     *flushed = false;
-    match writer.write_buf(to).await? {
-        0 => Err(io::ErrorKind::WriteZero.into()),
-        _ => Ok(()),
+    let written = writer.write(&to[..*record_left]).await?;
+    if written == 0 {
+        return Err(io::ErrorKind::WriteZero.into());
     }
+    to.advance(written);
+    *record_left -= written;
+    Ok(())
 }
 
 /// Delivers the pending input once its connection has capacity. Cancel-safe.

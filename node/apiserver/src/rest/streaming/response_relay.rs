@@ -1,34 +1,51 @@
 //! Sends a log or a watch over WebSocket, for browsers and other clients that request an upgrade.
 
 use bytes::{Bytes, BytesMut};
+use data_encoding::BASE64;
 use http_body_util::BodyExt as _;
-use hyper::{HeaderMap, header::CONTENT_TYPE};
+use hyper::{
+    HeaderMap,
+    header::{CONTENT_TYPE, UPGRADE},
+};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::websocket::{self, WebSocket, WebSocketEvent};
+use super::websocket::{self, MessageEncoding, WebSocket, WebSocketEvent};
 use crate::rest::{
-    response::{self, JSON, Reply},
+    response::{JSON, Reply},
     status::HttpError,
 };
 
-/// The subprotocol of logs. A client may also offer none.
+/// The subprotocols of logs. A client may also offer none.
 const BINARY_PROTOCOL: &str = "binary.k8s.io";
+const BASE64_PROTOCOL: &str = "base64.binary.k8s.io";
 
-/// Returns the response that accepts a WebSocket handshake, or `None` if the request has none.
-pub(crate) fn accept(headers: &HeaderMap) -> Option<Result<Reply, HttpError>> {
-    let header = |name: &str| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
-    header("upgrade").eq_ignore_ascii_case("websocket").then(|| {
-        let key = websocket::accept_key(header("sec-websocket-key"));
-        let mut offered = header("sec-websocket-protocol").split(',').map(str::trim);
-        let protocol = offered.find(|name| *name == BINARY_PROTOCOL).map(|name| ("sec-websocket-protocol", name));
-        let headers: Vec<_> = [("sec-websocket-accept", key.as_str())].into_iter().chain(protocol).collect();
-        response::switching_protocols("websocket", &headers)
-    })
+/// An accepted WebSocket handshake.
+pub(crate) struct Handshake {
+    pub(crate) reply: Reply,
+    pub(crate) encoding: MessageEncoding,
+}
+
+/// Accepts a WebSocket handshake, or returns `None` if the request has none.
+pub(crate) fn accept(headers: &HeaderMap, is_watch: bool) -> Option<Result<Handshake, HttpError>> {
+    let upgrade = headers.get(UPGRADE)?.to_str().ok()?;
+    if !upgrade.eq_ignore_ascii_case("websocket") {
+        return None;
+    }
+    // As in Kubernetes, a watch confirms any subprotocol, which has no effect on its events.
+    let mut offered = websocket::offered_protocols(headers).into_iter();
+    let name = offered.find(|name| is_watch || [BINARY_PROTOCOL, BASE64_PROTOCOL].contains(name)).unwrap_or_default();
+    let encoding = if name == BASE64_PROTOCOL && !is_watch { MessageEncoding::Base64 } else { MessageEncoding::Binary };
+    Some(websocket::accept(headers, name).map(|reply| Handshake { reply, encoding }))
 }
 
 /// Sends the body of a response until it ends or the client disconnects. Each watch event is one
 /// text message.
-pub(crate) async fn relay(client: impl AsyncRead + AsyncWrite, early: &[u8], reply: Reply) -> std::io::Result<()> {
+pub(crate) async fn relay(
+    client: impl AsyncRead + AsyncWrite,
+    early: &[u8],
+    reply: Reply,
+    encoding: MessageEncoding,
+) -> std::io::Result<()> {
     let is_json = reply.headers().get(CONTENT_TYPE).is_some_and(|content_type| content_type == JSON);
     let ((mut reader, mut writer), mut body) = (tokio::io::split(client), reply.into_body());
     let (mut socket, mut from, mut to) = (WebSocket::default(), BytesMut::from(early), BytesMut::new());
@@ -56,7 +73,10 @@ pub(crate) async fn relay(client: impl AsyncRead + AsyncWrite, early: &[u8], rep
                     unsent = Some(lines);
                 }
                 Some(bytes) => {
-                    WebSocket::message(&[&bytes], &mut to);
+                    match encoding {
+                        MessageEncoding::Binary => WebSocket::message(&[&bytes], &mut to),
+                        MessageEncoding::Base64 => WebSocket::text(BASE64.encode(&bytes).as_bytes(), &mut to),
+                    }
                     unsent = Some(bytes);
                 }
                 None => break,
@@ -73,16 +93,29 @@ mod tests {
     use hyper::StatusCode;
 
     use super::*;
+    use crate::rest::response;
 
     #[tokio::test]
-    async fn log_is_binary_and_each_watch_event_is_a_text_message() {
-        for (content_type, expected) in
-            [("text/plain", &b"\x82\x04a\nb\n\x88\x02\x03\xe8"[..]), (JSON, b"\x81\x02a\n\x81\x02b\n\x88\x02\x03\xe8")]
-        {
+    async fn logs_and_watch_events_are_sent_in_the_selected_subprotocol() {
+        let token = "base64url.bearer.authorization.k8s.io.YQ";
+        let (binary, events) = (&b"\x82\x04a\nb\n"[..], &b"\x81\x02a\n\x81\x02b\n"[..]);
+        for (content_type, offered, selected, messages) in [
+            ("text/plain", "", None, binary),
+            ("text/plain", "other, binary.k8s.io", Some(BINARY_PROTOCOL), binary),
+            ("text/plain", BASE64_PROTOCOL, Some(BASE64_PROTOCOL), &b"\x81\x08YQpiCg=="[..]),
+            (JSON, "", None, events),
+            (JSON, BASE64_PROTOCOL, Some(BASE64_PROTOCOL), events),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(UPGRADE, "websocket".parse().unwrap());
+            headers.insert("sec-websocket-protocol", format!("{token},{offered}").parse().unwrap());
+            let Handshake { reply, encoding } = accept(&headers, content_type == JSON).unwrap().unwrap();
+            assert_eq!(reply.headers().get("sec-websocket-protocol").map(|name| name.to_str().unwrap()), selected);
+
             let ((server, mut client), mut received) = (tokio::io::duplex(64), Vec::new());
-            relay(server, &[], response::buffered(StatusCode::OK, content_type, "a\nb\n")).await.unwrap();
+            relay(server, &[], response::buffered(StatusCode::OK, content_type, "a\nb\n"), encoding).await.unwrap();
             client.read_to_end(&mut received).await.unwrap();
-            assert_eq!(received, expected);
+            assert_eq!(received, [messages, &b"\x88\x02\x03\xe8"[..]].concat(), "{content_type} {offered}");
         }
     }
 }

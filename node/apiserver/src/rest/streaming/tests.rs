@@ -1,4 +1,10 @@
-use std::sync::{Arc, Mutex};
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use futures_util::{
     FutureExt as _, StreamExt as _,
@@ -11,7 +17,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
+    io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex},
     sync::mpsc,
     task::JoinHandle,
 };
@@ -210,6 +216,8 @@ async fn exec_over_websocket_streams_and_returns_exit_code() {
     let (_, status) = receive(&mut client).await;
     assert_eq!(exit_code(str::from_utf8(&status[1..]).unwrap()), json!({"reason": "ExitCode", "message": "3"}));
     assert_eq!(receive(&mut client).await, (0x88, vec![3, 232]), "close frame");
+    let end = tokio::time::timeout(Duration::from_secs(5), client.read_u8()).await;
+    assert!(end.expect("the stream must end before the client closes it").is_err());
     drop(client);
     served.await.unwrap();
 }
@@ -282,6 +290,77 @@ async fn websocket_port_forward_uses_two_channels_per_port() {
     assert!(str::from_utf8(&refused[1..]).unwrap().contains("nothing listens there"));
     send(&mut client, b"\0GET /").await;
     assert_eq!(receive(&mut client).await.1, b"\0GET /");
+}
+
+/// The server's first messages, a message from the client, and its echo.
+type Exchange<'a> = (&'a [&'a [u8]], &'a [u8], &'a [u8]);
+
+#[tokio::test]
+async fn every_subprotocol_of_the_kubelet_carries_data() {
+    let (exec, forward) = ("exec?command=cat&stdin=true&stdout=true", "portforward?ports=80");
+    let command: Exchange<'_> = (&[], b"\0hi", b"\x01hi");
+    let text_command: Exchange<'_> = (&[], b"0aGk=", b"1aGk=");
+    let port: Exchange<'_> = (&[b"\0\x50\0", b"\x01\x50\0"], b"\0hi", b"\0hi");
+    let text_port: Exchange<'_> = (&[b"0UAA=", b"1UAA="], b"0aGk=", b"0aGk=");
+    for (what, name, (greetings, input, output)) in [
+        (exec, "", command),
+        ("attach?stdin=true&stdout=true", "", command),
+        (exec, "channel.k8s.io", command),
+        (exec, "base64.channel.k8s.io", text_command),
+        (exec, "v4.base64.channel.k8s.io", text_command),
+        (forward, "", port),
+        (forward, "v4.base64.channel.k8s.io", text_port),
+    ] {
+        let headers = format!("{WEBSOCKET}{name}");
+        let headers = headers.trim_end_matches("\r\nsec-websocket-protocol: ");
+        let (response, mut client, _) = upgrade_request(EchoBackend::default(), what, headers).await;
+        assert!(response.starts_with("HTTP/1.1 101 "), "{what} {name}: {response}");
+        assert_eq!(response.contains(&format!("sec-websocket-protocol: {name}")), !name.is_empty(), "{response}");
+        let first_byte = if name.contains("base64") { 0x81 } else { 0x82 };
+        for greeting in greetings {
+            assert_eq!(receive(&mut client).await, (first_byte, greeting.to_vec()), "{what} {name}");
+        }
+        send(&mut client, input).await;
+        assert_eq!(receive(&mut client).await, (first_byte, output.to_vec()), "{what} {name}");
+    }
+}
+
+/// Keeps each write apart, as TLS does with its records.
+struct RecordWriter<'a>(&'a mut Vec<Vec<u8>>);
+
+impl AsyncWrite for RecordWriter<'_> {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.get_mut().0.push(bytes.to_vec());
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_websocket_frame_has_a_write_of_its_own() {
+    let purpose = StreamKind::Attach { stdin: true };
+    let mut protocol = remote_command::WebSocketRemoteCommand::new(purpose, MessageEncoding::Binary, true);
+    let pod = PodTarget { namespace: "shop".to_owned(), name: "web".to_owned(), container: None };
+    let pods = PodConnections::new(crate::Caller::local("ada"), Arc::new(EchoBackend::default()), pod);
+    let (mut client, input) = duplex(64);
+    for message in [&b"\0a"[..], &b"\0b"[..], &b"\xff\0"[..]] {
+        send(&mut client, message).await;
+    }
+    let mut records = Vec::new();
+    let connection = tokio::io::join(input, RecordWriter(&mut records));
+    Box::pin(pump(connection, &[], &mut protocol, pods, &CancellationToken::new())).await;
+
+    // Two outputs, the status and the close frame.
+    assert_eq!(records.len(), 4, "{records:?}");
+    assert_eq!(records[..2], [b"\x82\x02\x01a".to_vec(), b"\x82\x02\x01b".to_vec()]);
+    assert_eq!(records[3], b"\x88\x02\x03\xe8");
 }
 
 #[tokio::test]

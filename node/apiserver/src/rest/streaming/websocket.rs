@@ -9,10 +9,15 @@ use std::mem;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use data_encoding::BASE64;
+use hyper::{HeaderMap, header::SEC_WEBSOCKET_KEY};
 use quorate_proto::{error::ApiError, rpc::streaming::MAX_DATA};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
-use super::protocol_error;
+use super::{TOKEN_SUBPROTOCOL, header_list, protocol_error};
+use crate::rest::{
+    response::{self, Reply},
+    status::HttpError,
+};
 
 /// The GUID that is hashed with the client's key to prove that the server understood the handshake.
 const ACCEPT_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -49,6 +54,15 @@ pub(super) enum WebSocketEvent {
     },
     /// The client closed the connection.
     Close,
+}
+
+/// The form of the messages in a subprotocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MessageEncoding {
+    /// Binary messages.
+    Binary,
+    /// Text messages in base64.
+    Base64,
 }
 
 /// WebSocket state of one client connection.
@@ -152,6 +166,19 @@ impl WebSocket {
         write(TEXT, &[text], to);
     }
 
+    /// Returns the size of the first frame in `frames`, which this module has written.
+    pub(super) fn first_frame_len(frames: &[u8]) -> usize {
+        match *frames {
+            [_, 126, high, low, ..] => 4 + usize::from(u16::from_be_bytes([high, low])),
+            [_, 127, ..] => {
+                let length = (&frames[2..]).get_u64();
+                usize::try_from(length).map_or(frames.len(), |length| 10 + length)
+            }
+            [_, short, ..] => 2 + usize::from(short),
+            _ => frames.len(),
+        }
+    }
+
     /// Sends a close frame, at most once.
     pub(super) fn close(&mut self, to: &mut BytesMut) {
         if !mem::replace(&mut self.closed, true) {
@@ -160,8 +187,26 @@ impl WebSocket {
     }
 }
 
+/// Returns the subprotocols that a client offers, without the one that carries its bearer token.
+pub(super) fn offered_protocols(headers: &HeaderMap) -> Vec<&str> {
+    let mut names = header_list(headers, "sec-websocket-protocol");
+    names.retain(|name| !name.starts_with(TOKEN_SUBPROTOCOL));
+    names
+}
+
+/// Builds the response that completes a handshake. An empty `protocol` selects none.
+pub(super) fn accept(headers: &HeaderMap, protocol: &str) -> Result<Reply, HttpError> {
+    let key = headers.get(SEC_WEBSOCKET_KEY).and_then(|key| key.to_str().ok()).unwrap_or_default();
+    let accepted = accept_key(key);
+    let mut fields = vec![("sec-websocket-accept", accepted.as_str())];
+    if !protocol.is_empty() {
+        fields.push(("sec-websocket-protocol", protocol));
+    }
+    response::switching_protocols("websocket", &fields)
+}
+
 /// Computes `Sec-WebSocket-Accept` for a client's key.
-pub(super) fn accept_key(key: &str) -> String {
+fn accept_key(key: &str) -> String {
     BASE64.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{key}{ACCEPT_GUID}").as_bytes()).as_ref())
 }
 
@@ -268,6 +313,8 @@ mod tests {
             let mut to = BytesMut::new();
             WebSocket::message(&[&[1], &vec![0; length - 1]], &mut to);
             assert_eq!((&to[..head.len()], to.len()), (&head[..], head.len() + length));
+            WebSocket::ping(&mut to);
+            assert_eq!(WebSocket::first_frame_len(&to), head.len() + length);
         }
     }
 

@@ -18,6 +18,7 @@ use crate::rest::streaming::{
     ClientMessage, StreamProtocol,
     channels::{ChannelCodec, ChannelMessage},
     protocol_error,
+    websocket::{MessageEncoding, WebSocket},
 };
 
 /// A WebSocket port forwarding session.
@@ -32,10 +33,14 @@ pub(crate) struct WebSocketPortForward {
 
 impl WebSocketPortForward {
     /// Returns `None` if there are no ports, or more than the channel numbers allow.
-    pub(crate) fn new(ports: &[u16]) -> Option<Self> {
-        let channel = |(index, port): (usize, &u16)| Some((u8::try_from(2 * index).ok()?, *port));
+    pub(crate) fn new(ports: &[u16], encoding: MessageEncoding) -> Option<Self> {
+        let channels = ChannelCodec::new(encoding);
+        let channel = |(index, port): (usize, &u16)| {
+            let data_channel = u8::try_from(2 * index).ok().filter(|number| *number < channels.last_channel())?;
+            Some((data_channel, *port))
+        };
         let waiting: Vec<_> = ports.iter().enumerate().rev().map(channel).collect::<Option<_>>()?;
-        (!waiting.is_empty()).then(|| Self { channels: ChannelCodec::default(), waiting, open: BTreeSet::new() })
+        (!waiting.is_empty()).then(|| Self { channels, waiting, open: BTreeSet::new() })
     }
 
     /// Closes a connection. The protocol has no per-channel close, so the WebSocket closes with the
@@ -52,7 +57,7 @@ impl StreamProtocol for WebSocketPortForward {
     fn decode(&mut self, from: &mut BytesMut, to: &mut BytesMut) -> Result<Option<ClientMessage>, ApiError> {
         if let Some((channel, port)) = self.waiting.pop() {
             for channel in [channel, channel + 1] {
-                ChannelCodec::send(channel, &port.to_le_bytes(), to);
+                self.channels.send(channel, &port.to_le_bytes(), to);
             }
             self.open.insert(channel);
             return Ok(Some(ClientMessage::Connect(channel.into(), StreamKind::Port(port))));
@@ -72,9 +77,9 @@ impl StreamProtocol for WebSocketPortForward {
     fn encode(&mut self, connection: u32, response: Response, to: &mut BytesMut) {
         let Some(channel) = u8::try_from(connection).ok().filter(|channel| self.open.contains(channel)) else { return };
         match response {
-            Response::Data(bytes) => ChannelCodec::send(channel, &bytes, to),
+            Response::Data(bytes) => self.channels.send(channel, &bytes, to),
             Response::Error(error) => {
-                ChannelCodec::send(channel + 1, error_message(error).as_bytes(), to);
+                self.channels.send(channel + 1, error_message(error).as_bytes(), to);
                 self.close(channel, to);
             }
             _ => self.close(channel, to),
@@ -90,6 +95,10 @@ impl StreamProtocol for WebSocketPortForward {
 
     fn ping(&self, to: &mut BytesMut) {
         ChannelCodec::ping(to);
+    }
+
+    fn record_len(&self, output: &[u8]) -> usize {
+        WebSocket::first_frame_len(output)
     }
 
     fn is_finished(&self) -> bool {

@@ -15,6 +15,7 @@ use super::{CONNECTION_ID, InputDecoder, STDIN, encode_output};
 use crate::rest::streaming::{
     ClientMessage, StreamProtocol,
     channels::{ChannelCodec, ChannelMessage},
+    websocket::{MessageEncoding, WebSocket},
 };
 
 /// The channel on which a client half-closes another channel, since `v5`.
@@ -32,9 +33,9 @@ pub(crate) struct WebSocketRemoteCommand {
 }
 
 impl WebSocketRemoteCommand {
-    pub(crate) fn new(purpose: StreamKind, sends_status: bool) -> Self {
+    pub(crate) fn new(purpose: StreamKind, encoding: MessageEncoding, sends_status: bool) -> Self {
         Self {
-            channels: ChannelCodec::default(),
+            channels: ChannelCodec::new(encoding),
             purpose: Some(purpose),
             decoder: InputDecoder::default(),
             sends_status,
@@ -64,9 +65,9 @@ impl StreamProtocol for WebSocketRemoteCommand {
     fn encode(&mut self, _: u32, response: Response, to: &mut BytesMut) {
         let (channel, bytes, ends) = encode_output(response);
         if self.sends_status || !ends {
-            ChannelCodec::send(channel, &bytes, to);
+            self.channels.send(channel, &bytes, to);
         } else if let Some(failure) = serde_json::from_slice::<Value>(&bytes).unwrap_or_default()["message"].as_str() {
-            ChannelCodec::send(channel, failure.as_bytes(), to);
+            self.channels.send(channel, failure.as_bytes(), to);
         }
         if ends {
             self.channels.close(to);
@@ -80,6 +81,10 @@ impl StreamProtocol for WebSocketRemoteCommand {
 
     fn ping(&self, to: &mut BytesMut) {
         ChannelCodec::ping(to);
+    }
+
+    fn record_len(&self, output: &[u8]) -> usize {
+        WebSocket::first_frame_len(output)
     }
 
     fn is_finished(&self) -> bool {
