@@ -5,6 +5,8 @@
 //!
 //! Invariant: every served kind has a strategy.
 
+mod document_cache;
+
 use std::{
     fmt,
     sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
@@ -16,6 +18,7 @@ use quorate_objects::{
 };
 use quorate_proto::kv::txn::Revision;
 
+pub(crate) use self::document_cache::DocumentCache;
 use crate::{
     custom_resources::{CustomResource, CustomResourceDefinitionStrategy},
     printers::Column,
@@ -27,6 +30,7 @@ use crate::{
 pub struct ResourceRegistry {
     kinds: Arc<Registry>,
     custom: Vec<Arc<CustomResource>>,
+    documents: DocumentCache,
 }
 
 /// The strategy of the kinds that are not served.
@@ -56,13 +60,18 @@ impl ResourceRegistry {
             let crd = snapshot.find(&CUSTOMRESOURCEDEFINITIONS, None, &definition.name())?;
             Some(Arc::new(CustomResource::new(crd, definition)))
         });
-        Self { kinds: Arc::clone(snapshot.kinds()), custom: custom.collect() }
+        Self { kinds: Arc::clone(snapshot.kinds()), custom: custom.collect(), documents: DocumentCache::default() }
     }
 
     /// Returns the kinds.
     #[must_use]
     pub fn kinds(&self) -> &Registry {
         &self.kinds
+    }
+
+    /// Returns the cache of the documents that describe these kinds.
+    pub(crate) const fn documents(&self) -> &DocumentCache {
+        &self.documents
     }
 
     /// Returns the CRD of a custom kind.

@@ -5,11 +5,12 @@
 //! Invariant: everything listed is served. The kind registry and the table of virtual resources are
 //! the only sources.
 
+mod conditional;
 mod openapi;
 
 use std::{sync::Arc, time::Duration};
 
-use hyper::StatusCode;
+use hyper::{HeaderMap, StatusCode, header::ACCEPT};
 use quorate_objects::{
     kinds::{Access, Kind, NAMESPACES, NODES, PODS, Registry, SERVICEACCOUNTS, SERVICES, is_reserved_group},
     schema,
@@ -18,6 +19,7 @@ use quorate_offload::offload_if;
 use quorate_proto::kv::query::ReadConsistency;
 use serde_json::{Value, json};
 
+use self::conditional::ConditionalRequest;
 use crate::pipeline::subresources::Part;
 use crate::registry::ResourceRegistry;
 use crate::rest::{
@@ -67,14 +69,21 @@ impl RestHandler {
 }
 
 /// Serves a discovery document in the format that the client accepts.
-pub(crate) fn page(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry, build_id: &str) -> Reply {
+pub(crate) fn page(
+    page: NonResourcePath<'_>,
+    headers: &HeaderMap,
+    resources: &ResourceRegistry,
+    build_id: &str,
+) -> Reply {
     offload_if(!matches!(page, NonResourcePath::Health | NonResourcePath::Version), || {
-        render(page, accept, resources, build_id)
+        render(page, headers, resources, build_id)
     })
 }
 
-fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry, build_id: &str) -> Reply {
+fn render(page: NonResourcePath<'_>, headers: &HeaderMap, resources: &ResourceRegistry, build_id: &str) -> Reply {
     let registry = resources.kinds();
+    let accept = headers.get(ACCEPT).and_then(|text| text.to_str().ok()).unwrap_or_default();
+    let cached = ConditionalRequest { cache: resources.documents(), headers };
     let aggregated_format = match page {
         NonResourcePath::Core | NonResourcePath::Groups => accept.split(',').find_map(aggregated),
         _ => None,
@@ -89,14 +98,18 @@ fn render(page: NonResourcePath<'_>, accept: &str, resources: &ResourceRegistry,
     let value = match page {
         NonResourcePath::Health => return response::buffered(StatusCode::OK, "text/plain", "ok"),
         NonResourcePath::OpenApiV2 if accept.contains("protobuf") => {
-            return response::buffered(StatusCode::OK, openapi::v2::PROTOBUF, openapi::v2::protobuf(resources));
+            return cached.respond("v2.pb", openapi::v2::PROTOBUF, || openapi::v2::protobuf(resources));
         }
-        NonResourcePath::OpenApiV2 => return response::buffered(StatusCode::OK, JSON, openapi::v2::json(resources)),
+        NonResourcePath::OpenApiV2 => return cached.respond("v2", JSON, || openapi::v2::json(resources).into_bytes()),
         NonResourcePath::OpenApiV3 => {
-            openapi::v3_index(registry.served_versions().map(GroupVersion::from_kind).collect())
+            return cached.respond("v3", JSON, || {
+                let versions = registry.served_versions().map(GroupVersion::from_kind).collect();
+                openapi::v3_index(versions).to_string().into_bytes()
+            });
         }
         NonResourcePath::OpenApiV3Group(version) => {
-            return response::buffered(StatusCode::OK, JSON, openapi::v3_document(version, resources));
+            let name = format!("v3/{}", path(version));
+            return cached.respond(&name, JSON, || openapi::v3_document(version, resources).into_bytes());
         }
         NonResourcePath::Version => version(build_id),
         NonResourcePath::Core => {
@@ -312,7 +325,9 @@ mod tests {
 
     /// Returns a discovery document and its content type.
     fn read(requested: NonResourcePath<'_>, accept: &str) -> (Value, String) {
-        let reply = page(requested, accept, ResourceRegistry::builtin(), "");
+        let mut headers = HeaderMap::new();
+        headers.insert(ACCEPT, accept.parse().unwrap());
+        let reply = page(requested, &headers, ResourceRegistry::builtin(), "");
         let content_type = reply.headers()[CONTENT_TYPE].to_str().unwrap().to_owned();
         let text = reply.into_body().collect().now_or_never().unwrap().unwrap().to_bytes();
         (serde_json::from_slice(&text).unwrap_or_default(), content_type)

@@ -38,8 +38,7 @@ pub(crate) struct ResponseEncoding {
 impl ResponseEncoding {
     pub(crate) fn from_request(uri: &Uri, headers: &HeaderMap) -> Self {
         let query = Query::parse(uri.query());
-        let accepted = headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let (gzip, is_watch) = (accepted.split(',').any(|coding| coding.trim() == "gzip"), query.flag("watch"));
+        let (gzip, is_watch) = (accepts_gzip(headers), query.flag("watch"));
         Self { pretty: query.flag("pretty") && !is_watch, gzip: gzip && !is_watch }
     }
 
@@ -76,6 +75,12 @@ impl ResponseEncoding {
         head.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
         Reply::from_parts(head, response::streamed(JSON, compress(chunks)).into_body())
     }
+}
+
+/// Returns whether a request accepts a response in gzip format.
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    accepted.split(',').any(|coding| coding.trim() == "gzip")
 }
 
 fn compress(chunks: impl Stream<Item = io::Result<Bytes>>) -> impl Stream<Item = io::Result<Bytes>> {

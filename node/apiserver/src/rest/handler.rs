@@ -161,7 +161,7 @@ impl RestHandler {
                     // Aggregated discovery would need their resources, so clients get the older format.
                     return Ok(response::json(StatusCode::OK, &discovery::group_list(registry.kinds(), delegated)));
                 }
-                return Ok(discovery::page(page, header(ACCEPT), &registry, self.backend.api().build_id()));
+                return Ok(discovery::page(page, headers, &registry, self.backend.api().build_id()));
             }
             Some(Route::Readiness) => return Ok(self.readiness().await),
             Some(Route::Metrics(target)) if method == Method::GET => {

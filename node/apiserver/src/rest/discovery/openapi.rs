@@ -1,8 +1,8 @@
 //! The OpenAPI documents: the paths and schemas of all served kinds.
 //!
 //! `kubectl explain` and `kubectl apply` read v3, which has one document per group version. Helm and
-//! older clients read v2, which is one document, usually as protobuf. Documents are built for each
-//! request, one kind at a time, so that no node retains the large schemas of custom resources.
+//! older clients read v2, which is one document, usually as protobuf. Documents are built one
+//! kind at a time, because the parsed schemas of custom resources are large, and cached by the registry.
 //!
 //! Invariant: every `$ref` in a document resolves within that document.
 
