@@ -3,7 +3,7 @@
 use quorate_objects::{
     k8s::{
         api::{
-            apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet, StatefulSetSpec},
+            apps::v1::{DaemonSet, Deployment, ReplicaSet, RollingUpdateDaemonSet, StatefulSet, StatefulSetSpec},
             core::v1::{PersistentVolumeClaimVolumeSource, PodTemplateSpec, Volume},
         },
         apimachinery::pkg::{apis::meta::v1::LabelSelector, util::intstr::IntOrString},
@@ -79,7 +79,26 @@ pub(crate) fn daemonset(set: &DaemonSet, errors: &mut Vec<FieldError>) {
     let Some(strategy) = &spec.update_strategy else { return };
     update_type(FieldReason::NotSupported, strategy.type_.as_deref(), strategy.rolling_update.is_some(), errors);
     let Some(rolling) = &strategy.rolling_update else { return };
-    max_unavailable(FieldReason::Required, rolling.max_unavailable.as_ref(), errors);
+    daemonset_rolling_update(rolling, errors);
+}
+
+/// Validates that exactly one of `maxSurge` and `maxUnavailable` is not zero.
+fn daemonset_rolling_update(rolling: &RollingUpdateDaemonSet, errors: &mut Vec<FieldError>) {
+    let surge_path = "spec.updateStrategy.rollingUpdate.maxSurge";
+    let surge = rolling.max_surge.as_ref().and_then(|amount| count_or_percent(surge_path, amount, "maxSurge", errors));
+    let Some(surge) = surge.filter(|surge| *surge > 0) else {
+        return max_unavailable(FieldReason::Required, rolling.max_unavailable.as_ref(), errors);
+    };
+    if surge > 100 && matches!(rolling.max_surge, Some(IntOrString::String(_))) {
+        errors.push(FieldError::invalid(surge_path, "must be at most 100%"));
+    }
+    let path = "spec.updateStrategy.rollingUpdate.maxUnavailable";
+    if let Some(amount) = &rolling.max_unavailable
+        && count_or_percent(path, amount, "maxUnavailable", errors).is_some_and(|unavailable| unavailable > 0)
+    {
+        let problem = FieldError::invalid(surge_path, "must be 0 unless `maxUnavailable` is 0");
+        errors.push(problem.hint("set `maxUnavailable: 0`; its default is 1"));
+    }
 }
 
 pub(crate) fn statefulset(set: &StatefulSet, errors: &mut Vec<FieldError>) {

@@ -7,8 +7,8 @@
 //! ControllerRevisions, and pod creation does not wait for them.
 //!
 //! Invariant: each decision has one transaction per set, which compares the set whenever it creates
-//! or deletes a pod. Two decisions on the same snapshot therefore never put two pods on a node. No
-//! pod is created for a node until the set's previous pod there has terminated.
+//! or deletes a pod. Two decisions on the same snapshot therefore never create a node's pod twice.
+//! Without `maxSurge`, no pod is created for a node until the set's previous pod there has terminated.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +41,7 @@ mod rollout;
 mod should_run;
 mod spec;
 mod status;
+mod surge;
 
 /// Maximum number of nodes on which one decision creates or deletes pods of a set. It exposes a
 /// mistake early and keeps the transaction small.
@@ -99,6 +100,11 @@ fn reconcile_set(
     }
     for (node, old) in rollout::pods_to_replace(&node_pods, &actions, spec, state, context, decision) {
         actions.insert(node, NodeAction { delete: [Some(old), None], create: None });
+    }
+    for (node, action) in surge::next_actions(&node_pods, &actions, spec, state, context, decision) {
+        if may_create || action.create.is_none() {
+            actions.insert(node, action);
+        }
     }
 
     let is_used = |revision: &Object| pods.iter().any(|pod| pod.object.label(REVISION) == revision.label(REVISION));

@@ -1,7 +1,7 @@
 //! The pods of a DaemonSet, grouped by node.
 //!
-//! Invariant: a pod is created for a node only if the set has no pod there, or all its pods there
-//! have failed.
+//! Invariant: without surge, a pod is created for a node only if the set has no pod there, or all its
+//! pods there have failed.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +76,35 @@ impl<'a> NodePods<'a> {
     /// Returns the node's oldest pod that has not finished and is not being deleted, including by
     /// this decision.
     pub(super) fn active(&self) -> Option<&'a Stored> {
-        self.pods.iter().copied().find(|pod| pod.object.as_pod().is_active() && !self.is_deleted(pod))
+        self.active_pods().next()
+    }
+
+    /// Returns the oldest active pod with the current template.
+    pub(super) fn updated(&self, spec: &Spec) -> Option<&'a Stored> {
+        self.active_pods().find(|pod| is_updated(&pod.object, spec))
+    }
+
+    /// Returns the oldest active pod with another template.
+    pub(super) fn outdated(&self, spec: &Spec) -> Option<&'a Stored> {
+        self.active_pods().find(|pod| !is_updated(&pod.object, spec))
+    }
+
+    /// Returns whether the node has a failed pod that is not being deleted yet.
+    pub(super) fn has_failed_pod(&self) -> bool {
+        self.pods.iter().any(|pod| pod.object.as_pod().is_finished() && !pod.object.is_terminating())
+    }
+
+    fn active_pods(&self) -> impl Iterator<Item = &'a Stored> {
+        self.pods.iter().copied().filter(|pod| pod.object.as_pod().is_active() && !self.is_deleted(pod))
+    }
+
+    /// Returns an active pod that the node should not have. With surge, one old and one updated pod stay.
+    fn surplus(&self, spec: &Spec) -> Option<&'a Stored> {
+        if !spec.allows_surge() {
+            return self.active_pods().nth(1);
+        }
+        let kept = [self.outdated(spec), self.updated(spec)];
+        self.active_pods().find(|pod| kept.iter().flatten().all(|kept| kept.key != pod.key))
     }
 
     /// Returns whether the set has any pod on the node after this decision, including a terminating
@@ -102,22 +130,26 @@ impl<'a> NodePods<'a> {
             let mut pods = remaining();
             return NodeAction { delete: [pods.next(), pods.next()], create: None };
         }
-        let active = self.active();
         // The newest failed pod has the current failure count.
         let mut failed = remaining().filter(|pod| pod.object.as_pod().is_finished()).rev();
-        let extra = remaining().filter(|pod| pod.object.as_pod().is_active()).nth(1);
-        if active.is_some() || self.eligibility == Eligibility::KeepExisting {
-            return NodeAction { delete: [failed.next(), extra], create: None };
+        let last_failed = failed.next();
+        // A surge pod that fails beside the old pod is retried with backoff too.
+        let has_failed_surge = spec.allows_surge() && last_failed.is_some_and(|pod| is_updated(&pod.object, spec));
+        let running = if has_failed_surge { self.updated(spec) } else { self.active() };
+        if running.is_some() || self.eligibility == Eligibility::KeepExisting {
+            return NodeAction { delete: [last_failed, self.surplus(spec)], create: None };
         }
-        let Some(last) = failed.next() else {
-            return NodeAction { delete: [None; 2], create: (self.pods.is_empty() && may_create).then_some(0) };
+        // With surge, pods are known to tolerate a predecessor, so they do not wait for it to terminate.
+        let is_blocked = !spec.allows_surge() && self.pods.iter().any(|pod| pod.object.is_terminating());
+        let may_create = may_create && !is_blocked;
+        let Some(last) = last_failed else {
+            return NodeAction { delete: [None; 2], create: may_create.then_some(0) };
         };
         let (failures, wait) = backoff::after_failure(last, spec, context.wall);
-        let terminating = self.pods.iter().any(|pod| pod.object.is_terminating());
         if !wait.is_zero() {
             decision.wake_at(context.now + wait);
         }
-        let due = wait.is_zero() && !terminating && may_create;
+        let due = wait.is_zero() && may_create;
         NodeAction { delete: [due.then_some(last), failed.next()], create: due.then_some(failures) }
     }
 }

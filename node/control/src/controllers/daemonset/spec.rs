@@ -10,7 +10,7 @@ use quorate_objects::{
         api::{apps::v1::RollingUpdateDaemonSet, core::v1::Toleration},
         apimachinery::pkg::util::intstr::IntOrString,
     },
-    meta::int_or_percent::{Rounding, max_unavailable},
+    meta::int_or_percent::{Rounding, max_unavailable, resolve},
     object::Object,
 };
 use serde_json::{Value, json};
@@ -25,6 +25,16 @@ use crate::{
     spec_error::SpecError,
 };
 
+/// The way in which old pods are replaced.
+#[derive(Debug)]
+enum Strategy {
+    OnDelete,
+    /// An old pod terminates first. The value is `maxUnavailable`.
+    Replace(IntOrString),
+    /// A new pod becomes available first. The value is `maxSurge`.
+    Surge(IntOrString),
+}
+
 /// A DaemonSet's spec.
 #[derive(Debug)]
 pub(super) struct Spec {
@@ -34,8 +44,7 @@ pub(super) struct Spec {
     pub(super) node: Option<String>,
     /// The pods' tolerations, including the standard daemon tolerations.
     pub(super) tolerations: Vec<Toleration>,
-    /// The `maxUnavailable` of a rolling update, or `None` for the `OnDelete` strategy.
-    pub(super) unavailable: Option<IntOrString>,
+    strategy: Strategy,
     pub(super) min_ready: Duration,
     /// The `controller-revision-hash` that identifies pods with the current template and
     /// configuration.
@@ -63,7 +72,7 @@ impl Spec {
             affinity: NodeAffinity::from_pod(&pod)?,
             node: pod.as_pod().node_name().map(str::to_owned),
             tolerations: tolerations(&tolerant),
-            unavailable: unavailable(set)?,
+            strategy: strategy(set)?,
             min_ready: Duration::from_secs(min_ready.unsigned_abs()),
             revision: revision(&template),
         })
@@ -72,17 +81,34 @@ impl Spec {
     /// Resolves `maxUnavailable` for the given number of nodes. As in Kubernetes, percentages round
     /// up, and the minimum is one so that an update can make progress.
     pub(super) fn max_unavailable(&self, nodes: usize) -> Option<usize> {
-        Some(max_unavailable(self.unavailable.as_ref()?, nodes, Rounding::Up))
+        let Strategy::Replace(share) = &self.strategy else { return None };
+        Some(max_unavailable(share, nodes, Rounding::Up))
+    }
+
+    /// Resolves `maxSurge`, which is rounded like `maxUnavailable`. Returns `None` without surge.
+    pub(super) fn max_surge(&self, nodes: usize) -> Option<usize> {
+        let Strategy::Surge(share) = &self.strategy else { return None };
+        Some(max_unavailable(share, nodes, Rounding::Up))
+    }
+
+    /// Returns whether a node may run an old and an updated pod at the same time.
+    pub(super) const fn allows_surge(&self) -> bool {
+        matches!(self.strategy, Strategy::Surge(_))
     }
 }
 
-fn unavailable(set: &Object) -> Result<Option<IntOrString>, SpecError> {
+fn strategy(set: &Object) -> Result<Strategy, SpecError> {
     if set.text(&["spec", "updateStrategy", "type"]) == Some("OnDelete") {
-        return Ok(None);
+        return Ok(Strategy::OnDelete);
     }
     let rolling: Option<RollingUpdateDaemonSet> =
         view(set, &["spec", "updateStrategy", "rollingUpdate"]).map_err(SpecError::malformed("update strategy"))?;
-    Ok(Some(rolling.unwrap_or_default().max_unavailable.unwrap_or(IntOrString::Int(1))))
+    let rolling = rolling.unwrap_or_default();
+    let is_positive = |share: &IntOrString| resolve(share, "maxSurge", 1, Rounding::Up).is_ok_and(|pods| pods > 0);
+    Ok(match rolling.max_surge.filter(is_positive) {
+        Some(surge) => Strategy::Surge(surge),
+        None => Strategy::Replace(rolling.max_unavailable.unwrap_or(IntOrString::Int(1))),
+    })
 }
 
 /// Hashes a template with 64-bit FNV-1a over its canonical JSON, encoded in Kubernetes' name

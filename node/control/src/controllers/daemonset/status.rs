@@ -46,8 +46,11 @@ impl Counts {
             }
             counts.desired += 1;
             counts.current += usize::from(entry.has_pod());
-            counts.updated += usize::from(entry.created);
-            let Some(pod) = entry.active() else { continue };
+            // During a surge, a node counts by its old pod until that is deleted.
+            let Some(pod) = entry.active() else {
+                counts.updated += usize::from(entry.created);
+                continue;
+            };
             counts.ready += usize::from(pod.object.as_pod().is_ready());
             counts.updated += usize::from(is_updated(&pod.object, spec));
             match available_in(pod, spec.min_ready, state, context) {

@@ -1,5 +1,7 @@
 //! DaemonSet controller tests.
 
+mod surge_rollout;
+
 use quorate_objects::kinds::DAEMONSETS;
 use std::time::Duration;
 
