@@ -19,6 +19,7 @@ mod container_options;
 pub(crate) mod core;
 pub(crate) mod field;
 mod huge_pages;
+pub(crate) mod job_status;
 pub(crate) mod names;
 pub(crate) mod pod;
 mod pod_failure_policy;

@@ -38,13 +38,15 @@ impl Strategy for JobStrategy {
             "completions",
             "completionMode",
             "selector",
-            "template",
+            "managedBy",
             "podFailurePolicy",
             "backoffLimitPerIndex",
             "successPolicy",
         ] {
             immutable_field(stored, next, &["spec", field], errors);
         }
+        validation::batch::template_update(stored, next, errors);
+        validation::job_status::update(stored, next, errors);
     }
 
     fn selectable_fields(&self) -> Vec<&str> {

@@ -2,6 +2,8 @@
 //!
 //! Source: kubernetes `pkg/apis/batch/validation/validation.go`, for the supported fields.
 
+use std::ops::RangeInclusive;
+
 use quorate_objects::{
     k8s::api::{
         batch::v1::{CronJob, Job, JobSpec},
@@ -15,7 +17,7 @@ use quorate_objects::{
     },
 };
 
-use super::{labels, names, pod, pod_failure_policy, rules};
+use super::{immutable_field, labels, names, pod, pod_failure_policy, rules};
 use crate::errors::{FieldError, FieldReason, truncate};
 
 /// Maximum `parallelism` and `completions` of a job.
@@ -26,6 +28,19 @@ const MAX_JOB_NAME: usize = 63;
 
 /// Maximum length of a cron job's name. Its jobs append their scheduled minute.
 const MAX_CRONJOB_NAME: usize = 52;
+
+/// Maximum length of `managedBy`.
+const MAX_MANAGER_NAME: usize = 63;
+
+/// The parts of a job's template that may change before it has started, so that a queue can place its pods.
+const SCHEDULING_DIRECTIVES: [&[&str]; 6] = [
+    &["metadata", "annotations"],
+    &["metadata", "labels"],
+    &["spec", "affinity", "nodeAffinity"],
+    &["spec", "nodeSelector"],
+    &["spec", "schedulingGates"],
+    &["spec", "tolerations"],
+];
 
 pub(crate) fn job(job: &Job, errors: &mut Vec<FieldError>) {
     let Some(spec) = &job.spec else {
@@ -117,6 +132,31 @@ pub(crate) fn new_job(job: &Object, errors: &mut Vec<FieldError>) {
     }
 }
 
+/// Validates a change of a job's template.
+pub(crate) fn template_update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+    let path = ["spec", "template"];
+    let is_suspended = stored.at(&["spec", "suspend"]).is_some_and(|suspend| *suspend == true);
+    if !is_suspended || stored.at(&["status", "startTime"]).is_some() {
+        return immutable_field(stored, next, &path, errors);
+    }
+    immutable_field(&without_scheduling_directives(stored), &without_scheduling_directives(next), &path, errors);
+    // A job that does not select its own pods would create them without end.
+    let labels = next.strings(&["spec", "template", "metadata", "labels"]);
+    if Selector::of_workload(next).is_ok_and(|selector| !selector.matches(|label| labels.get(label).copied())) {
+        errors.push(FieldError::invalid("spec.template.metadata.labels", "must match the job's selector"));
+    }
+}
+
+/// Returns a copy of a job in which all [`SCHEDULING_DIRECTIVES`] have the same placeholder.
+fn without_scheduling_directives(job: &Object) -> Object {
+    let mut job = job.clone();
+    for directive in SCHEDULING_DIRECTIVES {
+        let path = [&["spec", "template"][..], directive].concat();
+        job.set(&path, "");
+    }
+    job
+}
+
 fn manual_selector(job: &Object, errors: &mut Vec<FieldError>) {
     let labels = job.strings(&["spec", "template", "metadata", "labels"]);
     let reason = match Selector::of_workload(job) {
@@ -173,9 +213,22 @@ fn spec(path: &str, spec: &JobSpec, errors: &mut Vec<FieldError>) {
     let policies = ["TerminatingOrFailed", "Failed"];
     let policy = spec.pod_replacement_policy.as_deref();
     rules::one_of(&format!("{path}.podReplacementPolicy"), policy, &policies, errors);
+    if let Some(manager) = spec.managed_by.as_deref().filter(|name| !name.is_empty()) {
+        managed_by(&format!("{path}.managedBy"), manager, errors);
+    }
     per_index(path, spec, errors);
     pod_failure_policy::policy(path, spec, errors);
     template(&format!("{path}.template"), &spec.template, errors);
+}
+
+fn managed_by(path: &str, manager: &str, errors: &mut Vec<FieldError>) {
+    if let Err(error) = names::domain_prefixed_path(manager) {
+        errors.push(error.at(path));
+    }
+    if manager.len() > MAX_MANAGER_NAME {
+        let message = format!("has {} characters, at most {MAX_MANAGER_NAME} are allowed", manager.len());
+        errors.push(FieldError::too_long(path, message));
+    }
 }
 
 /// Validates the fields that apply only to an indexed job.
@@ -238,14 +291,22 @@ fn per_index(path: &str, spec: &JobSpec, errors: &mut Vec<FieldError>) {
 
 /// Counts the indexes in a list such as `0,2-3`. Returns `None` if it is invalid.
 fn count_indexes(text: &str, completions: i32) -> Option<i32> {
-    let (mut count, mut next) = (0, 0);
-    for range in Some(text).filter(|text| text.len() <= 4096)?.split(',') {
+    let ranges = parse_indexes(Some(text).filter(|text| text.len() <= 4096)?, completions)?;
+    Some(ranges.iter().map(|range| range.end() - range.start() + 1).sum())
+}
+
+/// Parses a list such as `0,2-3`. Returns `None` unless its indexes increase and are below `completions`.
+pub(super) fn parse_indexes(text: &str, completions: i32) -> Option<Vec<RangeInclusive<i32>>> {
+    let mut ranges = Vec::new();
+    let mut next = 0;
+    for range in text.split(',') {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let first = first.parse::<i32>().ok().filter(|first| *first >= next)?;
         let last = last.parse::<i32>().ok().filter(|last| (first..completions).contains(last))?;
-        (count, next) = (count + (last - first) + 1, last + 1);
+        ranges.push(first..=last);
+        next = last + 1;
     }
-    Some(count)
+    Some(ranges)
 }
 
 fn template(path: &str, template: &PodTemplateSpec, errors: &mut Vec<FieldError>) {

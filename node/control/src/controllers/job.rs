@@ -15,6 +15,7 @@ use quorate_objects::{
     kinds::{JOBS, PODS},
     object::Object,
     snapshot::Stored,
+    workload::job::{external_manager, is_managed_externally},
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 
@@ -63,6 +64,9 @@ pub(crate) fn reconcile(
     if completion::final_condition(&job.object).is_some() {
         return delete_after_ttl(job, context, decision);
     }
+    if let Some(manager) = job.object.at(&["spec"]).and_then(external_manager) {
+        return decision.explain(&job.key, format!("the Job is left to the controller `{manager}` (`managedBy`)"));
+    }
     if let Ok(adopter) = Adopter::new(state.objects, job) {
         adopter.claim(&PODS, decision);
     }
@@ -86,7 +90,8 @@ pub(crate) fn release_abandoned_pod(
 ) {
     let job = state.objects.controller_of(&JOBS, &pod.object);
     let is_counting = |job: &Object| !job.is_terminating() && completion::final_condition(job).is_none();
-    if !job.is_some_and(|job| is_counting(&job.object)) {
+    // Another controller removes the finalizers of its own pods, for as long as the Job exists.
+    if !job.is_some_and(|job| is_counting(&job.object) || is_managed_externally(&job.object)) {
         decision.propose(new_pod::release(Txn::new(), pod));
     }
 }

@@ -20,6 +20,21 @@ pub const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// The Job annotation that holds the time for which its CronJob scheduled it.
 pub const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
+/// The `managedBy` value of the built-in controller.
+const BUILTIN_MANAGER: &str = "kubernetes.io/job-controller";
+
+/// Returns the controller that the `managedBy` of a Job's spec names, unless that is the built-in one.
+#[must_use]
+pub fn external_manager(spec: &Value) -> Option<&str> {
+    spec["managedBy"].as_str().filter(|name| !name.is_empty() && *name != BUILTIN_MANAGER)
+}
+
+/// Returns whether another controller creates a Job's pods and writes its status.
+#[must_use]
+pub fn is_managed_externally(job: &Object) -> bool {
+    job.at(&["spec"]).and_then(external_manager).is_some()
+}
+
 /// Builds a Job from a CronJob's template. The caller sets the owner reference.
 #[must_use]
 pub fn from_cron_job(cron: &Object, name: &str) -> Value {

@@ -1,5 +1,6 @@
 //! Job controller tests.
 
+mod managed_by;
 mod per_index;
 
 use std::collections::BTreeSet;
