@@ -300,6 +300,7 @@ const fn protocol_label(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "_tcp",
         Protocol::Udp => "_udp",
+        Protocol::Sctp => "_sctp",
     }
 }
 

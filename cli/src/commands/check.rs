@@ -117,7 +117,7 @@ spec:
   - name: web
     image: web
     ports:
-    - {containerPort: 80, protocol: SCTP}
+    - {containerPort: 80, protocol: QUIC}
   terminationGracePeriodSeconds: 5
 ";
 
@@ -141,7 +141,7 @@ spec:
 
     #[test]
     fn all_flag_lists_every_field() {
-        let (report, code) = run_check(&POD.replace(", protocol: SCTP", ""), true);
+        let (report, code) = run_check(&POD.replace(", protocol: QUIC", ""), true);
         insta::assert_snapshot!(report);
         assert_eq!(code, 0);
     }
@@ -149,7 +149,7 @@ spec:
     #[test]
     fn all_flag_lists_server_managed_fields() {
         let (report, code) =
-            run_check(&format!("{POD}status: {{phase: Running}}\n").replace(", protocol: SCTP", ""), true);
+            run_check(&format!("{POD}status: {{phase: Running}}\n").replace(", protocol: QUIC", ""), true);
         let dropped = "  stdin:12: server: `status` is managed by the cluster, so this value is ignored\n";
         assert!(report.contains(dropped) && code == 0, "{report}");
     }

@@ -45,7 +45,7 @@ impl ServiceConfig {
 /// A protocol and address to listen on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListenAddr {
-    /// TCP or UDP.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// The service's address, or the node's own.
     pub address: SocketAddr,
@@ -148,6 +148,8 @@ pub(crate) enum Rejection {
     OutsideServiceRange { address: Ipv4Addr, range: Ipv4Net },
     #[error("the `hostIP` of pod {pod} is not an address of this node; use one that is, or omit it")]
     ForeignHostIp { pod: String },
+    #[error("the userspace proxy cannot forward SCTP; this node needs the kernel data plane")]
+    SctpRelayed,
 }
 
 impl fmt::Display for ListenAddr {
@@ -155,6 +157,7 @@ impl fmt::Display for ListenAddr {
         let protocol = match self.protocol {
             Protocol::Tcp => "TCP",
             Protocol::Udp => "UDP",
+            Protocol::Sctp => "SCTP",
         };
         write!(formatter, "{}/{protocol}", self.address)
     }

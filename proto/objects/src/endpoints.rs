@@ -8,6 +8,7 @@ mod external_ips;
 mod floating_addresses;
 mod load_balancer;
 mod port_holder;
+mod sctp;
 mod slices;
 
 use std::{
@@ -31,6 +32,7 @@ pub use self::{
     port_holder::{
         PortConflict, PortHolder, ingress_port_conflict, node_port_record, requested_api_port, service_port_conflict,
     },
+    sctp::{has_sctp_port, sctp_limitation},
     slices::{SERVICE_NAME, slices_of},
 };
 pub(crate) use self::{
@@ -132,7 +134,7 @@ pub enum ServiceAddress {
 pub struct PortEndpoints {
     /// The port's name, if it has one.
     pub name: Option<String>,
-    /// `TCP` or `UDP`.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// The service's port.
     pub port: u16,
@@ -151,6 +153,8 @@ pub enum Protocol {
     Tcp,
     /// UDP.
     Udp,
+    /// SCTP, which only the kernel data plane forwards.
+    Sctp,
 }
 
 /// A pod's port behind a service port.
@@ -190,7 +194,7 @@ pub struct Endpoint {
 pub struct HostPort {
     /// The pod's namespace.
     pub namespace: String,
-    /// `TCP` or `UDP`.
+    /// The transport protocol.
     pub protocol: Protocol,
     /// The node address to listen on. `None` means all addresses.
     pub address: Option<IpAddr>,
@@ -446,6 +450,7 @@ pub fn protocol(name_text: Option<&str>) -> Option<Protocol> {
     match name_text {
         None | Some("TCP") => Some(Protocol::Tcp),
         Some("UDP") => Some(Protocol::Udp),
+        Some("SCTP") => Some(Protocol::Sctp),
         Some(_) => None,
     }
 }

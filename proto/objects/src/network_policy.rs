@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::{
     dual_stack::DualStack,
-    endpoints::pod_ports,
+    endpoints::{Protocol, pod_ports},
     kinds::{NAMESPACES, NETWORKPOLICIES, PODS},
     meta::{namespace_label, selector::Selector},
     object::Object,
@@ -66,6 +66,16 @@ impl Transport {
             Some("UDP") => Some(Self::Udp),
             Some("SCTP") => Some(Self::Sctp),
             Some(_) => None,
+        }
+    }
+}
+
+impl From<Protocol> for Transport {
+    fn from(protocol: Protocol) -> Self {
+        match protocol {
+            Protocol::Tcp => Self::Tcp,
+            Protocol::Udp => Self::Udp,
+            Protocol::Sctp => Self::Sctp,
         }
     }
 }

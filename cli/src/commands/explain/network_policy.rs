@@ -10,7 +10,7 @@ use std::{
 
 use quorate_objects::{
     accessors::Container,
-    endpoints::{self, Endpoint, Protocol},
+    endpoints::{self, Endpoint},
     kinds::{PODS, SERVICES},
     network_policy::{Connection, Direction, PolicyTable, Transport},
     object::Object,
@@ -121,10 +121,7 @@ fn service_ports<'a>(objects: &'a Snapshot, service: &Object) -> (Vec<&'a Object
     let Some(found) = found else { return Default::default() };
     let pod = |endpoint: &Endpoint| Some(&objects.find(&PODS, service.namespace(), &endpoint.pod)?.object);
     let ports = found.ports.iter().map(|port| {
-        let transport = match port.protocol {
-            Protocol::Tcp => Transport::Tcp,
-            Protocol::Udp => Transport::Udp,
-        };
+        let transport = Transport::from(port.protocol);
         let backends = port.endpoints.iter().filter_map(|target| Some((pod(&target.endpoint)?, target.port)));
         (Some((port.port, transport)), backends.collect())
     });

@@ -12,6 +12,7 @@ pub(crate) mod container_options;
 pub(crate) mod isolation;
 pub(crate) mod networking;
 pub(crate) mod node_capacity;
+pub(crate) mod older_members;
 mod pod_security;
 pub(crate) mod storage;
 

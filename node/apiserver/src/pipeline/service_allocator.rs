@@ -365,7 +365,7 @@ impl ServiceAllocator<'_> {
     /// Returns the conflict with a load balancer or the Ingress controller that has a port on all nodes.
     /// A node port of that number would take its traffic.
     fn port_conflict(&self, port: u16) -> Option<PortConflict> {
-        [Protocol::Tcp, Protocol::Udp].into_iter().find_map(|protocol| {
+        [Protocol::Tcp, Protocol::Udp, Protocol::Sctp].into_iter().find_map(|protocol| {
             let holder = PortHolder::of(self.snapshot, protocol, port)?;
             let is_own = holder.service().is_some_and(|service| service.object.uid() == self.uid);
             (!is_own).then(|| holder.conflict(port))

@@ -13,6 +13,7 @@ use crate::testing::{
 };
 
 mod claims;
+mod cluster_fields;
 mod csi;
 mod defaults;
 mod file_modes;

@@ -94,6 +94,7 @@ pub(crate) fn plan(
     admission::storage::check(subject, Some(&known), &next, snapshot)?;
     admission::check_single_default_class(kind, subject, &next, snapshot)?;
     warnings.extend(admission::isolation::check(kind, subject, Some(&known), &next, snapshot, context)?);
+    admission::older_members::check(kind, subject, Some(&known), &next, snapshot)?;
     metadata::bump_generation(strategy, kind, &known, &mut next);
     let txn = if delete::completes_deletion(kind, &stored.object, &next) {
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified)

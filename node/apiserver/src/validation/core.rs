@@ -103,7 +103,7 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
         let path = format!("spec.ports[{index}]");
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         rules::number(&format!("{path}.port"), port.port, 1..=65_535, errors);
-        rules::one_of(&format!("{path}.protocol"), Some(protocol), &["TCP", "UDP"], errors);
+        rules::one_of(&format!("{path}.protocol"), Some(protocol), &["TCP", "UDP", "SCTP"], errors);
         if let Some(target) = &port.target_port {
             rules::port_number_or_name(&format!("{path}.targetPort"), target, errors);
         }

@@ -103,7 +103,9 @@ impl<'a> Routing<'a> {
             table.virtual_ports.extract_if(.., |listen, _| listen.family() == Family::Ipv4).collect();
         table.ports.append(&mut table.virtual_ports);
         ports.extend(table.ports.extract_if(.., |listen, port| {
-            port.endpoints.iter().all(|end| !end.endpoint.ready || self.target(listen, end).is_some())
+            // The proxy cannot serve SCTP, so such a port uses the endpoints that the kernel reaches.
+            listen.protocol == Protocol::Sctp
+                || port.endpoints.iter().all(|end| !end.endpoint.ready || self.target(listen, end).is_some())
         }));
         // The proxy cannot serve these, so they use the endpoints that the kernel reaches.
         ports.append(&mut table.all_ports);

@@ -211,6 +211,7 @@ impl Dialler {
         let header = match protocol {
             Protocol::Tcp => Header::Connection(flow),
             Protocol::Udp => Header::Session(flow),
+            Protocol::Sctp => return Err(DialError::Pod { endpoint, source: io::ErrorKind::Unsupported.into() }),
         };
         self.dial_node(node, endpoint, &header).await
     }
@@ -248,5 +249,6 @@ pub(crate) async fn dial_pod(protocol: Protocol, endpoint: SocketAddrV4) -> io::
             socket.connect(endpoint).await?;
             Ok(Backend::Udp(socket))
         }
+        Protocol::Sctp => Err(io::ErrorKind::Unsupported.into()),
     }
 }

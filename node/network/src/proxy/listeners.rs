@@ -185,6 +185,7 @@ fn start(
             tasks.spawn(tcp::serve(dialler, listen, target, port, tasks.clone(), stop, shutdown.clone()))
         }
         Protocol::Udp => tasks.spawn(udp::serve(dialler, listen, port.udp_socket()?, tasks.clone(), stop)),
+        Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
     };
     Ok(Listener { port, guard, task })
 }

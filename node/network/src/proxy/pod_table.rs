@@ -48,7 +48,7 @@ impl PodAddresses {
         let is_node = source.is_loopback()
             || config.services.is_service_address(source)
             || config.services.dual_stack.to_ipv4(source).is_some_and(is_gateway);
-        let transport = if protocol == Protocol::Tcp { Transport::Tcp } else { Transport::Udp };
+        let transport = Transport::from(protocol);
         let connection = Connection { source, destination: (*to.ip()).into(), transport, port: to.port() };
         is_node || self.policies.blocker(connection).is_none()
     }

@@ -28,7 +28,9 @@ pub(crate) struct PublishedTable {
 impl PublishedTable {
     pub(crate) fn new(table: ServiceTable) -> Self {
         // No socket can be bound to a virtual port, or to all ports.
-        let ServiceTable { ports, virtual_ports: _, all_ports: _, rejected, local_endpoints } = table;
+        let ServiceTable { mut ports, virtual_ports: _, all_ports: _, mut rejected, local_endpoints } = table;
+        let sctp = ports.extract_if(.., |listen, _| listen.protocol == Protocol::Sctp);
+        rejected.extend(sctp.map(|(listen, _)| (listen, Rejection::SctpRelayed)));
         Self { ports, rejected, local_endpoints, dials: TaskTracker::new() }
     }
 

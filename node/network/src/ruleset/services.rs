@@ -39,6 +39,8 @@ const fn protocol(listen: &ListenAddr) -> &'static str {
     match listen.protocol {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
+        // Only a protocol number: no rule may need the kernel's SCTP support, or all Services would fail.
+        Protocol::Sctp => "sctp",
     }
 }
 
@@ -124,7 +126,7 @@ fn add_pick_chain(ruleset: &mut Ruleset, count: usize) -> String {
     let port = port_key(ruleset.family);
     ruleset.add_chain(format!("pick_{count}"), || {
         vec![format!(
-            "meta l4proto {{ tcp, udp }} ct mark set numgen random mod {count} offset {SERVICE_MARK} \
+            "meta l4proto {{ tcp, udp, sctp }} ct mark set numgen random mod {count} offset {SERVICE_MARK} \
              dnat {ip} to {port} . ct mark map @endpoints"
         )]
     })

@@ -112,6 +112,7 @@ pub(crate) const fn port_claimable(protocol: Protocol, number: u16) -> Claimable
     let protocol = match protocol {
         Protocol::Tcp => "TCP",
         Protocol::Udp => "UDP",
+        Protocol::Sctp => "SCTP",
     };
     Claimable::Port { protocol, number }
 }
@@ -145,7 +146,8 @@ pub fn ingress_port_conflict(snapshot: &Snapshot) -> Option<PortConflict> {
 /// TCP and UDP before it serves any Service, so the node keeps it. The port of the kubelet API counts too.
 #[must_use]
 pub fn requested_api_port(node: &Object, requested: &[(Protocol, u16)]) -> Option<u16> {
-    requested.iter().map(|(_, port)| *port).find(|port| is_daemon_port(node, *port))
+    let competing = requested.iter().filter(|(protocol, _)| *protocol != Protocol::Sctp);
+    competing.map(|(_, port)| *port).find(|port| is_daemon_port(node, *port))
 }
 
 /// Returns the name of the [`ADDRESSES`] record that allocates a node port.

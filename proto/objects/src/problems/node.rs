@@ -5,16 +5,30 @@ use super::{
     finding::{Report, SHORT_GRACE, START_GRACE, changed, created, explain_command, message},
 };
 use crate::{
+    endpoints::{Protocol, host_ports},
     kinds::NODES,
     node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     object::{Object, PRESSURE_CONDITIONS},
+    snapshot::Snapshot,
 };
 
 pub(super) fn report(inspector: Inspector<'_>, report: &mut Report) {
     for stored in inspector.snapshot.list(&NODES) {
         let node = stored.object.unparsed();
         report.add(&node, check(&node));
+        report.add(&node, check_sctp_host_ports(&node, inspector.snapshot));
     }
+}
+
+/// Finds a host port that the userspace proxy of a relaying node cannot serve.
+fn check_sctp_host_ports(node: &Object, snapshot: &Snapshot) -> Option<Finding> {
+    if !node.is_true("PodNetworkRelayed") {
+        return None;
+    }
+    let port = host_ports(snapshot, node.name()).into_iter().find(|port| port.protocol == Protocol::Sctp)?;
+    let pod = format!("{}/{}", port.namespace, port.endpoint.endpoint.pod);
+    let cause = format!("it uses the userspace proxy, which cannot forward host port {}/SCTP of pod {pod}", port.port);
+    Some(Finding::error("SctpUnavailable", cause).hint("move the pod to another node, or give it `hostNetwork`"))
 }
 
 fn check(node: &Object) -> Vec<Finding> {

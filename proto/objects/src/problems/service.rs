@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     compose::SERVICE_LABEL,
-    endpoints::{self, floating_addresses, is_builtin_load_balancer, service_port_conflict},
+    endpoints::{self, floating_addresses, is_builtin_load_balancer, sctp_limitation, service_port_conflict},
     isolation::{slice_violations, violations},
     kinds::{CRONJOBS, PODS, REPLICASETS, SERVICES},
     meta::selector::Selector,
@@ -41,6 +41,9 @@ pub(super) fn report(inspector: Inspector<'_>, report: &mut Report) {
             && let Some(conflict) = service_port_conflict(snapshot, &service)
         {
             findings.push(Finding::error("PortConflict", conflict.to_string()));
+        }
+        if let Some(cause) = sctp_limitation(&service, snapshot) {
+            findings.push(Finding::warning("SctpUnavailable", cause));
         }
         for violation in
             violations(&SERVICES, &service, snapshot).into_iter().chain(slice_violations(&service, snapshot))

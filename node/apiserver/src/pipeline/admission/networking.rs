@@ -3,7 +3,7 @@
 use quorate_objects::{
     address_conflict,
     address_request::annotation_warnings,
-    endpoints::is_builtin_load_balancer,
+    endpoints::{is_builtin_load_balancer, sctp_limitation},
     identity,
     ingress::{self, BasicAuth, Options, annotation_secrets, htpasswd::unusable_entries},
     isolation::outdated_ingress_node,
@@ -121,12 +121,15 @@ pub(super) fn settings_warnings(config_map: &Object, snapshot: &Snapshot) -> Vec
 /// Returns the warnings about a Service that is new, or whose spec or annotations have changed.
 pub(super) fn service_warnings(before: Option<&Object>, service: &Object, snapshot: &Snapshot) -> Vec<String> {
     let is_same = |path: &[&str]| before.is_some_and(|before| before.at(path) == service.at(path));
-    if !is_builtin_load_balancer(service) || is_same(&["spec"]) && is_same(&["metadata", "annotations"]) {
+    if is_same(&["spec"]) && is_same(&["metadata", "annotations"]) {
         return Vec::new();
     }
-    let has_pool = !NetworkSettings::read(snapshot).address_pool.is_empty();
-    let mut warnings = Vec::from_iter(service_warning(service, snapshot));
-    warnings.extend(annotation_warnings(service, has_pool));
+    let mut warnings = Vec::from_iter(sctp_limitation(service, snapshot));
+    if is_builtin_load_balancer(service) {
+        let has_pool = !NetworkSettings::read(snapshot).address_pool.is_empty();
+        warnings.extend(service_warning(service, snapshot));
+        warnings.extend(annotation_warnings(service, has_pool));
+    }
     warnings
 }
 

@@ -41,6 +41,7 @@ impl BoundPort {
         let (kind, is_tcp) = match listen.protocol {
             Protocol::Tcp => (Type::STREAM, true),
             Protocol::Udp => (Type::DGRAM, false),
+            Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
         };
         let socket = Socket::new(Domain::for_address(listen.address), kind, None)?;
         if listen.address.is_ipv6() {
@@ -73,6 +74,7 @@ impl BoundPort {
                 self.socket.listen(BACKLOG)?;
             }
             Protocol::Udp => connect_unspec(&self.socket)?,
+            Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
         }
         self.open.send_replace(true);
         Ok(())
@@ -95,6 +97,7 @@ impl BoundPort {
                 self.socket.connect(&self.socket.local_addr()?)?;
                 self.open.send_replace(false);
             }
+            Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
         }
         Ok(())
     }

@@ -68,6 +68,19 @@ fn only_the_protocol_and_port_of_a_service_are_translated() {
 }
 
 #[test]
+fn sctp_port_is_translated_and_never_left_to_the_proxy() {
+    let mut node = TestNode::new([with(node_port("ab"), |service| service.ports[0].protocol = Protocol::Sctp)]);
+    assert_eq!(node.fates(&packet("sctp", CLIENT, CLUSTER_IP)), "a b");
+    assert_eq!(node.fates(&packet("sctp", OUTSIDER, NODE_PORT)), "a b");
+    assert_eq!(node.tcp(CLIENT, CLUSTER_IP), "rejected");
+
+    node.desired.nodes[1].mode = Mode::Relay;
+    node.sync();
+    assert_eq!(node.fates(&packet("sctp", CLIENT, CLUSTER_IP)), "a");
+    assert!(node.relayed().is_empty());
+}
+
+#[test]
 fn port_without_endpoints_is_refused() {
     let restricted = with(load_balancer(""), |service| {
         service.routing.affinity_seconds = Some(60);
