@@ -3,7 +3,7 @@
 pub mod default_policy;
 pub mod token;
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use crate::{feature_gate, kinds::CLUSTERS, release::Release, snapshot::Snapshot};
 
@@ -73,6 +73,17 @@ pub fn parse_service_account_user(username: &str) -> Option<(&str, &str)> {
 #[must_use]
 pub const fn api_service_address(service_network: Ipv4Addr) -> SocketAddrV4 {
     SocketAddrV4::new(Ipv4Addr::from_bits(service_network.to_bits().saturating_add(1)), 443)
+}
+
+/// Returns the endpoints of [`API_SERVICE`]: the first address of each member, with its API port.
+#[must_use]
+pub fn api_endpoints(snapshot: &Snapshot) -> Vec<SocketAddr> {
+    let endpoints = snapshot.members().filter_map(|member| {
+        let status = member.object.as_node().status();
+        let port = u16::try_from(status.kubelet_port()?).ok()?;
+        Some(SocketAddr::new(status.internal_ips().next()?.parse().ok()?, port))
+    });
+    endpoints.collect()
 }
 
 /// Returns the network address of the cluster's service range.

@@ -7,8 +7,9 @@
 //! Invariant: a rule that cannot be interpreted allows nothing.
 
 use std::{
+    cell::OnceCell,
     collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     ops::RangeInclusive,
     sync::Arc,
 };
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 use crate::{
     dual_stack::DualStack,
     endpoints::{Protocol, pod_ports},
+    identity,
     kinds::{NAMESPACES, NETWORKPOLICIES, PODS},
     meta::{namespace_label, selector::Selector},
     object::Object,
@@ -117,6 +119,13 @@ pub struct Rule {
     pub ports: Option<(Transport, RangeInclusive<u16>)>,
 }
 
+impl Rule {
+    fn allows(&self, peer: IpAddr, transport: Transport, port: u16) -> bool {
+        self.peers.contains(peer)
+            && self.ports.as_ref().is_none_or(|(allowed, ports)| *allowed == transport && ports.contains(&port))
+    }
+}
+
 /// The restrictions on one direction of a pod's connections.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Isolation {
@@ -172,6 +181,15 @@ impl PolicyTable {
                 }
             }
         }
+        // Read on demand, so that a table without egress rules does not depend on the members.
+        let api = OnceCell::new();
+        for ((_, direction), isolation) in &mut table {
+            if *direction == Direction::Egress {
+                let api_rule =
+                    api.get_or_init(|| ApiService::read(snapshot)).as_ref().and_then(|api| api.rule(isolation));
+                isolation.rules.extend(api_rule);
+            }
+        }
         Self(table)
     }
 
@@ -183,12 +201,37 @@ impl PolicyTable {
         let ends = [(Direction::Egress, source, destination), (Direction::Ingress, destination, source)];
         ends.into_iter().filter(|_| source != destination).find_map(|(direction, pod, peer)| {
             let isolation = self.0.get(&(pod, direction))?;
-            let allows = |rule: &Rule| {
-                rule.peers.contains(peer)
-                    && rule.ports.as_ref().is_none_or(|(allowed, ports)| *allowed == transport && ports.contains(&port))
-            };
+            let allows = |rule: &Rule| rule.allows(peer, transport, port);
             (!isolation.rules.iter().any(allows)).then_some((direction, isolation))
         })
+    }
+}
+
+/// The Service `kubernetes`.
+///
+/// Kubernetes checks a connection to it after translation, so policies name its endpoints. Here every node
+/// answers the cluster IP itself, and checks that address.
+struct ApiService {
+    endpoints: Vec<SocketAddr>,
+    cluster_ip: Rule,
+}
+
+impl ApiService {
+    fn read(snapshot: &Snapshot) -> Option<Self> {
+        let address = identity::api_service_address(identity::service_network(snapshot)?);
+        let ip = IpAddr::V4(*address.ip());
+        let cluster_ip = Rule {
+            peers: Peers::new(identity::API_SERVICE.to_owned(), vec![ip..=ip]),
+            ports: Some((Transport::Tcp, address.port()..=address.port())),
+        };
+        Some(Self { endpoints: identity::api_endpoints(snapshot), cluster_ip })
+    }
+
+    /// Returns the rule for the cluster IP if `egress` allows an endpoint. All of them serve the same API.
+    fn rule(&self, egress: &Isolation) -> Option<Rule> {
+        let is_allowed =
+            |to: &SocketAddr| egress.rules.iter().any(|rule| rule.allows(to.ip(), Transport::Tcp, to.port()));
+        self.endpoints.iter().any(is_allowed).then(|| self.cluster_ip.clone())
     }
 }
 
@@ -360,5 +403,54 @@ impl Resolver<'_> {
             by_port.into_iter().map(rule).collect()
         };
         self.named.entry(id.clone()).or_insert_with(resolve).clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::kv::txn::Txn;
+
+    use super::*;
+    use crate::kinds::Kind;
+
+    /// Returns whether a pod with one egress rule may connect to a port of the API's cluster IP.
+    fn reaches_api(rule: &Value, port: u16) -> bool {
+        let mut snapshot = Snapshot::default();
+        for value in [
+            json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
+                "spec": {"serviceRange": "10.213.0.0/16"}}),
+            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": {
+                "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
+                "daemonEndpoints": {"kubeletEndpoint": {"Port": 7443}}}}),
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "shop", "name": "operator"},
+                "spec": {"nodeName": "n1"}, "status": {"podIP": "10.214.1.2"}}),
+            json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+                "metadata": {"namespace": "shop", "name": "api"},
+                "spec": {"podSelector": {}, "policyTypes": ["Egress"], "egress": [rule]}}),
+        ] {
+            let object = Object::from_value(value).unwrap();
+            let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
+            let key = kind.key(object.namespace(), object.name()).unwrap();
+            snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
+        }
+        let table = PolicyTable::build(&snapshot, snapshot.list(&PODS).map(|pod| &pod.object), Ipv4Addr::UNSPECIFIED);
+        let (source, destination) = (IpAddr::from([10, 214, 1, 2]), IpAddr::from([10, 213, 0, 1]));
+        table.blocker(Connection { source, destination, transport: Transport::Tcp, port }).is_none()
+    }
+
+    #[test]
+    fn api_is_allowed_by_its_endpoints_or_its_cluster_ip() {
+        let to = |cidr: &str, port: u16| json!({"to": [{"ipBlock": {"cidr": cidr}}], "ports": [{"port": port}]});
+        for (rule, expected) in [
+            (to("192.0.2.1/32", 7443), true),
+            (to("10.213.0.1/32", 443), true),
+            (json!({"ports": [{"port": 7443}]}), true),
+            (json!({"ports": [{"port": 7443, "protocol": "UDP"}]}), false),
+            (to("192.0.2.1/32", 443), false),
+            (to("192.0.2.2/32", 7443), false),
+        ] {
+            assert_eq!(reaches_api(&rule, 443), expected, "{rule}");
+            assert!(!reaches_api(&rule, 22), "{rule}");
+        }
     }
 }

@@ -107,11 +107,8 @@ pub(crate) fn reconcile_api_service(state: &ClusterState<'_>, context: &Reconcil
     };
     let address = identity::api_service_address(network);
     let mut nodes_by_port = BTreeMap::<_, Vec<_>>::new();
-    for node in objects.members() {
-        let status = node.object.as_node().status();
-        if let Some((port, ip)) = api_port(&node.object).zip(status.internal_ips().next()) {
-            nodes_by_port.entry(port).or_default().push(json!({"ip": ip}));
-        }
+    for endpoint in identity::api_endpoints(objects) {
+        nodes_by_port.entry(endpoint.port()).or_default().push(json!({"ip": endpoint.ip()}));
     }
     let Some(target_port) = nodes_by_port.keys().next() else { return decision };
     let mut service = new_object(&SERVICES, "default", API_SERVICE);
