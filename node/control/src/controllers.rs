@@ -21,6 +21,7 @@ pub(crate) mod ingress;
 pub(crate) mod isolation;
 pub(crate) mod job;
 pub(crate) mod load_balancer;
+pub(crate) mod metallb;
 pub(crate) mod namespace;
 pub(crate) mod node_lifecycle;
 pub(crate) mod persistent_volume;
@@ -117,6 +118,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&NODES), attach_detach::reconcile_node),
     Controller::Each(Scope::Kind(&VOLUMEATTACHMENTS), attach_detach::reconcile_attachment),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), attach_detach::reconcile_volume),
+    Controller::Cluster(metallb::reconcile),
     Controller::Each(Scope::Kind(&SERVICES), load_balancer::reconcile),
     Controller::Each(Scope::Kind(&SERVICES), endpoints::reconcile),
     Controller::Cluster(ingress::reconcile_class),

@@ -1,8 +1,8 @@
 //! Claim records: the revisions at which objects began to request their hosts, ports and addresses.
 //!
-//! A record grants nothing. It only dates the requests of one Ingress, one Service or the built-in
-//! Ingress controller, and every node derives the owners from those dates. Records are not served, so
-//! no client can write one. `docs/decisions/0022-claim-records.md` gives the reasons.
+//! Apart from MetalLB's, a record grants nothing. It only dates the requests of one Ingress, one Service
+//! or the built-in Ingress controller, and every node derives the owners from those dates. Records are not
+//! served, so no client can write one. `docs/decisions/0022-claim-records.md` gives the reasons.
 //!
 //! Invariant: a new claim dates from the revision that stores it, so the store's order decides between
 //! concurrent claims.
@@ -24,6 +24,9 @@ use crate::{
 
 /// The name of the record with the ports of the built-in Ingress controller.
 const INGRESS_CONTROLLER: &str = "ingress-controller";
+
+/// The name of the record by which MetalLB has all `LoadBalancer` Services without a class.
+const METALLB: &str = "metallb";
 
 /// One object's request for a host, a port or an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +117,7 @@ pub fn record_of<'a>(snapshot: &'a Snapshot, claimant: &Stored) -> Option<&'a St
 #[must_use]
 pub fn is_orphaned(snapshot: &Snapshot, record: &Object) -> bool {
     let Some(key) = record.text(&["spec", "claimant", "key"]) else {
-        return false; // The record of the Ingress controller belongs to no object.
+        return false; // The records of the Ingress controller and MetalLB belong to no object.
     };
     let current_uid = Key::parse(key).ok().and_then(|key| snapshot.uid(&key));
     current_uid != record.text(&["spec", "claimant", "uid"])
@@ -131,6 +134,22 @@ pub fn is_port_record(key: &Key) -> bool {
 pub fn ingress_controller_record(snapshot: &Snapshot) -> Option<&Stored> {
     let record: &Stored = snapshot.find(&CLAIMRECORDS, None, INGRESS_CONTROLLER)?;
     Some(record)
+}
+
+/// Returns the record that exists while MetalLB manages the `LoadBalancer` Services without a class.
+/// Workers receive it, but not the objects from which the leader derives it.
+#[must_use]
+pub fn metallb_record(snapshot: &Snapshot) -> Option<&Stored> {
+    let record: &Stored = snapshot.find(&CLAIMRECORDS, None, METALLB)?;
+    Some(record)
+}
+
+/// Returns the transaction that writes the [`metallb_record`].
+///
+/// # Errors
+/// Fails if the record cannot be built.
+pub fn write_metallb_record(snapshot: &Snapshot) -> Result<Txn, RecordError> {
+    write(Txn::new(), snapshot, METALLB, &json!({}), &Claims::new())
 }
 
 /// Returns the claims of the built-in Ingress controller.

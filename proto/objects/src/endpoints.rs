@@ -28,7 +28,10 @@ pub(crate) use self::port_holder::port_claimable;
 pub use self::{
     external_ips::{ExternalPort, external_ports, has_builtin_ingress},
     floating_addresses::{FloatingAddressError, SharingError, floating_addresses},
-    load_balancer::{LoadBalancer, is_builtin_load_balancer, is_excluded_from_load_balancers, load_balancer_ports},
+    load_balancer::{
+        LoadBalancer, is_builtin_load_balancer, is_excluded_from_load_balancers, load_balancer_ports,
+        pending_on_metallb,
+    },
     port_holder::{
         PortConflict, PortHolder, ingress_port_conflict, node_port_record, requested_api_port, service_port_conflict,
     },

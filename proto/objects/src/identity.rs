@@ -80,7 +80,7 @@ pub const fn api_service_address(service_network: Ipv4Addr) -> SocketAddrV4 {
 pub fn api_endpoints(snapshot: &Snapshot) -> Vec<SocketAddr> {
     let endpoints = snapshot.members().filter_map(|member| {
         let status = member.object.as_node().status();
-        let port = u16::try_from(status.kubelet_port()?).ok()?;
+        let port = crate::daemon_ports::api_port(&member.object)?;
         Some(SocketAddr::new(status.internal_ips().next()?.parse().ok()?, port))
     });
     endpoints.collect()

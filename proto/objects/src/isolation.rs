@@ -99,7 +99,7 @@ fn of_service(service: &Object, snapshot: &Snapshot) -> Vec<Violation> {
             found.push(Violation::new("spec.externalIPs", message, error.hint()));
         }
     }
-    if service.text(&["spec", "type"]) == Some("LoadBalancer") && !is_builtin_load_balancer(service) {
+    if service.text(&["spec", "type"]) == Some("LoadBalancer") && !is_builtin_load_balancer(service, snapshot) {
         for address in published_addresses(service) {
             if let Err(error) = check_foreign_address(address, snapshot) {
                 let hint = "give the load balancer addresses that the cluster does not use";

@@ -288,6 +288,18 @@ impl Strategy for ServiceStrategy {
         validation::service_annotations::validate(object, errors);
     }
 
+    fn prepare_for_status_update(&self, _: &Object, next: &mut Object) {
+        // This is Kubernetes' default. MetalLB omits it, and the snapshot finds an address's Service by it.
+        let path = ["status", "loadBalancer", "ingress"];
+        let mut entries = next.items(&path).to_vec();
+        for entry in entries.iter_mut().filter_map(Value::as_object_mut).filter(|entry| entry.contains_key("ip")) {
+            entry.entry("ipMode").or_insert_with(|| json!("VIP"));
+        }
+        if !entries.is_empty() {
+            next.set(&path, entries);
+        }
+    }
+
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
         validation::core::service_change(stored, next, errors);
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    daemon_ports::api_port,
     identity::{
         self, API_SERVICE, DEFAULT_SERVICE_ACCOUNT, FRONT_PROXY_NAME, ROOT_CA_CONFIG_MAP,
         default_policy::{self, AUTO_UPDATE},

@@ -16,7 +16,7 @@ use quorate_objects::{
     dual_stack::Family,
     endpoints::{
         PortHolder, Protocol, floating_addresses, is_builtin_load_balancer, is_excluded_from_load_balancers,
-        load_balancer_ports, requested_api_port, service_port_conflict,
+        load_balancer_ports, pending_on_metallb, requested_api_port, service_port_conflict,
     },
     kinds::{NODES, PODS},
     meta::selector::Selector,
@@ -43,13 +43,17 @@ pub(crate) fn reconcile(
     service: &Stored,
     decision: &mut Decision,
 ) {
-    // The controller of another `loadBalancerClass` owns the status of its Services.
-    if is_builtin_load_balancer(&service.object) || service.object.text(&["spec", "type"]) != Some("LoadBalancer") {
+    // MetalLB, or the controller of another `loadBalancerClass`, owns the status of its Services.
+    if is_builtin_load_balancer(&service.object, state.objects)
+        || service.object.text(&["spec", "type"]) != Some("LoadBalancer")
+    {
         let Exposure { addresses, conflict } = exposure(state.objects, service);
         publish(service, addresses, decision);
         if let Some(conflict) = conflict {
             conflict.report(state, context, service, decision);
         }
+    } else if let Some(reason) = pending_on_metallb(&service.object, state.objects) {
+        decision.explain(&service.key, reason);
     }
 }
 

@@ -138,7 +138,7 @@ pub fn new_host_conflict(before: &Snapshot, after: &Snapshot, key: &Key) -> Opti
 
 /// Returns whether the cluster serves an Ingress or a `LoadBalancer` Service itself.
 fn is_active(snapshot: &Snapshot, key: &Key, object: &Object) -> bool {
-    if INGRESSES.matches_key(key) { is_builtin(object, snapshot) } else { is_builtin_load_balancer(object) }
+    if INGRESSES.matches_key(key) { is_builtin(object, snapshot) } else { is_builtin_load_balancer(object, snapshot) }
 }
 
 /// Returns what an object requests from the cluster. One of another class requests nothing.

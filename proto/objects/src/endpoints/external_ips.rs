@@ -140,7 +140,7 @@ fn is_ingress_port(service: &Object, port: ExternalPort, snapshot: &Snapshot) ->
     let designated = settings.ingress_ports_service.as_ref();
     let is_designated =
         designated.is_some_and(|key| key.namespace() == service.namespace() && key.name() == service.name());
-    let will_hold = is_designated && is_builtin_load_balancer(service) && settings.address_pool.is_empty();
+    let will_hold = is_designated && is_builtin_load_balancer(service, snapshot) && settings.address_pool.is_empty();
     let holds = PortHolder::of(snapshot, port.protocol, port.number).is_some_and(|holder| holder.is(service));
     !will_hold && !holds
 }
@@ -171,7 +171,7 @@ fn check_pool_address(service: &Object, address: IpAddr, snapshot: &Snapshot) ->
     let mut services = snapshot.with_address(&SERVICES, address).into_iter();
     let is_own = match services.find(|other| is_published(&other.object, address)) {
         Some(holder) => holder.object.namespace() == service.namespace(),
-        None => is_builtin_load_balancer(service) && requested_addresses(service).contains(&address),
+        None => is_builtin_load_balancer(service, snapshot) && requested_addresses(service).contains(&address),
     };
     if is_own { Ok(()) } else { Err(ExternalIpError::Floating) }
 }

@@ -279,7 +279,7 @@ fn check_sharing(users: &[&Object], service: &Object) -> Result<(), SharingError
 /// Returns the Services by the date of their claim to an address, or else by their age.
 fn in_claim_order(snapshot: &Snapshot) -> Vec<&Stored> {
     let services = snapshot.flagged(Flag::LoadBalancer).map(|stored| &**stored);
-    let mut services: Vec<_> = services.filter(|stored| is_builtin_load_balancer(&stored.object)).collect();
+    let mut services: Vec<_> = services.filter(|stored| is_builtin_load_balancer(&stored.object, snapshot)).collect();
     services.sort_by_cached_key(|stored| {
         let requested = requested_addresses(&stored.object).into_iter();
         let dates = requested.map(|address| claim_of(snapshot, stored, Claimable::Address(address)).since);

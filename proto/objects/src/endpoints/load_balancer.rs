@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{Protocol, floating_addresses, number, protocol};
 use crate::{
+    claims::metallb_record,
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -25,7 +26,7 @@ pub(crate) const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/lo
 pub struct LoadBalancer {
     /// The Service's addresses from the pool, each of which one node announces.
     pub floating_addresses: Vec<IpAddr>,
-    /// The addresses that the controller of another `loadBalancerClass` has assigned.
+    /// The addresses that MetalLB or the controller of another `loadBalancerClass` has assigned.
     pub foreign_addresses: Vec<IpAddr>,
     /// The clients that may connect (`loadBalancerSourceRanges`). `None` allows all.
     pub source_ranges: Option<Vec<IpNet>>,
@@ -41,12 +42,13 @@ impl LoadBalancer {
         }
         let ranges = source_ranges(service);
         let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
+        let is_foreign = !is_builtin_load_balancer(service, snapshot);
         Self {
             floating_addresses: floating_addresses(snapshot)
                 .remove(&stored.key)
                 .and_then(Result::ok)
                 .unwrap_or_default(),
-            foreign_addresses: published_addresses(service).filter(|_| !is_builtin_load_balancer(service)).collect(),
+            foreign_addresses: published_addresses(service).filter(|_| is_foreign).collect(),
             source_ranges: (!ranges.is_empty()).then(|| parsed.collect()),
             health_check_port: number(service.at(&["spec", "healthCheckNodePort"]).and_then(Value::as_u64)),
         }
@@ -63,9 +65,22 @@ fn source_ranges(service: &Object) -> Vec<&str> {
     annotation.split(',').filter(|range| !range.trim().is_empty()).collect()
 }
 
-/// Returns whether a Service has the type `LoadBalancer` and names no other `loadBalancerClass`.
+/// Returns whether the cluster itself assigns and publishes the addresses of a Service.
 #[must_use]
-pub fn is_builtin_load_balancer(service: &Object) -> bool {
+pub fn is_builtin_load_balancer(service: &Object, snapshot: &Snapshot) -> bool {
+    has_default_class(service) && metallb_record(snapshot).is_none()
+}
+
+/// Returns the reason why a Service that is left to MetalLB has no address.
+#[must_use]
+pub fn pending_on_metallb(service: &Object, snapshot: &Snapshot) -> Option<&'static str> {
+    let is_pending = has_default_class(service) && service.items(&["status", "loadBalancer", "ingress"]).is_empty();
+    let reason = "MetalLB manages the Service and has assigned no address; it needs an IPAddressPool with a free one";
+    (is_pending && metallb_record(snapshot).is_some()).then_some(reason)
+}
+
+/// Returns whether a Service has the type `LoadBalancer` and names no `loadBalancerClass`.
+fn has_default_class(service: &Object) -> bool {
     service.text(&["spec", "type"]) == Some("LoadBalancer")
         && service.text(&["spec", "loadBalancerClass"]).is_none_or(str::is_empty)
 }
@@ -76,10 +91,10 @@ pub fn is_excluded_from_load_balancers(node: &Object) -> bool {
     node.label(EXCLUDED).is_some() || crate::node_role::is_witness(node)
 }
 
-/// Returns the ports of a Service that the built-in load balancer exposes.
+/// Returns the ports of a `LoadBalancer` Service without a class.
 #[must_use]
 pub fn load_balancer_ports(service: &Object) -> Vec<(Protocol, u16)> {
-    let ports = service.items(&["spec", "ports"]).iter().filter(|_| is_builtin_load_balancer(service));
+    let ports = service.items(&["spec", "ports"]).iter().filter(|_| has_default_class(service));
     ports.filter_map(|port| Some((protocol(port["protocol"].as_str())?, number(port["port"].as_u64())?))).collect()
 }
 

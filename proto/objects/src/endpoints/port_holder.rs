@@ -62,7 +62,9 @@ impl<'a> PortHolder<'a> {
         let mut services: Vec<&Stored> = Vec::new();
         // With a pool, each Service has its ports on an address of its own.
         if settings.address_pool.is_empty() {
-            services.extend(snapshot.requesters(port).filter(|service| is_builtin_load_balancer(&service.object)));
+            services.extend(
+                snapshot.requesters(port).filter(|service| is_builtin_load_balancer(&service.object, snapshot)),
+            );
         }
         let mut controller_since = None;
         if protocol == Protocol::Tcp && settings.ingress_ports().contains(&number) {

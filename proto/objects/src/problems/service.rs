@@ -13,7 +13,9 @@ use super::{
 };
 use crate::{
     compose::SERVICE_LABEL,
-    endpoints::{self, floating_addresses, is_builtin_load_balancer, sctp_limitation, service_port_conflict},
+    endpoints::{
+        self, floating_addresses, is_builtin_load_balancer, pending_on_metallb, sctp_limitation, service_port_conflict,
+    },
     isolation::{slice_violations, violations},
     kinds::{CRONJOBS, PODS, REPLICASETS, SERVICES},
     meta::selector::Selector,
@@ -37,10 +39,13 @@ pub(super) fn report(inspector: Inspector<'_>, report: &mut Report) {
         if let Some(Err(error)) = floating.get(&stored.key) {
             findings.push(Finding::error("AddressUnavailable", error.to_string()));
         }
-        if is_builtin_load_balancer(&service)
+        if is_builtin_load_balancer(&service, snapshot)
             && let Some(conflict) = service_port_conflict(snapshot, &service)
         {
             findings.push(Finding::error("PortConflict", conflict.to_string()));
+        }
+        if let Some(cause) = pending_on_metallb(&service, snapshot) {
+            findings.push(Finding::warning("AddressUnavailable", cause));
         }
         if let Some(cause) = sctp_limitation(&service, snapshot) {
             findings.push(Finding::warning("SctpUnavailable", cause));

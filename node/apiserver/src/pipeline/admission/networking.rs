@@ -125,7 +125,7 @@ pub(super) fn service_warnings(before: Option<&Object>, service: &Object, snapsh
         return Vec::new();
     }
     let mut warnings = Vec::from_iter(sctp_limitation(service, snapshot));
-    if is_builtin_load_balancer(service) {
+    if is_builtin_load_balancer(service, snapshot) {
         let has_pool = !NetworkSettings::read(snapshot).address_pool.is_empty();
         warnings.extend(service_warning(service, snapshot));
         warnings.extend(annotation_warnings(service, has_pool));

@@ -1,10 +1,10 @@
 //! LoadBalancer controller tests.
 
-use quorate_objects::kinds::NODES;
+use quorate_objects::{endpoints::derive, kinds::NODES};
 use quorate_proto::kv::key::Key;
 use serde_json::{Value, json};
 
-use crate::testing::{Cluster, pod};
+use crate::testing::{Cluster, deployment, pod};
 
 fn service(name: &str, kind: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
@@ -127,4 +127,54 @@ fn service_of_another_class_keeps_its_status() {
     cluster.patch(&key, &json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}}));
     cluster.run();
     assert_eq!(ingress_ips(&cluster, &key), ["192.0.2.7"]);
+}
+
+/// Installs a MetalLB controller whose account may use `verb` on the status of Services.
+fn install_metallb(cluster: &mut Cluster, verb: &str, class: &str) -> Key {
+    let (version, metadata) = ("rbac.authorization.k8s.io/v1", json!({"name": "metallb"}));
+    let rule = json!({"apiGroups": [""], "resources": ["services/status"], "verbs": [verb]});
+    cluster.apply(json!({"apiVersion": version, "kind": "ClusterRole", "metadata": metadata, "rules": [rule]}));
+    cluster.apply(json!({
+        "apiVersion": version, "kind": "ClusterRoleBinding", "metadata": metadata,
+        "roleRef": {"kind": "ClusterRole", "name": "metallb"},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "controller"}],
+    }));
+    let mut controller = deployment("controller", 0, "metallb/controller:1");
+    controller["spec"]["template"]["spec"]["serviceAccountName"] = json!("controller");
+    controller["spec"]["template"]["spec"]["containers"][0]["args"] = json!([format!("-lb-class={class}")]);
+    cluster.apply(controller)
+}
+
+#[test]
+fn metallb_has_the_services_while_it_is_installed() {
+    let mut cluster = nodes(1);
+    let controller = install_metallb(&mut cluster, "update", "");
+    cluster.run();
+    let key = cluster.apply(service("web", "LoadBalancer"));
+    let decision = cluster.run();
+    assert_eq!(ingress_ips(&cluster, &key), [""; 0]);
+    assert!(decision.reasons[&key].contains("IPAddressPool"));
+
+    cluster.patch(&key, &json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7", "ipMode": "VIP"}]}}}));
+    cluster.run();
+    assert_eq!(ingress_ips(&cluster, &key), ["192.0.2.7"]);
+    let served = derive(&cluster.objects).remove(0);
+    assert_eq!(served.load_balancer.foreign_addresses, [std::net::IpAddr::from([192, 0, 2, 7])]);
+    assert!(!served.ports[0].on_nodes);
+
+    cluster.remove(&controller);
+    cluster.run();
+    assert_eq!(ingress_ips(&cluster, &key), ["10.99.0.1"]);
+}
+
+#[test]
+fn metallb_with_a_class_or_without_permission_changes_nothing() {
+    for (verb, class) in [("update", "example.com/metal"), ("get", "")] {
+        let mut cluster = nodes(1);
+        install_metallb(&mut cluster, verb, class);
+        cluster.run();
+        let key = cluster.apply(service("web", "LoadBalancer"));
+        cluster.run();
+        assert_eq!(ingress_ips(&cluster, &key), ["10.99.0.1"], "{verb} {class}");
+    }
 }
