@@ -29,6 +29,7 @@ pub(crate) mod pod_gc;
 pub(crate) mod replaced_image;
 pub(crate) mod replicaset;
 pub(crate) mod resource_quota;
+pub(crate) mod standard_objects;
 pub(crate) mod statefulset;
 pub(crate) mod taint_eviction;
 pub(crate) mod ttl;
@@ -100,6 +101,8 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Cluster(identity::reconcile_default_policy),
     Controller::Each(Scope::Kind(&CLUSTERROLES), identity::aggregate_role),
     Controller::Cluster(identity::reconcile_api_service),
+    Controller::Cluster(standard_objects::reconcile_namespaces),
+    Controller::Each(Scope::Kind(&NODES), standard_objects::reconcile_pod_ranges),
     Controller::Observer(autoscaler::reconcile),
     Controller::Each(Scope::Kind(&DEPLOYMENTS), deployment::reconcile),
     Controller::Each(Scope::Kind(&REPLICASETS), replicaset::reconcile),

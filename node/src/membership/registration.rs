@@ -236,9 +236,10 @@ pub(crate) fn allocate_node(
             "lastTransitionTime": rfc3339(context.wall),
         }]},
     });
-    if let Some(ipv6) = settings.dual_stack().to_ipv6_network(pod_range) {
-        node["spec"]["podCIDRs"] = json!([pod_range, ipv6]);
-    }
+    node["spec"]["podCIDRs"] = match settings.dual_stack().to_ipv6_network(pod_range) {
+        Some(ipv6) => json!([pod_range, ipv6]),
+        None => json!([pod_range]),
+    };
     let policy = AddressPolicy::read(snapshot);
     let addresses = allowed_addresses(candidate.addresses, candidate.privileges.role, |ip| policy.check_join(ip));
     set_addresses(&mut node["status"], &addresses);

@@ -1,7 +1,9 @@
 //! The default RBAC roles and bindings, and ClusterRole aggregation.
 //!
-//! The defaults are those of Kubernetes 1.34, without the roles of components that Quorate replaces. The
-//! role `quorate:aggregate-to-view` covers Quorate's own read-only requests.
+//! The defaults are those of Kubernetes 1.34, without the roles of its individual controllers. The role
+//! `quorate:aggregate-to-view` covers Quorate's own read-only requests.
+
+mod components;
 
 use std::collections::BTreeMap;
 
@@ -9,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use self::components::COMPONENT_ROLES;
 use crate::{
     identity::{AUTHENTICATED, MASTERS, SERVICE_ACCOUNTS, UNAUTHENTICATED},
     kinds::{CLUSTERROLEBINDINGS, CLUSTERROLES, Kind, ROLES},
@@ -18,7 +21,7 @@ use crate::{
 };
 
 /// Verbs, API groups and resources, each separated by spaces. `core` is the core group. A rule
-/// without groups lists non-resource URLs.
+/// without groups lists non-resource URLs. Resource names follow the resources after ` = `.
 type Rule = (&'static str, &'static str, &'static str);
 
 const READ: &str = "get list watch";
@@ -175,6 +178,15 @@ const PLAIN_ROLES: &[(&str, &[&str], &[Rule])] = &[
     ),
 ];
 
+/// The Roles in `kube-system`.
+const SYSTEM_ROLES: &[(&str, &[Rule])] = &[
+    ("extension-apiserver-authentication-reader", &[(READ, "core", "configmaps = extension-apiserver-authentication")]),
+    ("system::leader-locking-kube-controller-manager", LEADER_LOCKING),
+    ("system::leader-locking-kube-scheduler", LEADER_LOCKING),
+];
+
+const LEADER_LOCKING: &[Rule] = &[("create get list update watch", "coordination.k8s.io", "leasecandidates leases")];
+
 /// The annotation that exempts a default role or binding from reconciliation if it is `false`.
 pub const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
@@ -203,10 +215,14 @@ pub fn objects() -> Vec<(&'static Kind, Value)> {
             objects.push((&CLUSTERROLEBINDINGS, binding));
         }
     }
-    let mut reader = role(&ROLES, "extension-apiserver-authentication-reader", &[(READ, "core", "configmaps")]);
-    reader["metadata"]["namespace"] = "kube-system".into();
-    reader["rules"][0]["resourceNames"] = json!(["extension-apiserver-authentication"]);
-    objects.push((&ROLES, reader));
+    for (name, rules) in COMPONENT_ROLES {
+        objects.push((&CLUSTERROLES, role(&CLUSTERROLES, name, rules)));
+    }
+    for (name, rules) in SYSTEM_ROLES {
+        let mut role = role(&ROLES, name, rules);
+        role["metadata"]["namespace"] = "kube-system".into();
+        objects.push((&ROLES, role));
+    }
     objects
 }
 
@@ -240,7 +256,12 @@ fn role(kind: &Kind, name: &str, rules: &[Rule]) -> Value {
             return json!({"verbs": words(verbs), "nonResourceURLs": words(resources)});
         }
         let groups: Vec<_> = groups.split(' ').map(|group| if group == "core" { "" } else { group }).collect();
-        json!({"verbs": words(verbs), "apiGroups": groups, "resources": words(resources)})
+        let (resources, names) = resources.split_once(" = ").unwrap_or((resources, ""));
+        let mut rule = json!({"verbs": words(verbs), "apiGroups": groups, "resources": words(resources)});
+        if !names.is_empty() {
+            rule["resourceNames"] = json!(words(names));
+        }
+        rule
     };
     let mut role = object(kind, name);
     role["rules"] = rules.iter().map(rule).collect();

@@ -36,7 +36,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&NODES],
         location: Location::Field,
         writer: Writer::Cluster,
-        effect: "The same range in both address families.",
+        effect: "The same range in each address family of the cluster.",
     },
     Entry {
         key: "status.nodeInfo",
