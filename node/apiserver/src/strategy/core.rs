@@ -292,8 +292,11 @@ impl Strategy for ServiceStrategy {
         // This is Kubernetes' default. MetalLB omits it, and the snapshot finds an address's Service by it.
         let path = ["status", "loadBalancer", "ingress"];
         let mut entries = next.items(&path).to_vec();
-        for entry in entries.iter_mut().filter_map(Value::as_object_mut).filter(|entry| entry.contains_key("ip")) {
-            entry.entry("ipMode").or_insert_with(|| json!("VIP"));
+        for entry in &mut entries {
+            let has_ip = entry["ip"].as_str().is_some_and(|ip| !ip.is_empty());
+            if has_ip && entry["ipMode"].is_null() {
+                entry["ipMode"] = json!("VIP");
+            }
         }
         if !entries.is_empty() {
             next.set(&path, entries);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_objects::{
     kinds::{JOBS, PODS},
     object::Object,
-    snapshot::Stored,
+    snapshot::{Snapshot, Stored},
     workload::job::{external_manager, is_managed_externally},
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
@@ -79,6 +79,11 @@ pub(crate) fn reconcile(
 /// Returns whether an object is a pod that has the Job tracking finalizer.
 pub(crate) fn is_tracked_pod(stored: &Stored) -> bool {
     PODS.matches_key(&stored.key) && is_tracked(&stored.object)
+}
+
+/// Returns whether a pod belongs to a Job that another controller manages.
+pub(crate) fn is_external_pod(objects: &Snapshot, pod: &Object) -> bool {
+    objects.controller_of(&JOBS, pod).is_some_and(|job| is_managed_externally(&job.object))
 }
 
 /// Removes the tracking finalizer of a pod that no Job will count.

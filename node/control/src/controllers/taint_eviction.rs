@@ -41,9 +41,12 @@ use quorate_objects::{
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
 
 use crate::{
-    controllers::node_lifecycle::{
-        lost_pod_status::{self, LostPodOutcome},
-        mass_outage::NodeLiveness,
+    controllers::{
+        job::is_external_pod,
+        node_lifecycle::{
+            lost_pod_status::{self, LostPodOutcome},
+            mass_outage::NodeLiveness,
+        },
     },
     decision::{Decision, ReconcileContext},
     object::{
@@ -129,6 +132,8 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
                     decision.wake_at(context.now + left);
                     let deadline = context.wall.checked_add(left).unwrap_or(context.wall);
                     match tainted.time_to_displacement(&pod.object, context.wall) {
+                        // Another Job controller would neither replace nor reinstate a displaced pod.
+                        Some(_) if is_external_pod(state.objects, &pod.object) => LostPodOutcome::EvictedAt(deadline),
                         Some(wait) if wait.is_zero() => LostPodOutcome::DisplacedUntil(deadline),
                         Some(wait) => {
                             decision.wake_at(context.now + wait);
