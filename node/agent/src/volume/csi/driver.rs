@@ -1,0 +1,109 @@
+//! A registered CSI driver: what it said about itself and this node when it registered.
+
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+
+use quorate_objects::object::Object;
+use quorate_plugins::{
+    csi::{
+        NodeClient, NodeServiceCapability,
+        node_service_capability::{Type, rpc},
+    },
+    grpc::Status,
+    registration::{Plugin, Refusal},
+};
+use quorate_proto::rpc::storage::CsiDriverReport;
+
+use super::error::CsiError;
+
+/// Timeout of each call during registration.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum length of a node ID in bytes, which the CSI specification sets.
+const MAX_NODE_ID_LENGTH: usize = 256;
+
+/// An optional feature of a driver.
+pub(super) type Capability = rpc::Type;
+
+/// A driver whose Node service is registered.
+#[derive(Debug)]
+pub(super) struct Driver {
+    pub(super) client: NodeClient,
+    /// The registration socket, which tells this instance from its replacement.
+    pub(super) socket: PathBuf,
+    pub(super) report: CsiDriverReport,
+    capabilities: BTreeSet<Capability>,
+}
+
+impl Driver {
+    /// Asks a plugin for its capabilities and for its view of this node.
+    pub(super) async fn connect(plugin: &Plugin) -> Result<Self, Refusal> {
+        let name = &plugin.name;
+        if !plugin.versions.iter().any(|version| is_supported(version)) {
+            let versions = &plugin.versions;
+            return Err(Refusal(format!("driver {name} supports the CSI versions {versions:?}; the node needs 1.x")));
+        }
+        let refusal = |method: &'static str, status: Status| Refusal(CsiError::call(name, method, &status).to_string());
+        let client = NodeClient::new(plugin.endpoint.clone());
+        let info = client.get_info(REGISTRATION_TIMEOUT).await.map_err(|status| refusal("NodeGetInfo", status))?;
+        if info.node_id.is_empty() || info.node_id.len() > MAX_NODE_ID_LENGTH {
+            return Err(Refusal(format!("the node ID of driver {name} must have 1 to {MAX_NODE_ID_LENGTH} bytes")));
+        }
+        let listed = client.get_capabilities(REGISTRATION_TIMEOUT).await;
+        let listed = listed.map_err(|status| refusal("NodeGetCapabilities", status))?;
+        // A CSINode holds a 32-bit signed count, and drivers use the largest number for "no limit".
+        let limit = info.max_volumes_per_node.min(i64::from(i32::MAX));
+        let report = CsiDriverReport {
+            name: name.clone(),
+            node_id: info.node_id,
+            topology: info.accessible_topology.map(|topology| topology.segments).unwrap_or_default(),
+            max_volumes: u32::try_from(limit).ok().filter(|limit| *limit > 0),
+        };
+        let capabilities = listed.capabilities.iter().filter_map(known_capability).collect();
+        Ok(Self { client, socket: plugin.socket.clone(), report, capabilities })
+    }
+
+    /// Refuses a driver that places the node elsewhere than its labels do, as the kubelet does.
+    /// Volumes would otherwise be provisioned where their pods cannot reach them.
+    pub(super) fn check_topology(&self, node: &Object) -> Result<(), Refusal> {
+        for (key, value) in &self.report.topology {
+            if let Some(label) = node.label(key).filter(|label| *label != value.as_str()) {
+                return Err(Refusal(format!(
+                    "detected topology value collision: the driver reports {key}={value}, but the node has the \
+                     label {key}={label}; remove the label"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn has(&self, capability: Capability) -> bool {
+        self.capabilities.contains(&capability)
+    }
+
+    /// Returns the error of a failed call to this driver.
+    pub(super) fn error(&self, method: &'static str, status: &Status) -> CsiError {
+        CsiError::call(&self.report.name, method, status)
+    }
+}
+
+fn known_capability(capability: &NodeServiceCapability) -> Option<Capability> {
+    let Type::Rpc(listed) = capability.r#type.as_ref()?;
+    Capability::try_from(listed.r#type).ok()
+}
+
+fn is_supported(version: &str) -> bool {
+    version.trim().trim_start_matches('v').split('.').next() == Some("1")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_version_one_is_supported() {
+        for (version, expected) in
+            [("1.0.0", true), ("v1.11.0", true), ("0.3.0", false), ("10.0.0", false), ("", false)]
+        {
+            assert_eq!(is_supported(version), expected, "{version}");
+        }
+    }
+}

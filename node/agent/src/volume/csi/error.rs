@@ -1,0 +1,85 @@
+//! The reasons why an operation on a CSI volume has failed or cannot start.
+
+use std::{io, path::Path};
+
+use quorate_plugins::grpc::{Code, Status};
+use thiserror::Error;
+
+use crate::runtime::RuntimeError;
+
+/// A failed or blocked operation. Its text appears in events, and contains no secret.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub(super) enum CsiError {
+    #[error("this node has no kubelet directory, which CSI drivers need; run `quorate doctor` on it to see why")]
+    NoKubeletDirectory,
+    #[error(
+        "driver name {driver} not found in the list of registered CSI drivers; check the driver's pod on this node"
+    )]
+    NotRegistered { driver: String },
+    #[error("volume mode {mode:?} is not supported by driver {driver}; see its CSIDriver's `volumeLifecycleModes`")]
+    LifecycleMode { driver: String, mode: &'static str },
+    #[error("the volume is not attached to this node yet; another node may still use it")]
+    NotGranted,
+    #[error("waiting for the cluster to record that this node uses the volume")]
+    NotInUse,
+    #[error("volumeattachment {name} is not attached; check the driver's controller")]
+    NotAttached { name: String },
+    #[error("the volume has the access mode ReadWriteOncePod, and another pod uses it")]
+    UsedByOtherPod,
+    #[error("another volume with the same handle and a different `volumeMode` is in use on this node")]
+    VolumeModeConflict,
+    #[error("failed to read secret {namespace}/{name}: {because}")]
+    Secret { namespace: String, name: String, because: String },
+    #[error("failed to issue a token for service account {account}: {because}")]
+    Token { account: String, because: String },
+    #[error("{method} of driver {driver} failed: {code:?}: {message}")]
+    Call { driver: String, method: &'static str, code: Code, message: String },
+    #[error("driver {driver} cannot expand volumes on the node")]
+    CannotExpand { driver: String },
+    #[error("still waiting for {operation} of the volume, which driver {driver} provides")]
+    Pending { driver: String, operation: &'static str },
+    #[error("failed to {action} {path}: {because}")]
+    Io { action: &'static str, path: String, because: String },
+    #[error("failed to report to the cluster: {because}")]
+    Report { because: String },
+}
+
+/// Maximum length of a driver's message in characters, which bounds events and conditions.
+const MAX_MESSAGE_LENGTH: usize = 1024;
+
+/// Returns a driver's message, cut to the maximum length.
+pub(super) fn bounded(message: &str) -> String {
+    message.chars().take(MAX_MESSAGE_LENGTH).collect()
+}
+
+impl CsiError {
+    pub(super) fn call(driver: &str, method: &'static str, status: &Status) -> Self {
+        Self::Call { driver: driver.to_owned(), method, code: status.code, message: bounded(&status.message) }
+    }
+
+    pub(super) fn io(action: &'static str, path: &Path, error: &io::Error) -> Self {
+        Self::Io { action, path: path.display().to_string(), because: error.to_string() }
+    }
+
+    /// Returns the status code of a failed call.
+    pub(super) const fn code(&self) -> Option<Code> {
+        match self {
+            Self::Call { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the driver has ended the call without effect. After the other codes, the call
+    /// may still be running or may have succeeded.
+    pub(super) fn is_final(&self) -> bool {
+        let uncertain =
+            [Code::Cancelled, Code::DeadlineExceeded, Code::Unavailable, Code::ResourceExhausted, Code::Aborted];
+        self.code().is_some_and(|code| !uncertain.contains(&code))
+    }
+
+    /// Converts the error to one that concerns a single pod. A timeout or an outage of the runtime
+    /// would be taken for a fault of the whole node.
+    pub(super) fn to_runtime_error(&self, what: impl Into<String>) -> RuntimeError {
+        RuntimeError::Host { what: what.into(), because: self.to_string() }
+    }
+}

@@ -1,0 +1,160 @@
+//! The loops that keep the node's CSINode and `volumesInUse` up to date.
+//!
+//! Each compares what it wants with the snapshot, and reports until the two agree. A node whose
+//! objects are current sends nothing.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use quorate_objects::{
+    feature_gate,
+    kinds::{CSINODES, NODES},
+    object::Object,
+    release::Release,
+    snapshot::Snapshot,
+};
+use quorate_proto::{
+    clock::Instant,
+    kv::txn::Document,
+    limits::backoff::Backoff,
+    rpc::{StatusUpdate, storage::CsiDriverReport},
+};
+use serde_json::{Value, json};
+
+use super::{
+    context::{Changes, Context},
+    in_use,
+    state::{INITIAL_RETRY_DELAY, MAX_RETRY_DELAY, State},
+};
+
+/// How long after the daemon's start a driver stays in the CSINode without having registered again.
+const REGISTRATION_GRACE: Duration = Duration::from_secs(60);
+
+/// Sends the reports of one loop. It repeats an unchanged report only after a growing delay, because
+/// the snapshot needs time to show its effect.
+struct Sender {
+    activity: &'static str,
+    last: Option<StatusUpdate>,
+    repeat_at: Instant,
+    backoff: Backoff,
+}
+
+impl Sender {
+    fn new(activity: &'static str) -> Self {
+        let backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
+        Self { activity, last: None, repeat_at: Instant::default(), backoff }
+    }
+
+    /// Returns whether the report was sent and accepted.
+    async fn send(&mut self, context: &Context, update: StatusUpdate) -> bool {
+        if self.last.as_ref() != Some(&update) {
+            self.backoff.reset();
+        } else if context.clock.now() < self.repeat_at {
+            return false;
+        }
+        self.last = Some(update.clone());
+        let sent = context.report(update).await;
+        context.set_health(self.activity, sent.as_ref().err());
+        self.repeat_at = context.clock.now() + self.backoff.next_delay();
+        sent.is_ok()
+    }
+
+    /// Notes that there is nothing to report.
+    fn settle(&mut self, context: &Context) {
+        if self.last.take().is_some() {
+            context.set_health(self.activity, None);
+        }
+    }
+
+    /// Returns the time at which to compare again, if a report is outstanding.
+    fn deadline(&self) -> Option<Instant> {
+        self.last.as_ref().map(|_| self.repeat_at)
+    }
+}
+
+/// Reports the volumes in use. Never returns.
+pub(super) async fn report_volumes_in_use(context: &Context) {
+    let mut changes = Changes::new(context);
+    let mut sender = Sender::new("volumesInUse");
+    loop {
+        let snapshot = changes.start_pass();
+        let mut listed = None;
+        if let Some(node) = snapshot.find(&NODES, None, &context.node) {
+            context.state.send_if_modified(|state| {
+                listed = in_use::next_report(state, &node.object);
+                // Nothing else waits for an entry to be absent.
+                false
+            });
+        }
+        if let Some(listed) = listed {
+            // A merge patch removes a field with null.
+            let patch = json!({"volumesInUse": if listed.is_empty() { Value::Null } else { json!(listed) }});
+            let update = StatusUpdate::Node { status: Document(Bytes::from(patch.to_string())) };
+            if sender.send(context, update).await {
+                context.state.send_modify(|state| in_use::acknowledge(state, &listed));
+            }
+        } else {
+            sender.settle(context);
+        }
+        changes.wait(sender.deadline()).await;
+    }
+}
+
+/// Reports the registered drivers. Never returns.
+pub(super) async fn report_drivers(context: &Context) {
+    let mut changes = Changes::new(context);
+    let mut sender = Sender::new("CSINode");
+    let grace_end = context.clock.now() + REGISTRATION_GRACE;
+    loop {
+        let snapshot = changes.start_pass();
+        let is_starting = context.clock.now() < grace_end;
+        let drivers = next_drivers_report(&context.state.borrow(), &snapshot, &context.node, is_starting);
+        if let Some(drivers) = drivers {
+            sender.send(context, StatusUpdate::CsiDrivers { drivers }).await;
+        } else {
+            sender.settle(context);
+        }
+        let deadline = sender.deadline().into_iter().chain(is_starting.then_some(grace_end)).min();
+        changes.wait(deadline).await;
+    }
+}
+
+/// Returns the drivers to report, or `None` if no report is needed or possible.
+fn next_drivers_report(
+    state: &State,
+    snapshot: &Snapshot,
+    node: &str,
+    is_starting: bool,
+) -> Option<Vec<CsiDriverReport>> {
+    let own = &snapshot.find(&NODES, None, node)?.object;
+    let stored = snapshot.find(&CSINODES, None, node).map(|csi_node| stored_drivers(&csi_node.object, own));
+    let mut drivers = BTreeMap::new();
+    if is_starting {
+        // The drivers have kept running while the daemon restarted, and are about to register.
+        drivers = stored.clone().unwrap_or_default();
+        drivers.retain(|name, _| !state.deregistered.contains(name));
+    }
+    for (name, driver) in &state.drivers {
+        drivers.insert(name.clone(), driver.report.clone());
+    }
+    if stored.as_ref() == Some(&drivers) || feature_gate::member_before(snapshot, Release::V0_3).is_some() {
+        return None;
+    }
+    Some(drivers.into_values().collect())
+}
+
+/// Returns the reports that a CSINode and the labels of its Node reflect, by driver.
+fn stored_drivers(csi_node: &Object, node: &Object) -> BTreeMap<String, CsiDriverReport> {
+    let mut drivers = BTreeMap::new();
+    for driver in csi_node.items(&["spec", "drivers"]) {
+        let keys = driver["topologyKeys"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let report = CsiDriverReport {
+            name: driver["name"].as_str().unwrap_or_default().to_owned(),
+            node_id: driver["nodeID"].as_str().unwrap_or_default().to_owned(),
+            topology: keys.filter_map(|key| Some((key.to_owned(), node.label(key)?.to_owned()))).collect(),
+            max_volumes: driver["allocatable"]["count"].as_u64().and_then(|count| u32::try_from(count).ok()),
+        };
+        drivers.insert(report.name.clone(), report);
+    }
+    drivers
+}

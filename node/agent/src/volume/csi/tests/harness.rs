@@ -1,0 +1,297 @@
+//! A node with a fake driver, a kubelet directory of its own, and a cluster that stores its reports.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use quorate_objects::{
+    csi::{attachment_name, is_in_use, unique_name},
+    kinds::{Kind, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS},
+    object::Object,
+};
+use quorate_plugins::{
+    grpc,
+    registration::{Handler as _, Plugin},
+};
+use quorate_proto::{
+    rpc::StatusUpdate,
+    task_health::TaskHandle,
+    testing::{CountingRandom, FakeClock},
+};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
+use tokio_util::task::TaskTracker;
+
+use super::fake_driver::FakeDriver;
+use crate::{
+    LocalTokenSigner, ReportError, Reporter,
+    pod::BoundPod,
+    runtime::{CsiVolume, FsGroup, PodRef, Volume, VolumeSource},
+    testing::{CountingKey, FakeStore, TestClock},
+    volume::{
+        csi::{CsiInputs, CsiVolumes, driver::Capability, layout::Layout, resolve},
+        plugin::VolumePlugin as _,
+    },
+};
+
+pub(super) const DRIVER: &str = "fake.example.com";
+pub(super) const HANDLE: &str = "abc";
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Applies the reports about CSI, and records all of them in the store.
+struct Cluster(Arc<FakeStore>);
+
+#[async_trait]
+impl Reporter for Cluster {
+    async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
+        Reporter::report(&self.0, updates.clone()).await?;
+        for update in updates {
+            match update {
+                StatusUpdate::Node { status } => {
+                    let status: Value = serde_json::from_slice(&status.0).unwrap();
+                    patch(&self.0, &NODES, None, "n1", &json!({"status": status}));
+                }
+                StatusUpdate::CsiDrivers { drivers } => {
+                    let mut listed = Vec::new();
+                    for driver in drivers {
+                        patch(&self.0, &NODES, None, "n1", &json!({"metadata": {"labels": driver.topology}}));
+                        let keys: Vec<&String> = driver.topology.keys().collect();
+                        listed.push(json!({
+                            "name": driver.name, "nodeID": driver.node_id, "topologyKeys": keys,
+                            "allocatable": {"count": driver.max_volumes},
+                        }));
+                    }
+                    self.0.put(json!({
+                        "apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": "n1"},
+                        "spec": {"drivers": listed},
+                    }));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn find(store: &FakeStore, kind: &Kind, namespace: Option<&str>, name: &str) -> Option<Object> {
+    let snapshot = Arc::clone(&store.watch().borrow());
+    snapshot.find(kind, namespace, name).map(|stored| stored.object.clone())
+}
+
+pub(super) fn patch(store: &FakeStore, kind: &Kind, namespace: Option<&str>, name: &str, change: &Value) {
+    let mut object = find(store, kind, namespace, name).unwrap();
+    object.merge(change);
+    store.put(object.into_value());
+}
+
+/// Polls until `attempt` returns true.
+pub(super) async fn until(what: &str, mut attempt: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + DEADLINE;
+    while !attempt().await {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) fn read_json(path: &Path) -> Value {
+    serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
+}
+
+/// A pod with one CSI volume, named `data`.
+pub(super) struct TestPod {
+    pub(super) reference: PodRef,
+    pub(super) volumes: [Volume; 1],
+}
+
+impl TestPod {
+    fn new(bound: BoundPod, source: CsiVolume, group: Option<u32>) -> Self {
+        let group = group.map(|id| FsGroup { id, always: true });
+        let volume = Volume { name: "data".to_owned(), source: VolumeSource::Csi(Box::new(source)), group };
+        Self { reference: bound.reference, volumes: [volume] }
+    }
+}
+
+pub(super) struct TestNode {
+    pub(super) dir: TempDir,
+    pub(super) store: Arc<FakeStore>,
+    pub(super) driver: Arc<FakeDriver>,
+    pub(super) csi: Arc<CsiVolumes>,
+    daemon: JoinHandle<()>,
+}
+
+impl TestNode {
+    /// Starts a node with a registered driver, and the attached volume `pv` of the claim `data`.
+    pub(super) async fn start(capabilities: &[Capability]) -> Self {
+        let (dir, store) = (tempfile::tempdir().unwrap(), FakeStore::new());
+        store.put(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "uid": "node"}}));
+        store.put(json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "data", "namespace": "shop", "uid": "claim"},
+            "spec": {"volumeName": "pv"}, "status": {"capacity": {"storage": "1Ki"}},
+        }));
+        store.put(json!({
+            "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pv"},
+            "spec": {
+                "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Ki"}, "mountOptions": ["noatime"],
+                "csi": {"driver": DRIVER, "volumeHandle": HANDLE, "fsType": "ext4", "volumeAttributes": {"pool": "a"}},
+            },
+        }));
+        store.put(json!({
+            "apiVersion": "storage.k8s.io/v1", "kind": "VolumeAttachment",
+            "metadata": {"name": attachment_name(DRIVER, HANDLE, "n1")},
+            "status": {"attached": true, "attachmentMetadata": {"lun": "3"}},
+        }));
+        let driver = Arc::new(FakeDriver::default());
+        driver.state().capabilities = capabilities.to_vec();
+        let listener = grpc::bind(&dir.path().join("csi.sock")).unwrap();
+        let service: Arc<FakeDriver> = Arc::clone(&driver);
+        TaskTracker::new().spawn(grpc::serve(listener, service));
+        let csi = create(dir.path(), &store);
+        let daemon = TaskTracker::new().spawn(Arc::clone(&csi).run(TaskHandle::default()));
+        let node = Self { dir, store, driver, csi, daemon };
+        node.set_grant(true);
+        node.register().await;
+        node
+    }
+
+    pub(super) fn plugin(&self) -> Plugin {
+        Plugin {
+            name: DRIVER.to_owned(),
+            endpoint: self.dir.path().join("csi.sock"),
+            versions: vec!["1.0.0".to_owned()],
+            socket: self.dir.path().join("registration.sock"),
+        }
+    }
+
+    pub(super) async fn register(&self) {
+        self.csi.register(&self.plugin()).await.unwrap();
+    }
+
+    /// Kills the daemon and starts another, with which no driver has registered yet.
+    pub(super) async fn restart(&mut self) {
+        self.kill().await;
+        self.resume();
+    }
+
+    /// Like [`Self::restart`], but the driver's mounts and the boot end too.
+    pub(super) async fn reboot(&mut self) {
+        self.kill().await;
+        self.driver.state().paths.clear();
+        for path in self.records() {
+            let mut record = read_json(&path);
+            record["boot"] = json!("earlier");
+            fs::write(path, record.to_string()).unwrap();
+        }
+        self.resume();
+    }
+
+    async fn kill(&mut self) {
+        self.daemon.abort();
+        assert!((&mut self.daemon).await.unwrap_err().is_cancelled());
+    }
+
+    fn resume(&mut self) {
+        self.csi = create(self.dir.path(), &self.store);
+        self.daemon = TaskTracker::new().spawn(Arc::clone(&self.csi).run(TaskHandle::default()));
+    }
+
+    pub(super) fn records(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(Layout(self.dir.path().to_owned()).records_dir()).into_iter().flatten();
+        entries.map(|entry| entry.unwrap().path()).collect()
+    }
+
+    pub(super) fn set_grant(&self, is_granted: bool) {
+        let grant = json!([{"name": unique_name(DRIVER, HANDLE), "devicePath": ""}]);
+        patch(&self.store, &NODES, None, "n1", &json!({"status": {"volumesAttached": is_granted.then_some(grant)}}));
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        is_in_use(&find(&self.store, &NODES, None, "n1").unwrap(), &unique_name(DRIVER, HANDLE))
+    }
+
+    pub(super) fn updates(&self) -> Vec<StatusUpdate> {
+        self.store.updates.lock().unwrap().clone()
+    }
+
+    pub(super) fn patch_volume(&self, spec: &Value) {
+        patch(&self.store, &PERSISTENTVOLUMES, None, "pv", &json!({"spec": spec}));
+    }
+
+    fn bound_pod(&self, name: &str) -> BoundPod {
+        self.store.pod(name, json!({"containers": [{"name": "c", "image": "web"}]}));
+        let snapshot = Arc::clone(&self.store.watch().borrow());
+        BoundPod::from_stored(snapshot.find(&PODS, Some("shop"), name).unwrap(), "n1").unwrap()
+    }
+
+    /// Returns a pod that uses the claim.
+    pub(super) fn pod(&self, name: &str, group: Option<u32>) -> TestPod {
+        let bound = self.bound_pod(name);
+        let claim = find(&self.store, &PERSISTENTVOLUMECLAIMS, Some("shop"), "data").unwrap();
+        let volume = find(&self.store, &PERSISTENTVOLUMES, None, "pv").unwrap();
+        let source = resolve::persistent(&self.store.watch().borrow(), "n1", &bound, &claim, &volume, false).unwrap();
+        TestPod::new(bound, source, group)
+    }
+
+    pub(super) fn inline_pod(&self, name: &str, source: Value) -> TestPod {
+        let bound = self.bound_pod(name);
+        let source = serde_json::from_value(source).unwrap();
+        let source = resolve::inline(&self.store.watch().borrow(), "n1", &bound, "data", &source).unwrap();
+        TestPod::new(bound, source, None)
+    }
+
+    /// Makes one attempt to mount a pod's volume, and returns its path.
+    pub(super) async fn try_mount(&self, pod: &TestPod) -> Result<PathBuf, String> {
+        let published = self.csi.publish(&pod.reference, &pod.volumes).await.map_err(|error| error.to_string())?;
+        Ok(PathBuf::from(&published.paths["data"]))
+    }
+
+    pub(super) async fn mount(&self, pod: &TestPod) -> PathBuf {
+        until("the volume is mounted", async || self.try_mount(pod).await.is_ok()).await;
+        self.try_mount(pod).await.unwrap()
+    }
+
+    pub(super) async fn until_mount_fails(&self, pod: &TestPod, cause: &str) {
+        until(cause, async || self.try_mount(pod).await.unwrap_err().contains(cause)).await;
+    }
+
+    pub(super) async fn release(&self, pod: &TestPod) {
+        until("the pod is released", async || self.csi.release(&pod.reference.uid).await.is_ok()).await;
+    }
+
+    /// Waits until nothing of any volume is left in the driver, on disk or in the Node.
+    pub(super) async fn until_clean(&self) {
+        until("the volume is given up", async || self.records().is_empty() && !self.is_in_use()).await;
+        assert!(self.driver.state().paths.is_empty());
+        for dir in ["pods".to_owned(), format!("plugins/kubernetes.io/csi/{DRIVER}")] {
+            assert_eq!(fs::read_dir(self.dir.path().join(&dir)).into_iter().flatten().count(), 0, "{dir}");
+        }
+    }
+}
+
+fn create(dir: &Path, store: &Arc<FakeStore>) -> Arc<CsiVolumes> {
+    let tokens = LocalTokenSigner {
+        key: Arc::new(CountingKey::default()),
+        clock: Arc::new(FakeClock::default()),
+        random: Arc::new(CountingRandom::new(0)),
+    };
+    let mut csi = CsiVolumes::new(CsiInputs {
+        node: "n1".to_owned(),
+        kubelet_dir: Some(dir.to_owned()),
+        snapshots: store.watch(),
+        reporter: Arc::new(Cluster(Arc::clone(store))),
+        tokens: Arc::new(tokens),
+        clock: Arc::new(TestClock::new()),
+    });
+    Arc::get_mut(&mut csi).unwrap().max_wait = Duration::from_millis(20);
+    csi
+}
