@@ -27,7 +27,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::plugins::Plugins;
 use crate::{
     config::Config,
-    device::{DeviceAllocations, manager::DeviceManager},
+    device::{DeviceAllocations, registry::DeviceManager},
     eviction::{
         evictor::{Evictor, Resource},
         node_pressure::{self, NodePressure},

@@ -2,7 +2,7 @@
 //!
 //! A device is named `resource=id`, whatever its source. The [`inventory`] merges the sources, and
 //! the sync loop runs one [`allocation`] over it. Just before a container is created, the
-//! [`manager`] asks the plugins what the container needs to use its devices.
+//! [`registry`] asks the plugins what the container needs to use its devices.
 //!
 //! Invariant: the sync loop never waits for a plugin, and no plugin can stop a running container.
 
@@ -11,10 +11,10 @@ mod checkpoint;
 mod edits;
 mod inventory;
 mod ledger;
-pub(crate) mod manager;
 mod plugin_resource;
 mod pod_resources;
 mod prepare;
+pub(crate) mod registry;
 mod session;
 mod sockets;
 

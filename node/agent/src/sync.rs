@@ -61,7 +61,7 @@ use self::{
 };
 use crate::{
     config::Config,
-    device::{DeviceAllocations, manager::DeviceManager},
+    device::{DeviceAllocations, registry::DeviceManager},
     pod::{
         BoundPod,
         cgroup_limits::MachineCapacity,

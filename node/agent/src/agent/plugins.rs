@@ -12,7 +12,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::AgentDependencies;
 use crate::{
-    device::manager::{DeviceInputs, DeviceManager},
+    device::registry::{DeviceInputs, DeviceManager},
     volume::{
         csi::{CsiInputs, CsiVolumes},
         plugin::Volumes,

@@ -19,8 +19,8 @@ use quorate_plugins::{
 
 use super::{
     ledger::Ledger,
-    manager::{DeviceInputs, DeviceManager},
     plugin_resource::device_id,
+    registry::{DeviceInputs, DeviceManager},
 };
 use crate::{
     pod::{BoundPod, Stage},

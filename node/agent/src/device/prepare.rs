@@ -18,8 +18,8 @@ use super::{
     checkpoint::CheckpointError,
     edits::{Edits, InvalidResponse},
     ledger::{Choice, GRACE_PERIOD, Grant, Request},
-    manager::DeviceManager,
     plugin_resource::{device_id, device_name},
+    registry::DeviceManager,
     session::Session,
 };
 use crate::runtime::{ContainerSpec, cdi::kind};

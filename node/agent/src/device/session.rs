@@ -23,8 +23,8 @@ use tokio::{sync::Mutex, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    manager::DeviceManager,
     plugin_resource::{self, InvalidList},
+    registry::DeviceManager,
 };
 
 /// Maximum number of resources that plugins provide on one node.

@@ -21,8 +21,8 @@ use quorate_proto::task_health::TaskHandle;
 use tokio::{fs, net::UnixListener, time::sleep};
 
 use super::{
-    manager::{DeviceManager, PLUGIN_DIRECTORY},
     pod_resources::PodResourcesLister,
+    registry::{DeviceManager, PLUGIN_DIRECTORY},
     session::RegistrationError,
 };
 

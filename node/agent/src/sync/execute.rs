@@ -24,7 +24,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    device::manager::DeviceManager,
+    device::registry::DeviceManager,
     eviction::evictor::Eviction,
     image::ImageManager,
     pod::{

@@ -15,7 +15,7 @@ use self::plugin::{CALL_TIMEOUT, Mode, TestPlugin};
 use super::*;
 use crate::{
     DeviceCount, DeviceReport,
-    device::manager::{DeviceInputs, DeviceManager},
+    device::registry::{DeviceInputs, DeviceManager},
 };
 
 mod plugin;
