@@ -1,6 +1,7 @@
 //! Conventions common to all kinds: selectors, quantities, finalizers, ages and API versions.
 
 pub mod age;
+mod autoscaler_annotations;
 pub mod finalizers;
 pub mod int_or_percent;
 pub mod jsonpath;

@@ -18,6 +18,7 @@ use crate::{
     meta::selector::Selector,
     object::Object,
     snapshot::Snapshot,
+    workload::autoscaler,
 };
 
 /// Verbs, API groups and resources, each separated by spaces. `core` is the core group. A rule
@@ -187,6 +188,18 @@ const SYSTEM_ROLES: &[(&str, &[Rule])] = &[
 
 const LEADER_LOCKING: &[Rule] = &[("create get list update watch", "coordination.k8s.io", "leasecandidates leases")];
 
+/// The role of the autoscaler's service account. Metrics adapters check its requests against RBAC.
+const AUTOSCALER_ROLE: &str = "system:controller:horizontal-pod-autoscaler";
+
+const AUTOSCALER: &[Rule] = &[
+    (READ, "autoscaling", "horizontalpodautoscalers"),
+    ("update", "autoscaling", "horizontalpodautoscalers/status"),
+    ("get update", "*", "*/scale"),
+    ("list", "core metrics.k8s.io", "pods"),
+    ("get list", "custom.metrics.k8s.io external.metrics.k8s.io", "*"),
+    ("create patch update", "core events.k8s.io", "events"),
+];
+
 /// The annotation that exempts a default role or binding from reconciliation if it is `false`.
 pub const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
@@ -215,6 +228,7 @@ pub fn objects() -> Vec<(&'static Kind, Value)> {
             objects.push((&CLUSTERROLEBINDINGS, binding));
         }
     }
+    objects.extend(autoscaler_objects());
     for (name, rules) in COMPONENT_ROLES {
         objects.push((&CLUSTERROLES, role(&CLUSTERROLES, name, rules)));
     }
@@ -224,6 +238,18 @@ pub fn objects() -> Vec<(&'static Kind, Value)> {
         objects.push((&ROLES, role));
     }
     objects
+}
+
+/// Returns the autoscaler's role and its binding.
+fn autoscaler_objects() -> [(&'static Kind, Value); 2] {
+    let mut binding = object(&CLUSTERROLEBINDINGS, AUTOSCALER_ROLE);
+    binding["roleRef"] = reference(&CLUSTERROLES.kind, AUTOSCALER_ROLE);
+    binding["subjects"] = json!([{
+        "kind": "ServiceAccount",
+        "name": autoscaler::SERVICE_ACCOUNT,
+        "namespace": autoscaler::SERVICE_ACCOUNT_NAMESPACE,
+    }]);
+    [(&CLUSTERROLES, role(&CLUSTERROLES, AUTOSCALER_ROLE, AUTOSCALER)), (&CLUSTERROLEBINDINGS, binding)]
 }
 
 /// Returns the rules that a ClusterRole's `aggregationRule` selects, or `None` if it has none.

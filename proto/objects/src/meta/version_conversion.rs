@@ -9,6 +9,7 @@
 use quorate_proto::{clock::Timestamp, kv::txn::Document};
 use serde_json::{Map, Value, json};
 
+use super::autoscaler_annotations;
 use crate::kinds::{EVENTS_GROUP, HORIZONTALPODAUTOSCALERS, KINDS, Kind, OLDER_VERSIONS};
 
 /// The `autoscaling/v1` field for target CPU usage as a percentage of the request.
@@ -69,6 +70,9 @@ pub fn to_served_version(kind: &Kind, mut object: Value) -> Value {
     if !OLDER_VERSIONS.contains(kind) {
         return object;
     }
+    if kind.kind == HORIZONTALPODAUTOSCALERS.kind {
+        autoscaler_annotations::add(&mut object);
+    }
     let Value::Object(fields) = &mut object else { return object };
     fields.insert("apiVersion".to_owned(), kind.api_version().into());
     if kind.group == EVENTS_GROUP {
@@ -119,6 +123,7 @@ pub fn to_storage_version(kind: &Kind, mut object: Value, live: Option<&Value>) 
         }
     }
     if kind.kind == HORIZONTALPODAUTOSCALERS.kind {
+        autoscaler_annotations::extract(fields, live);
         // Only the cluster writes the status.
         fields.remove("status");
         fields.extend(live.and_then(|live| Some(("status".to_owned(), live.get("status")?.clone()))));
@@ -153,7 +158,12 @@ fn merge_cpu_target(spec: &mut Map<String, Value>, live: Option<&Value>) {
     let target = spec.remove(CPU_TARGET_FIELD).filter(|target| !target.is_null());
     let mut metrics = match spec.remove("metrics") {
         Some(Value::Array(metrics)) => metrics,
-        _ => Vec::new(),
+        None | Some(Value::Null) => Vec::new(),
+        Some(invalid) => {
+            // The schema rejects it.
+            spec.insert("metrics".to_owned(), invalid);
+            return;
+        }
     };
     let path = "/resource/target/averageUtilization";
     let index = metrics.iter().position(|metric| cpu_utilization(metric, path).is_some());
