@@ -10,6 +10,7 @@
 mod access;
 mod aggregation;
 mod authorization;
+mod autoscaler_client;
 mod backend;
 mod budgets;
 mod cel;
@@ -41,6 +42,7 @@ mod webhook;
 pub use self::{
     access::{AccessControl, AuditSink},
     authorization::rbac::is_allowed,
+    autoscaler_client::AutoscalerClient,
     backend::{
         ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Connection, Credential, DeliveryStream,
         Destination, IdToken, KeyValue, NodeReport, ObjectStore, QueryError, Security, User, UserInfo, WatchEnd,

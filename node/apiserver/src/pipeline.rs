@@ -356,6 +356,7 @@ fn plan_create(
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
+    admission::autoscalers::check(kind, &subject, None, &object, snapshot)?;
     admission::container_options::check(&subject, None, &object, snapshot)?;
     admission::storage::check(&subject, None, &object, snapshot)?;
     admission::older_members::check(kind, &subject, None, &object, snapshot)?;

@@ -3,9 +3,16 @@
 //! Source: kubernetes `pkg/apis/autoscaling/validation/validation.go`, for the supported fields.
 
 use quorate_objects::{
-    k8s::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscaler, MetricSpec, MetricTarget},
-    kinds::{Kind, SCALABLE},
-    meta::quantity::Quantity,
+    k8s::{
+        api::autoscaling::v2::{
+            ExternalMetricSource, HPAScalingRules, HorizontalPodAutoscaler, MetricIdentifier, MetricSpec, MetricTarget,
+            ObjectMetricSource, PodsMetricSource,
+        },
+        apimachinery::pkg::api::resource::Quantity as Text,
+    },
+    kinds::{SCALABLE, is_custom_api_version},
+    meta::{quantity::Quantity, selector::Selector},
+    workload::autoscaler::builtin_target,
 };
 
 use super::{UnionReasons, apps::MAX_REPLICAS, rules};
@@ -13,6 +20,9 @@ use crate::errors::{FieldError, truncate};
 
 /// Maximum number of metrics per autoscaler.
 const MAX_METRICS: usize = 16;
+
+/// Maximum length in bytes of a name that becomes a segment of a URL path.
+const MAX_SEGMENT: usize = 1024;
 
 /// Maximum stabilization window and maximum policy period, in seconds.
 const MAX_WINDOW: i32 = 3600;
@@ -24,18 +34,17 @@ pub(crate) fn autoscaler(autoscaler: &HorizontalPodAutoscaler, errors: &mut Vec<
         return;
     };
     let target = &spec.scale_target_ref;
-    let kind = Kind::from_type_meta(target.api_version.as_deref().unwrap_or_default(), &target.kind);
-    if !kind.is_some_and(|kind| SCALABLE.contains(&kind)) {
-        let version = target.api_version.as_deref().unwrap_or_default();
+    let version = target.api_version.as_deref().unwrap_or_default();
+    // The definition of a custom kind may be installed later, so the controller checks those.
+    if builtin_target(version, &target.kind).is_none() && !is_custom_api_version(version) {
         let known: Vec<_> = SCALABLE.iter().map(|kind| format!("{} {}", kind.api_version(), kind.kind)).collect();
         let message = format!("refers to `{} {}`, which cannot be scaled", truncate(version), truncate(&target.kind));
-        errors.push(
-            FieldError::not_supported("spec.scaleTargetRef", message).hint(format!("use one of {}", known.join(", "))),
-        );
+        let hint = format!("use one of {}, or a custom resource with a `scale` subresource", known.join(", "));
+        errors.push(FieldError::not_supported("spec.scaleTargetRef", message).hint(hint));
+    } else {
+        path_segment("spec.scaleTargetRef.kind", &target.kind, errors);
     }
-    if target.name.is_empty() {
-        errors.push(FieldError::required("spec.scaleTargetRef.name", "is missing"));
-    }
+    path_segment("spec.scaleTargetRef.name", &target.name, errors);
     rules::number("spec.maxReplicas", spec.max_replicas, 1..=MAX_REPLICAS, errors);
     if let Some(least) = spec.min_replicas {
         rules::number("spec.minReplicas", least, 1..=MAX_REPLICAS, errors);
@@ -59,21 +68,97 @@ pub(crate) fn autoscaler(autoscaler: &HorizontalPodAutoscaler, errors: &mut Vec<
     }
 }
 
-fn metric(path: &str, metric: &MetricSpec, errors: &mut Vec<FieldError>) {
-    let sources = [("resource", metric.resource.is_some()), ("containerResource", metric.container_resource.is_some())];
-    rules::exactly_one(path, &sources, UnionReasons::REQUIRED_OR_FORBIDDEN, errors);
-    let (kind, field, name, target) = match (&metric.resource, &metric.container_resource) {
-        (Some(whole), _) => ("Resource", "resource", &whole.name, &whole.target),
-        (None, Some(one)) => ("ContainerResource", "containerResource", &one.name, &one.target),
-        (None, None) => return,
-    };
-    rules::one_of(&format!("{path}.type"), Some(&metric.type_), &[kind], errors);
-    let path = format!("{path}.{field}");
-    rules::required_one_of(&format!("{path}.name"), name, &["cpu", "memory"], errors);
-    self::target(&format!("{path}.target"), target, errors);
+/// Validates a name that becomes one segment of a request's path.
+fn path_segment(path: &str, name: &str, errors: &mut Vec<FieldError>) {
+    if name.is_empty() {
+        errors.push(FieldError::required(path, "is missing"));
+    } else if name.len() > MAX_SEGMENT {
+        errors.push(FieldError::too_long(path, format!("has {} bytes, at most {MAX_SEGMENT} are allowed", name.len())));
+    } else if matches!(name, "." | "..") || name.contains(['/', '%']) {
+        errors.push(FieldError::invalid(path, "must not be `.` or `..`, or contain `/` or `%`"));
+    }
 }
 
-fn target(path: &str, target: &MetricTarget, errors: &mut Vec<FieldError>) {
+fn metric(path: &str, metric: &MetricSpec, errors: &mut Vec<FieldError>) {
+    let sources = [
+        ("resource", metric.resource.is_some()),
+        ("containerResource", metric.container_resource.is_some()),
+        ("pods", metric.pods.is_some()),
+        ("object", metric.object.is_some()),
+        ("external", metric.external.is_some()),
+    ];
+    rules::exactly_one(path, &sources, UnionReasons::REQUIRED_OR_FORBIDDEN, errors);
+    let check_type = |kind: &str, errors: &mut Vec<FieldError>| {
+        rules::one_of(&format!("{path}.type"), Some(&metric.type_), &[kind], errors);
+    };
+    if let Some(whole) = &metric.resource {
+        check_type("Resource", errors);
+        resource_source(&format!("{path}.resource"), &whole.name, &whole.target, errors);
+    } else if let Some(one) = &metric.container_resource {
+        check_type("ContainerResource", errors);
+        resource_source(&format!("{path}.containerResource"), &one.name, &one.target, errors);
+    } else if let Some(pods) = &metric.pods {
+        check_type("Pods", errors);
+        pods_source(&format!("{path}.pods"), pods, errors);
+    } else if let Some(object) = &metric.object {
+        check_type("Object", errors);
+        object_source(&format!("{path}.object"), object, errors);
+    } else if let Some(external) = &metric.external {
+        check_type("External", errors);
+        external_source(&format!("{path}.external"), external, errors);
+    }
+}
+
+fn resource_source(path: &str, name: &str, target: &MetricTarget, errors: &mut Vec<FieldError>) {
+    rules::required_one_of(&format!("{path}.name"), name, &["cpu", "memory"], errors);
+    resource_target(&format!("{path}.target"), target, errors);
+}
+
+fn pods_source(path: &str, source: &PodsMetricSource, errors: &mut Vec<FieldError>) {
+    adapter_metric(path, &source.metric, &source.target, errors);
+    if source.target.average_value.is_none() {
+        errors.push(FieldError::required(&format!("{path}.target.averageValue"), "is required for a metric of pods"));
+    }
+}
+
+fn object_source(path: &str, source: &ObjectMetricSource, errors: &mut Vec<FieldError>) {
+    path_segment(&format!("{path}.describedObject.kind"), &source.described_object.kind, errors);
+    path_segment(&format!("{path}.describedObject.name"), &source.described_object.name, errors);
+    adapter_metric(path, &source.metric, &source.target, errors);
+    let (field, value) = match source.target.type_.as_str() {
+        "Value" => ("value", &source.target.value),
+        _ => ("averageValue", &source.target.average_value),
+    };
+    if value.is_none() {
+        let message = format!("is required when the type is `{}`", truncate(&source.target.type_));
+        errors.push(FieldError::required(&format!("{path}.target.{field}"), message));
+    }
+}
+
+fn external_source(path: &str, source: &ExternalMetricSource, errors: &mut Vec<FieldError>) {
+    adapter_metric(path, &source.metric, &source.target, errors);
+    let given = [("value", source.target.value.is_some()), ("averageValue", source.target.average_value.is_some())];
+    rules::exactly_one(&format!("{path}.target"), &given, UnionReasons::REQUIRED_OR_FORBIDDEN, errors);
+}
+
+/// Validates what the sources `pods`, `object` and `external` have in common.
+fn adapter_metric(path: &str, metric: &MetricIdentifier, target: &MetricTarget, errors: &mut Vec<FieldError>) {
+    path_segment(&format!("{path}.metric.name"), &metric.name, errors);
+    if let Some(Err(error)) = metric.selector.as_ref().map(Selector::from_label_selector) {
+        errors.push(rules::selector_error(&format!("{path}.metric.selector"), &error));
+    }
+    // Kubernetes accepts a type that does not fit the value, and published charts rely on that.
+    rules::one_of_as(
+        rules::required_or_invalid(&target.type_),
+        &format!("{path}.target.type"),
+        Some(&target.type_),
+        &["Utilization", "Value", "AverageValue"],
+        errors,
+    );
+    positive_amounts(&format!("{path}.target"), target, errors);
+}
+
+fn resource_target(path: &str, target: &MetricTarget, errors: &mut Vec<FieldError>) {
     let given = [
         ("averageUtilization", target.average_utilization.is_some()),
         ("averageValue", target.average_value.is_some()),
@@ -90,12 +175,18 @@ fn target(path: &str, target: &MetricTarget, errors: &mut Vec<FieldError>) {
         &[fitting],
         errors,
     );
+    positive_amounts(path, target, errors);
+}
+
+fn positive_amounts(path: &str, target: &MetricTarget, errors: &mut Vec<FieldError>) {
     if let Some(percent) = target.average_utilization {
         rules::number(&format!("{path}.averageUtilization"), percent, 1..=i32::MAX, errors);
     }
-    let value = target.average_value.as_ref().and_then(|value| value.0.parse::<Quantity>().ok());
-    if value.is_some_and(|value| value <= Quantity::ZERO) {
-        errors.push(FieldError::invalid(&format!("{path}.averageValue"), "must be greater than 0"));
+    for (field, value) in [("value", &target.value), ("averageValue", &target.average_value)] {
+        let value = value.as_ref().and_then(|Text(text)| text.parse::<Quantity>().ok());
+        if value.is_some_and(|value| value <= Quantity::ZERO) {
+            errors.push(FieldError::invalid(&format!("{path}.{field}"), "must be greater than 0"));
+        }
     }
 }
 
@@ -109,5 +200,45 @@ fn scaling_rules(path: &str, given: &HPAScalingRules, errors: &mut Vec<FieldErro
         rules::one_of(&format!("{path}.type"), Some(&policy.type_), &["Pods", "Percent"], errors);
         rules::number(&format!("{path}.value"), policy.value, 1..=i32::MAX, errors);
         rules::number(&format!("{path}.periodSeconds"), policy.period_seconds, 1..=MAX_PERIOD, errors);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::testing::{TestCluster, autoscaler};
+
+    #[test]
+    fn metrics_of_adapters_are_validated() {
+        let load = json!({"name": "load"});
+        let value = json!({"type": "Value", "value": "1"});
+        let average = json!({"type": "AverageValue", "averageValue": "1"});
+        let service = json!({"apiVersion": "v1", "kind": "Service", "name": "web"});
+        let external = |metric: &Value, target: &Value| json!({"type": "External", "external": {"metric": metric, "target": target}});
+        let object = |object: &Value, target: &Value| json!({"type": "Object", "object": {"describedObject": object, "metric": load, "target": target}});
+        let selector = json!({"matchLabels": {"queue": "a,b=c"}});
+        for (metric, invalid_field) in [
+            (json!({"type": "Pods", "pods": {"metric": load, "target": average}}), None),
+            (object(&service, &value), None),
+            (object(&service, &json!({"type": "AverageValue", "value": "1"})), Some("object.target.averageValue")),
+            (object(&json!({"kind": "Service", "name": ".."}), &value), Some("object.describedObject.name")),
+            (external(&json!({"name": "pubsub.example.com|undelivered"}), &average), None),
+            (external(&json!({"name": "../other"}), &value), Some("external.metric.name")),
+            (external(&json!({"name": "load", "selector": selector}), &value), Some("external.metric.selector")),
+            (external(&load, &json!({"type": "Value", "value": "0"})), Some("external.target.value")),
+            (external(&load, &json!({"type": "Value", "value": "1", "averageValue": "1"})), Some("external.target")),
+        ] {
+            let mut manifest = autoscaler("web");
+            manifest["spec"]["metrics"] = json!([metric]);
+            let error = TestCluster::new().create(&manifest).err().map(|error| error.because);
+            match invalid_field {
+                None => assert_eq!(error, None),
+                Some(field) => {
+                    let error = error.unwrap_or_default();
+                    assert!(error.starts_with(&format!("`spec.metrics[0].{field}`")), "{metric}: {error}");
+                }
+            }
+        }
     }
 }

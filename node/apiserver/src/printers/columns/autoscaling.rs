@@ -6,9 +6,11 @@ use serde_json::Value;
 /// Maximum number of metrics shown. The rest are only counted.
 const MAX_METRICS_SHOWN: usize = 2;
 
-fn text<'a>(value: &'a Value, path: &str) -> Option<&'a str> {
-    value.pointer(path)?.as_str()
-}
+/// The fields that hold the source of a metric.
+const SOURCES: [&str; 5] = ["resource", "containerResource", "pods", "object", "external"];
+
+/// The fields of a source that tell it from others of its type.
+const IDENTITY: [&str; 4] = ["name", "container", "metric", "describedObject"];
 
 /// Formats the autoscaler's scale target.
 pub(crate) fn reference(autoscaler: &Object) -> String {
@@ -31,22 +33,51 @@ pub(crate) fn targets(autoscaler: &Object) -> String {
 }
 
 fn target(metric: &Value, measured: &[Value]) -> String {
-    let field = if metric.get("containerResource").is_some() { "/containerResource" } else { "/resource" };
-    let field_of = |value: &Value, path: &str| value.pointer(&format!("{field}{path}")).cloned();
-    let same =
-        |value: &&Value| ["/name", "/container"].iter().all(|path| field_of(value, path) == field_of(metric, path));
-    let found = measured.iter().find(same);
-    let name = text(metric, &format!("{field}/name")).unwrap_or_default();
-    let shown = |value: Option<Value>, unit: &str| match value {
-        Some(Value::String(text)) => text,
-        Some(number) => format!("{number}{unit}"),
-        None => "<unknown>".to_owned(),
+    let field = SOURCES.into_iter().find(|field| metric[*field].is_object()).unwrap_or_default();
+    let source = &metric[field];
+    let target = &source["target"];
+    let amount = match field {
+        "resource" | "containerResource" if !target["averageUtilization"].is_null() => "averageUtilization",
+        "object" if target["type"] == "Value" => "value",
+        "external" if target["averageValue"].is_null() => "value",
+        _ => "averageValue",
     };
-    let (unit, path) = if field_of(metric, "/target/averageUtilization").is_some() {
-        ("%", "averageUtilization")
-    } else {
-        ("", "averageValue")
+    let shown = |value: &Value| match value {
+        Value::Null => "<unknown>".to_owned(),
+        Value::String(text) => text.clone(),
+        number if amount == "averageUtilization" => format!("{number}%"),
+        number => number.to_string(),
     };
-    let current = found.and_then(|found| field_of(found, &format!("/current/{path}")));
-    format!("{name}: {}/{}", shown(current, unit), shown(field_of(metric, &format!("/target/{path}")), unit))
+    let mut statuses = measured.iter().map(|status| &status[field]);
+    let found = statuses.find(|status| IDENTITY.into_iter().all(|name| status[name] == source[name]));
+    let current = found.map_or(&Value::Null, |status| &status["current"][amount]);
+    let ratio = format!("{}/{}", shown(current), shown(&target[amount]));
+    match field {
+        "resource" | "containerResource" => format!("{}: {ratio}", source["name"].as_str().unwrap_or_default()),
+        "object" | "external" if amount == "averageValue" => format!("{ratio} (avg)"),
+        _ => ratio,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn metrics_of_adapters_are_shown_as_in_kubernetes() {
+        for (field, kind, amount, expected) in [
+            ("pods", "AverageValue", "averageValue", "1500m/2"),
+            ("object", "Value", "value", "1500m/2"),
+            ("object", "AverageValue", "averageValue", "1500m/2 (avg)"),
+            ("external", "Value", "value", "1500m/2"),
+            ("external", "AverageValue", "averageValue", "1500m/2 (avg)"),
+        ] {
+            let metric = json!({field: {"metric": {"name": "load"}, "target": {"type": kind, amount: "2"}}});
+            let status = |name: &str| json!({field: {"metric": {"name": name}, "current": {amount: "1500m"}}});
+            assert_eq!(target(&metric, &[json!({"type": ""}), status("load")]), expected);
+            assert_eq!(target(&metric, &[status("other")]), expected.replace("1500m", "<unknown>"));
+        }
+    }
 }
