@@ -25,7 +25,7 @@ pub mod voters;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use quorate_apiserver::{Api, ClusterBackend, ObjectStore};
+use quorate_apiserver::{Api, AutoscalerClient, ClusterBackend, ObjectStore};
 use quorate_control::{
     ClusterState, ControllerManager, Decision, HeldProposal, ReadinessTracker, Recommendations, ReconcileContext,
     Scheduler, Settings,
@@ -166,7 +166,8 @@ impl LeaderTasks {
 
     fn spawn_controllers(&self, spawner: &Spawner, end: &CancellationToken) {
         let (recommendations_tx, recommended) = watch::channel(Arc::default());
-        spawner.spawn("autoscaler_metrics", |task| self.metrics_task(recommendations_tx).run(task, end.clone()));
+        let sampler = self.metrics_task(recommendations_tx, spawner.tracker.clone());
+        spawner.spawn("autoscaler_metrics", |task| sampler.run(task, end.clone()));
         let admission = PodAdmission::new(spawner.tracker.clone(), end.clone());
         spawner.spawn("controllers", |task| self.clone().run_controllers(recommended, admission, task, end.clone()));
         spawner.spawn("api_services", |task| api_services::run(self.clone(), task, end.clone()));
@@ -181,8 +182,10 @@ impl LeaderTasks {
         spawner.spawn("upgrade_planner", |task| upgrade::run(self.clone(), task, end.clone()));
     }
 
-    fn metrics_task(&self, recommended: watch::Sender<Arc<Recommendations>>) -> AutoscalerMetrics {
+    fn metrics_task(&self, recommended: watch::Sender<Arc<Recommendations>>, tasks: TaskTracker) -> AutoscalerMetrics {
         AutoscalerMetrics {
+            client: AutoscalerClient::new(self.api.clone(), Arc::clone(&self.random)),
+            tasks,
             metrics: self.metrics.clone(),
             snapshots: self.snapshots.clone(),
             recommended,

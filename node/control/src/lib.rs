@@ -28,6 +28,7 @@ mod testing;
 
 pub use self::{
     controller_manager::{ControllerManager, HeldProposal, Ticket},
+    controllers::autoscaler::sample::{Evaluation, Sample, SamplePlan, UsageByPod},
     decision::{Decision, Reasons, ReconcileContext},
     object::event::{Event, record as record_event, record_lasting as record_lasting_event},
     scheduler::{

@@ -34,8 +34,6 @@ pub(crate) enum SpecError {
     Schedule(#[source] ScheduleError),
     #[error("time zone `{zone}` {source}")]
     TimeZone { zone: String, source: ScheduleError },
-    #[error("kind {kind} does not support scaling")]
-    NotScalable { kind: String },
     #[error("metric type {kind} is not supported")]
     UnsupportedMetric { kind: String },
     #[error("the {resource} metric has no target")]

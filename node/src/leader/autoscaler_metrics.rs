@@ -1,24 +1,47 @@
 //! Metrics collection for horizontal pod autoscalers.
 //!
-//! The leader samples container usage and computes replica recommendations from it.
+//! The leader reads container usage, and then samples each autoscaler in a task of its own: it reads
+//! the target's scale, asks the metrics adapters, and records a recommendation.
 //!
-//! Invariant: nothing is sampled unless an autoscaler exists, and samples are never stored.
+//! Invariant: nothing is sampled unless an autoscaler exists, and samples are never stored. A slow
+//! adapter or webhook delays only the autoscalers that use it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+    time::Duration,
+};
 
-use quorate_control::Recommendations;
-use quorate_objects::{kinds::HORIZONTALPODAUTOSCALERS, snapshot::Snapshot};
-use quorate_proto::{clock::Clock, rpc::metrics::Meter, task_health::TaskHandle};
+use futures_util::future::join_all;
+use quorate_apiserver::AutoscalerClient;
+use quorate_control::{Recommendations, Sample, SamplePlan, UsageByPod};
+use quorate_objects::{
+    kinds::HORIZONTALPODAUTOSCALERS,
+    snapshot::Snapshot,
+    workload::autoscaler::{MetricAnswer, MetricQuery},
+};
+use quorate_proto::{clock::Clock, kv::key::Key, rpc::metrics::Meter, task_health::TaskHandle};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
+use tracing::Instrument as _;
 
 use crate::{cache::Snapshots, metrics::MetricsReader, reconcile_loop::Trigger};
 
 /// Sampling interval, as in Kubernetes.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The samples in progress, by autoscaler. Dropping one cancels its requests.
+type Running = BTreeMap<Key, AbortOnDropHandle<()>>;
+
 /// The task that collects metrics for autoscalers.
 pub(crate) struct AutoscalerMetrics {
+    /// Reaches metrics adapters and `scale` subresources.
+    pub client: AutoscalerClient,
+    /// Runs the samples.
+    pub tasks: TaskTracker,
     /// Reads container resource usage.
     pub metrics: MetricsReader,
     /// Source of the autoscaler objects.
@@ -34,26 +57,70 @@ pub(crate) struct AutoscalerMetrics {
 impl AutoscalerMetrics {
     /// Collects metrics until `end` is cancelled.
     pub(crate) async fn run(self, task: TaskHandle, end: CancellationToken) {
-        end.run_until_cancelled(self.measure(&task)).await;
+        end.run_until_cancelled(Arc::new(self).measure(&task)).await;
     }
 
-    async fn measure(mut self, task: &TaskHandle) {
-        while self.snapshots.wait_for(has_autoscalers).await.is_ok() {
-            let (mut meter, mut recommended) = (Meter::default(), Recommendations::default());
+    async fn measure(self: Arc<Self>, task: &TaskHandle) {
+        let mut snapshots = self.snapshots.clone();
+        while snapshots.wait_for(has_autoscalers).await.is_ok() {
+            let mut meter = Meter::default();
+            let mut running = Running::new();
             // Usage is the difference between two readings, so take a baseline first.
             meter.record(self.metrics.read_all().await);
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            while has_autoscalers(&self.snapshots.borrow()) {
-                let used = meter.record(self.metrics.read_all().await);
-                let snapshot = Arc::clone(&self.snapshots.borrow());
-                recommended.record(&snapshot, &used, self.clock.now(), self.clock.wall());
-                self.recommended.send_replace(Arc::new(recommended.clone()));
-                self.trigger.fire();
+            while has_autoscalers(&self.snapshot()) {
+                let usage = UsageByPod::new(meter.record(self.metrics.read_all().await));
+                self.start_samples(&mut running, &Arc::new(usage));
                 task.succeeded();
                 tokio::time::sleep(SAMPLE_INTERVAL).await;
             }
             self.recommended.send_replace(Arc::default());
         }
+    }
+
+    fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshots.borrow())
+    }
+
+    /// Starts a sample of each autoscaler whose previous one has ended.
+    fn start_samples(self: &Arc<Self>, running: &mut Running, usage: &Arc<UsageByPod>) {
+        let snapshot = self.snapshot();
+        running.retain(|key, sample| !sample.is_finished() && snapshot.get(key).is_some());
+        self.recommended.send_modify(|recommended| Arc::make_mut(recommended).forget_deleted(&snapshot));
+        for plan in SamplePlan::all(&snapshot) {
+            if let Entry::Vacant(entry) = running.entry(plan.key().clone()) {
+                let sample = Box::pin(Arc::clone(self).sample(plan, Arc::clone(usage)));
+                entry.insert(AbortOnDropHandle::new(self.tasks.spawn(sample.in_current_span())));
+            }
+        }
+    }
+
+    /// Samples one autoscaler. Failures become part of the result, which the controller reports.
+    async fn sample(self: Arc<Self>, plan: SamplePlan, usage: Arc<UsageByPod>) {
+        let builtin_scale = plan.builtin_scale(&self.snapshot());
+        let scale = match builtin_scale {
+            Some(scale) => scale,
+            None => Box::pin(self.client.read_scale(plan.target())).await,
+        };
+        let queries = scale.as_ref().map(|scale| plan.queries(scale)).unwrap_or_default();
+        let requests: Vec<_> = queries.into_iter().map(|query| self.ask(query)).collect();
+        let answers = join_all(requests).await.into_iter().collect();
+        let sample = Sample { scale, answers, usage: &usage };
+
+        let earlier = Arc::clone(&self.recommended.borrow());
+        let evaluation = plan.evaluate(&self.snapshot(), &earlier, &sample, self.clock.now(), self.clock.wall());
+        let Some(mut evaluation) = evaluation else { return };
+        if let Some(rescale) = evaluation.rescale() {
+            let result = Box::pin(self.client.rescale(plan.target(), rescale)).await;
+            evaluation.set_rescaled(result.map(|()| self.clock.wall()));
+        }
+        self.recommended.send_modify(|recommended| Arc::make_mut(recommended).record(evaluation));
+        self.trigger.fire();
+    }
+
+    async fn ask(&self, query: MetricQuery) -> (MetricQuery, MetricAnswer) {
+        let answer = Box::pin(self.client.read_metric(&query)).await;
+        (query, answer)
     }
 }
 

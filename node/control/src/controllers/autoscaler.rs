@@ -1,179 +1,221 @@
 //! HorizontalPodAutoscaler controller.
 //!
-//! While any autoscaler exists, the leader samples container usage every 15 seconds and records a
-//! recommendation for each ([`crate::Recommendations`]). Reconciling is a separate step: it limits the
-//! newest recommendation by the stabilisation windows, the scaling policies and the replica bounds.
-//! Based on Kubernetes' `pkg/controller/podautoscaler`.
+//! The leader samples each autoscaler every 15 seconds and records a recommendation
+//! ([`crate::SamplePlan`]). Reconciling is a separate step: it limits the newest recommendation by the
+//! stabilisation windows, the scaling policies and the replica bounds. Based on Kubernetes'
+//! `pkg/controller/podautoscaler`.
+//!
+//! A built-in workload is scaled in the transaction that updates the autoscaler's status. Any other
+//! target has a schema, webhooks or a server of its own, so the sample scales it through the API, and
+//! reconciling only reports the result.
 //!
 //! A recommendation is valid only while the target has the replica count that it was computed for,
 //! so none is applied twice. A new leader does not scale down because of history that it lacks.
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_objects::{
-    kinds::HORIZONTALPODAUTOSCALERS,
+    kinds::Kind,
     object::Object,
     patch::{FieldManager, track_update},
-    snapshot::{Snapshot, Stored},
+    snapshot::Stored,
+    workload::autoscaler::FIELD_MANAGER,
 };
-use quorate_proto::{clock::rfc3339, kv::txn::Txn};
+use quorate_proto::{
+    clock::{Timestamp, rfc3339},
+    kv::txn::Txn,
+};
 
 use self::{
     spec::Spec,
     status::{AbleToScale, ScalingActive},
+    target::Unusable,
+    verdict::Verdict,
 };
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
-        edit::{number, set_spec, update},
+        edit::{set_spec, update},
         event::{self, Event},
     },
-    state::{ClusterState, recommendations::Recommendation},
+    state::{
+        ClusterState,
+        recommendations::{Failure, History, Recommendation},
+    },
 };
 
 mod behavior;
-mod recommendation;
+mod metric;
 mod replica_calculator;
+pub(crate) mod sample;
 mod spec;
 mod status;
+mod target;
+mod verdict;
+
+/// The source of the events, as in Kubernetes.
+const COMPONENT: &str = "horizontal-pod-autoscaler";
+
+/// Age at which a recommendation is no longer acted on, because its successor is stuck behind a slow
+/// adapter.
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(60);
 
 /// Reconciles HorizontalPodAutoscalers: scales their targets and updates their status.
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
-    let mut scaled = BTreeSet::new();
-    for autoscaler in state.objects.list(&HORIZONTALPODAUTOSCALERS) {
-        if autoscaler.object.is_terminating() {
-            continue;
-        }
-        match Spec::parse(&autoscaler.object) {
-            Ok(spec) => {
-                if scaled.insert((autoscaler.object.namespace(), &spec.kind.plural, spec.name.clone())) {
-                    reconcile_autoscaler(state, context, autoscaler, &spec, &mut decision);
-                } else {
-                    decision
-                        .explain(&autoscaler.key, "another autoscaler has the same scale target: delete one of them");
-                }
+    for (autoscaler, spec) in target::autoscalers(state.objects) {
+        let mut pass = Pass { state, context, autoscaler, changed: autoscaler.object.clone(), decision: &mut decision };
+        let txn = match spec {
+            Ok(spec) => match spec.builtin {
+                Some(kind) => pass.scale_builtin(kind, &spec),
+                None => pass.report_sample(&spec),
+            },
+            Err(Unusable::Spec(error)) => {
+                pass.decision.explain(&autoscaler.key, error.to_string());
+                continue;
             }
-            Err(error) => decision.explain(&autoscaler.key, error.to_string()),
-        }
+            Err(Unusable::SharedTarget) => pass.report_shared_target(),
+        };
+        let txn = update(txn, autoscaler, &pass.changed);
+        decision.propose(txn);
     }
     decision
 }
 
-/// Returns the scale target of an autoscaler.
-fn scale_target<'a>(objects: &'a Snapshot, autoscaler: &Stored, spec: &Spec) -> Option<&'a Stored> {
-    let found = objects.find(spec.kind, autoscaler.object.namespace(), &spec.name)?;
-    // A ReplicaSet owned by a Deployment is not a valid target, because the Deployment would revert
-    // the change.
-    let is_managed = |target: &Object| target.controller().is_some_and(|owner| owner.kind == "Deployment");
-    Some(found.as_ref()).filter(|target| !target.object.is_terminating() && !is_managed(&target.object))
+/// The reconcile of one autoscaler. Its steps return the writes that belong in the transaction of the
+/// status.
+struct Pass<'a> {
+    state: &'a ClusterState<'a>,
+    context: &'a ReconcileContext<'a>,
+    autoscaler: &'a Stored,
+    /// The autoscaler with its new status.
+    changed: Object,
+    decision: &'a mut Decision,
 }
 
-/// Returns the desired replica count of a target.
-fn replicas(target: &Stored) -> i64 {
-    number(&target.object, &["spec", "replicas"]).unwrap_or(1)
-}
-
-fn reconcile_autoscaler(
-    state: &ClusterState<'_>,
-    context: &ReconcileContext<'_>,
-    autoscaler: &Stored,
-    spec: &Spec,
-    decision: &mut Decision,
-) {
-    let mut changed = autoscaler.object.clone();
-    let Some(target) = scale_target(state.objects, autoscaler, spec) else {
-        let missing = format!("scale target {} `{}` not found", spec.kind.singular, spec.name);
-        status::set_able_to_scale(&mut changed, &AbleToScale::NoTarget(&missing), context.wall);
-        decision.explain(&autoscaler.key, missing);
-        decision.propose(update(Txn::new(), autoscaler, &changed));
-        return;
-    };
-    let current = replicas(target);
-    let recommendations = state.recommendations.history(&autoscaler.key);
-    let newest = recommendations.last().filter(|newest| newest.replicas == current);
-    let (desired, why) = match newest {
-        _ if current == 0 => {
-            status::set_able_to_scale(&mut changed, &AbleToScale::TargetFound, context.wall);
-            status::set_scaling_active(&mut changed, &ScalingActive::Disabled, context.wall);
-            (current, String::new())
-        }
-        _ if current > spec.max_replicas => {
-            (spec.max_replicas, "Current number of replicas above Spec.MaxReplicas".to_owned())
-        }
-        _ if current < spec.min_replicas => {
-            (spec.min_replicas, "Current number of replicas below Spec.MinReplicas".to_owned())
-        }
-        Some(newest) => apply_recommendation(newest, recommendations, spec, context, &mut changed),
-        None => {
-            // Keep the previous conditions until the next sample.
-            if changed.condition("AbleToScale").is_none() {
-                status::set_able_to_scale(&mut changed, &AbleToScale::TargetFound, context.wall);
-            }
-            (current, String::new())
-        }
-    };
-    if let Some(Err(error)) = newest.map(|newest| &newest.outcome) {
-        decision.explain(&autoscaler.key, error.to_string());
+impl<'a> Pass<'a> {
+    /// Returns the autoscaler's history, if its last sample is of the current spec.
+    fn history(&self) -> Option<&'a History> {
+        let history = self.state.recommendations.history(self.autoscaler)?;
+        (history.generation == self.autoscaler.object.generation()).then_some(history)
     }
-    let mut txn = Txn::new();
-    if desired != current {
-        let mut scaled = target.object.clone();
-        set_spec(&mut scaled, "replicas", desired);
-        // Own the count, so that it survives an apply of a manifest that no longer sets it.
-        let manager =
-            FieldManager { name: "kube-controller-manager", subresource: "scale", time: &rfc3339(context.wall) };
-        track_update(spec.kind, &manager, Some(&target.object), &mut scaled);
-        txn = update(txn, target, &scaled);
-        status::set_able_to_scale(&mut changed, &AbleToScale::Scaled(desired), context.wall);
-        status::set_last_scale_time(&mut changed, context.wall);
-        let message = format!("New size: {desired}; reason: {why}");
-        let event = Event {
-            kind: "Normal",
-            reason: "SuccessfulRescale",
-            message: &message,
-            component: "horizontal-pod-autoscaler",
+
+    /// Scales a built-in workload.
+    fn scale_builtin(&mut self, kind: &Kind, spec: &Spec) -> Txn {
+        let context = self.context;
+        let target = match target::find(self.state.objects, kind, &spec.target) {
+            Ok(target) => target,
+            Err(error) => return self.report_unreadable(&Failure::from_request("FailedGetScale", &error)),
         };
-        txn = event::record(txn, &autoscaler.object, event, context);
-    }
-    status::set_replicas(&mut changed, desired);
-    decision.propose(update(txn, autoscaler, &changed));
-}
-
-/// Applies the scaling behaviour to a recommendation. Returns the desired replica count and the
-/// reason.
-fn apply_recommendation(
-    newest: &Recommendation,
-    recommendations: &[Recommendation],
-    spec: &Spec,
-    context: &ReconcileContext<'_>,
-    changed: &mut Object,
-) -> (i64, String) {
-    status::set_current_metrics(changed, &spec.metrics, &newest.measured);
-    let proposal = match &newest.outcome {
-        Ok(proposal) => proposal,
-        Err(error) => {
-            status::set_able_to_scale(changed, &AbleToScale::TargetFound, context.wall);
-            status::set_scaling_active(changed, &ScalingActive::Unknown(&error.to_string()), context.wall);
-            return (newest.replicas, String::new());
+        let current = target::replicas(&target.object);
+        let samples = self.history().map_or(&[][..], |history| history.samples.as_slice());
+        let newest = samples.last().filter(|newest| newest.replicas == current);
+        let newest = newest.filter(|newest| context.now.since(newest.at) < MAX_SAMPLE_AGE);
+        let verdict = verdict::decide(current, newest, samples, spec, context.now);
+        self.report_metrics(&verdict, newest, spec);
+        if verdict.desired == current {
+            return self.report_unchanged(&verdict);
         }
-    };
-    status::set_scaling_active(changed, &ScalingActive::ValidMetric(&proposal.metric), context.wall);
-    let stable = behavior::stabilize(newest.replicas, proposal.replicas, recommendations, spec, context.now);
-    let able = match stable == proposal.replicas {
-        true => AbleToScale::Ready,
-        false if proposal.replicas >= newest.replicas => AbleToScale::ScaleUpStabilized,
-        false => AbleToScale::ScaleDownStabilized,
-    };
-    status::set_able_to_scale(changed, &able, context.wall);
-    let (desired, limited) = behavior::apply_limits(newest.replicas, stable, recommendations, spec, context.now);
-    status::set_scaling_limited(changed, limited, context.wall);
-    let why = if desired > newest.replicas {
-        format!("{} above target", proposal.metric)
-    } else {
-        "All metrics below target".to_owned()
-    };
-    (desired, why)
+        let mut scaled = target.object.clone();
+        set_spec(&mut scaled, "replicas", verdict.desired);
+        // Own the count, so that it survives an apply of a manifest that no longer sets it.
+        let manager = FieldManager { name: FIELD_MANAGER, subresource: "scale", time: &rfc3339(context.wall) };
+        track_update(kind, &manager, Some(&target.object), &mut scaled);
+        self.report_rescale(update(Txn::new(), target, &scaled), &verdict, context.wall)
+    }
+
+    /// Reports what the last sample found and did to a target that is scaled through the API.
+    fn report_sample(&mut self, spec: &Spec) -> Txn {
+        // Keep the previous status until the first sample.
+        let Some(history) = self.history() else { return Txn::new() };
+        if let Some(error) = &history.scale_error {
+            return self.report_unreadable(&Failure::from_request("FailedGetScale", error));
+        }
+        let Some(newest) = history.samples.last() else { return Txn::new() };
+        // The sample's own time gives the verdict that it acted on.
+        let verdict = verdict::decide(newest.replicas, Some(newest), &history.samples, spec, newest.at);
+        self.report_metrics(&verdict, Some(newest), spec);
+        match &history.rescaled {
+            None => self.report_unchanged(&verdict),
+            Some(Ok(time)) if self.changed.text(&["status", "lastScaleTime"]) == Some(rfc3339(*time).as_str()) => {
+                Txn::new() // An earlier pass has reported it.
+            }
+            Some(Ok(time)) => self.report_rescale(Txn::new(), &verdict, *time),
+            Some(Err(error)) => {
+                let failure = Failure::from_request("FailedUpdateScale", error);
+                status::set_able_to_scale(&mut self.changed, &AbleToScale::NotScaled(&failure), self.context.wall);
+                status::set_replicas(&mut self.changed, newest.replicas);
+                let attempt = format!("New size: {}; reason: {}; error", verdict.desired, verdict.why);
+                self.warn(&failure.in_context("FailedRescale", &attempt));
+                Txn::new()
+            }
+        }
+    }
+
+    fn report_shared_target(&mut self) -> Txn {
+        let failure =
+            Failure::new("AmbiguousSelector", "another autoscaler has the same scale target: delete one of them");
+        status::set_scaling_active(&mut self.changed, &ScalingActive::Unknown(&failure), self.context.wall);
+        self.warn(&failure);
+        Txn::new()
+    }
+
+    fn report_unreadable(&mut self, failure: &Failure) -> Txn {
+        status::set_able_to_scale(&mut self.changed, &AbleToScale::NoTarget(failure), self.context.wall);
+        self.warn(failure);
+        Txn::new()
+    }
+
+    /// Reports the measurements, and the conditions `ScalingActive` and `ScalingLimited`.
+    fn report_metrics(&mut self, verdict: &Verdict<'_>, newest: Option<&Recommendation>, spec: &Spec) {
+        if let Some(active) = &verdict.active {
+            status::set_scaling_active(&mut self.changed, active, self.context.wall);
+        }
+        if let Some(limited) = verdict.limited {
+            status::set_scaling_limited(&mut self.changed, limited, self.context.wall);
+        }
+        // A target without replicas has turned its autoscaler off, so missing metrics are no fault.
+        let Some(newest) = newest.filter(|newest| newest.replicas > 0) else { return };
+        status::set_current_metrics(&mut self.changed, &spec.metrics, &newest.measured);
+        // The last warning becomes the explanation, and the first failure is the one to explain.
+        for failure in newest.measured.iter().rev().filter_map(|measured| measured.as_ref().err()) {
+            self.warn(failure);
+        }
+        if let Err(failure) = &newest.outcome
+            && newest.measured.is_empty()
+        {
+            self.warn(failure);
+        }
+    }
+
+    fn report_unchanged(&mut self, verdict: &Verdict<'_>) -> Txn {
+        // Without a verdict on it, the condition is kept until the next sample.
+        let initial = self.changed.condition("AbleToScale").is_none().then_some(AbleToScale::TargetFound);
+        if let Some(able) = verdict.able.or(initial) {
+            status::set_able_to_scale(&mut self.changed, &able, self.context.wall);
+        }
+        status::set_replicas(&mut self.changed, verdict.desired);
+        Txn::new()
+    }
+
+    fn report_rescale(&mut self, txn: Txn, verdict: &Verdict<'_>, time: Timestamp) -> Txn {
+        status::set_able_to_scale(&mut self.changed, &AbleToScale::Scaled(verdict.desired), self.context.wall);
+        status::set_last_scale_time(&mut self.changed, time);
+        status::set_replicas(&mut self.changed, verdict.desired);
+        let message = format!("New size: {}; reason: {}", verdict.desired, verdict.why);
+        let event = Event { kind: "Normal", reason: "SuccessfulRescale", message: &message, component: COMPONENT };
+        event::record(txn, &self.autoscaler.object, event, self.context)
+    }
+
+    /// Explains a failure, and keeps one event about it while it lasts.
+    fn warn(&mut self, failure: &Failure) {
+        let message = failure.to_string();
+        let event = Event { kind: "Warning", reason: failure.reason, message: &message, component: COMPONENT };
+        let object = &self.autoscaler.object;
+        let txn = event::record_lasting_cause(self.state.objects, object, &failure.summary, event, self.context);
+        self.decision.propose(txn);
+        self.decision.explain(&self.autoscaler.key, message);
+    }
 }
 
 #[cfg(test)]

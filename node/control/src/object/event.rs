@@ -135,6 +135,18 @@ pub(crate) fn record_while_true(
 /// while an event with the same message exists.
 #[must_use]
 pub fn record_lasting(objects: &Snapshot, object: &Object, event: Event<'_>, context: &ReconcileContext<'_>) -> Txn {
+    record_lasting_cause(objects, object, event.message, event, context)
+}
+
+/// Like [`record_lasting`], for a message that varies while the problem lasts. The transaction is
+/// empty while an event with the same `cause` exists.
+pub(crate) fn record_lasting_cause(
+    objects: &Snapshot,
+    object: &Object,
+    cause: &str,
+    event: Event<'_>,
+    context: &ReconcileContext<'_>,
+) -> Txn {
     // The namespace controller would delete the event again.
     let namespace = object.namespace().and_then(|name| objects.find(&NAMESPACES, None, name));
     if namespace.is_some_and(|namespace| namespace.object.is_terminating()) {
@@ -142,7 +154,7 @@ pub fn record_lasting(objects: &Snapshot, object: &Object, event: Event<'_>, con
     }
     // Several controllers can report on one object, and its own name may already have the maximum length.
     let mut digest = DefaultHasher::new();
-    (object.uid(), event.message).hash(&mut digest);
+    (object.uid(), cause).hash(&mut digest);
     let name = format!("{}.{:016x}", event.reason.to_ascii_lowercase(), digest.finish());
     record_once(objects, object, &name, event, context)
 }

@@ -5,11 +5,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{accessors::Container, object::Object};
+use quorate_objects::{
+    accessors::Container,
+    object::Object,
+    workload::autoscaler::{MetricAnswer, MetricValue, RequestError, Scale},
+};
 use quorate_proto::{clock::Timestamp, rpc::metrics::ContainerUsage};
+use thiserror::Error;
 
-use super::spec::{Metric, Target, parse_amount};
-use crate::state::recommendations::{AverageUsage, MetricError};
+use super::metric::{Metric, Resource, Source, Target, parse_quantity};
+use crate::{spec_error::AmountError, state::recommendations::Measurement};
 
 /// Period after a pod's start during which its CPU usage may reflect startup instead of load.
 const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(5 * 60);
@@ -17,8 +22,50 @@ const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(5 * 60);
 /// An unready pod whose readiness last changed within this time of its start has never been ready.
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
 
-/// Container usage by pod UID.
-pub(super) type UsageByPod<'a> = BTreeMap<&'a str, Vec<&'a ContainerUsage>>;
+/// The reason why a metric cannot be measured.
+#[derive(Debug, Error)]
+pub(super) enum MetricError {
+    #[error("did not receive metrics for targeted pods (pods might be unready)")]
+    NoUsage,
+    #[error("missing request for {resource} in container {container} of Pod {pod}")]
+    MissingRequest { resource: String, container: String, pod: String },
+    #[error(transparent)]
+    InvalidRequest(#[from] AmountError),
+    #[error("no metrics returned from the metrics API")]
+    NoValues,
+    #[error("no pods returned by selector while calculating replica count")]
+    NoPods,
+    #[error(transparent)]
+    Request(RequestError),
+}
+
+/// What is known about a scale target and one of its metrics.
+#[derive(Debug)]
+pub(super) struct Readings<'a> {
+    pub(super) scale: &'a Scale,
+    /// The pods that the target selects.
+    pub(super) pods: &'a [&'a Object],
+    /// Container usage by pod UID.
+    pub(super) usage: &'a BTreeMap<String, Vec<ContainerUsage>>,
+    /// The adapter's answer, if one was asked.
+    pub(super) answer: Option<&'a MetricAnswer>,
+    pub(super) wall: Timestamp,
+}
+
+impl Readings<'_> {
+    /// Returns the adapter's values. An empty answer is a failure, because it does not mean zero.
+    fn values(&self) -> Result<&[MetricValue], MetricError> {
+        match self.answer {
+            Some(Ok(values)) if !values.is_empty() => Ok(values.as_slice()),
+            Some(Err(error)) => Err(MetricError::Request(error.clone())),
+            _ => Err(MetricError::NoValues),
+        }
+    }
+
+    fn active_pods(&self) -> impl Iterator<Item = &Object> {
+        self.pods.iter().copied().filter(|pod| pod.as_pod().is_active() && !pod.as_pod().is_displaced())
+    }
+}
 
 /// The usage and request of one pod.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +74,7 @@ struct PodUsage {
     requested: i64,
 }
 
-impl AverageUsage {
+impl Measurement {
     fn new(shares: &[PodUsage], target: Target) -> Self {
         let sum = |amount: fn(&PodUsage) -> i64| shares.iter().map(|share| i128::from(amount(share))).sum::<i128>();
         let used = sum(|share| share.used);
@@ -36,8 +83,12 @@ impl AverageUsage {
         let value = saturate(used / i128::try_from(shares.len().max(1)).unwrap_or(1));
         match target {
             Target::Utilization(target) => Self { current: saturate(used * 100 / requested.max(1)), value, target },
-            Target::Value(target) => Self { current: value, value, target },
+            Target::AverageValue(target) | Target::Value(target) => Self::absolute(value, target),
         }
+    }
+
+    const fn absolute(value: i64, target: i64) -> Self {
+        Self { current: value, value, target }
     }
 
     /// Returns whether `other` differs from the current value by at most 10% of the target.
@@ -72,8 +123,8 @@ impl AverageUsage {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RequiredReplicas {
     pub(super) replicas: i64,
-    /// The average of the measured pods, without the estimates for the others.
-    pub(super) average: AverageUsage,
+    /// The measured value, without the estimates for pods that have no metrics.
+    pub(super) measurement: Measurement,
 }
 
 /// The active pods of a scale target, grouped by what is known about their usage.
@@ -87,23 +138,23 @@ struct PodGroups {
 }
 
 impl PodGroups {
-    fn new(metric: &Metric, pods: &[&Object], used: &UsageByPod<'_>, wall: Timestamp) -> Result<Self, MetricError> {
+    fn of_resource(resource: &Resource, target: Target, readings: &Readings<'_>) -> Result<Self, MetricError> {
         let mut groups = Self::default();
-        for pod in pods {
-            if !pod.as_pod().is_active() || pod.as_pod().is_displaced() {
-                continue;
-            }
-            let requested = requested(metric, pod)?;
-            if pod.as_pod().status().phase().is_none_or(|phase| phase == "Pending") {
+        for pod in readings.active_pods() {
+            let requested = match target {
+                Target::Utilization(_) => requested(resource, pod)?,
+                Target::AverageValue(_) | Target::Value(_) => 0,
+            };
+            if is_pending(pod) {
                 groups.unready.push(requested);
                 continue;
             }
-            let containers = used.get(pod.uid()).map_or(&[][..], Vec::as_slice);
-            let Some(sample) = pod_sample(metric, pod, containers) else {
+            let containers = readings.usage.get(pod.uid()).map_or(&[][..], Vec::as_slice);
+            let Some(sample) = pod_sample(resource, pod, containers) else {
                 groups.missing.push(requested);
                 continue;
             };
-            if metric.resource == "cpu" && is_initializing(pod, sample.window, wall) {
+            if resource.name == "cpu" && is_initializing(pod, sample.window, readings.wall) {
                 groups.unready.push(requested);
             } else {
                 groups.measured.push(PodUsage { used: sample.used, requested });
@@ -111,39 +162,100 @@ impl PodGroups {
         }
         Ok(groups)
     }
+
+    /// Groups the pods by an adapter's values. Values of other pods are ignored.
+    fn of_answer(readings: &Readings<'_>) -> Result<Self, MetricError> {
+        let by_name: BTreeMap<&str, i64> =
+            readings.values()?.iter().map(|value| (value.object.as_str(), value.millis)).collect();
+        let mut groups = Self::default();
+        for pod in readings.active_pods() {
+            match by_name.get(pod.name()) {
+                _ if is_pending(pod) => groups.unready.push(0),
+                Some(&used) => groups.measured.push(PodUsage { used, requested: 0 }),
+                None => groups.missing.push(0),
+            }
+        }
+        Ok(groups)
+    }
 }
 
-/// Returns the replica count that a metric requires. `current` is the current desired count.
+fn is_pending(pod: &Object) -> bool {
+    pod.as_pod().status().phase().is_none_or(|phase| phase == "Pending")
+}
+
+/// Returns the replica count that a metric requires.
 ///
 /// # Errors
-/// Fails if no pod could be measured, or if a resource request is missing or invalid.
-pub(super) fn replicas(
-    metric: &Metric,
-    pods: &[&Object],
-    used: &UsageByPod<'_>,
-    current: i64,
-    wall: Timestamp,
-) -> Result<RequiredReplicas, MetricError> {
-    let PodGroups { mut measured, mut missing, unready } = PodGroups::new(metric, pods, used, wall)?;
+/// Fails if nothing could be measured, or if a resource request is missing or invalid.
+pub(super) fn replicas(metric: &Metric, readings: &Readings<'_>) -> Result<RequiredReplicas, MetricError> {
+    let groups = match &metric.source {
+        Source::Resource(resource) => PodGroups::of_resource(resource, metric.target, readings)?,
+        Source::Pods(_) => PodGroups::of_answer(readings)?,
+        Source::Object(..) | Source::External(_) => {
+            let total = readings.values()?.iter().fold(0_i64, |sum, value| sum.saturating_add(value.millis));
+            return match metric.target {
+                Target::Value(target) => replicas_for_total(total, target, readings),
+                Target::AverageValue(target) | Target::Utilization(target) => {
+                    Ok(replicas_for_share(total, target, readings.scale))
+                }
+            };
+        }
+    };
+    replicas_for_pods(groups, metric.target, readings.scale.replicas)
+}
+
+/// Scales the number of ready pods by the ratio of one value to its target.
+fn replicas_for_total(total: i64, target: i64, readings: &Readings<'_>) -> Result<RequiredReplicas, MetricError> {
+    let measurement = Measurement::absolute(total, target);
+    let current = readings.scale.replicas;
+    if measurement.is_within_tolerance() {
+        return Ok(RequiredReplicas { replicas: current, measurement });
+    }
+    if readings.pods.is_empty() {
+        return Err(MetricError::NoPods);
+    }
+    let ready = readings.active_pods().filter(|pod| pod.as_pod().is_ready()).count();
+    let proposed = measurement.required_replicas(ready);
+    // Pods that turn unready under load, or a rollout's extra pods, must not reverse the direction.
+    let replicas = if measurement.is_above_target() { proposed.max(current) } else { proposed.min(current) };
+    Ok(RequiredReplicas { replicas, measurement })
+}
+
+/// Divides one value among as many replicas as bring each share to the target.
+fn replicas_for_share(total: i64, target: i64, scale: &Scale) -> RequiredReplicas {
+    let count = scale.observed_replicas.max(1);
+    let share = total / count + i64::from(total % count > 0);
+    let measurement = Measurement::absolute(share, target);
+    let replicas = if measurement.is_within_tolerance() {
+        count
+    } else {
+        Measurement::absolute(total, target).required_replicas(1)
+    };
+    RequiredReplicas { replicas, measurement }
+}
+
+/// Brings the average of a value per pod to the target. `current` is the current desired count.
+fn replicas_for_pods(groups: PodGroups, target: Target, current: i64) -> Result<RequiredReplicas, MetricError> {
+    let PodGroups { mut measured, mut missing, unready } = groups;
     if measured.is_empty() {
         return Err(MetricError::NoUsage);
     }
-    let average = AverageUsage::new(&measured, metric.target);
+    let average = Measurement::new(&measured, target);
     if average.is_above_target() {
         // The pods that are starting will take part of the load, so they dampen a scale-up.
         missing.extend(unready);
     }
     if missing.is_empty() {
         let replicas = if average.is_within_tolerance() { current } else { average.required_replicas(measured.len()) };
-        return Ok(RequiredReplicas { replicas, average });
+        return Ok(RequiredReplicas { replicas, measurement: average });
     }
 
     // Assume for each unmeasured pod the usage that argues against the change.
     for requested in missing {
-        let used = if average.is_below_target() { busy_usage(metric.target, requested) } else { 0 };
+        let used = if average.is_below_target() { busy_usage(target, requested) } else { 0 };
         measured.push(PodUsage { used, requested });
     }
-    let estimate = AverageUsage::new(&measured, metric.target);
+    let estimate = Measurement::new(&measured, target);
     let proposed = estimate.required_replicas(measured.len());
     // The direction would rest on the assumptions alone.
     let turns_up = average.is_below_target() && estimate.is_above_target();
@@ -156,7 +268,7 @@ pub(super) fn replicas(
     let keeps_count =
         estimate.is_within_tolerance() || reverses_direction || grows_below_target || shrinks_above_target;
     let replicas = if keeps_count { current } else { proposed };
-    Ok(RequiredReplicas { replicas, average })
+    Ok(RequiredReplicas { replicas, measurement: average })
 }
 
 /// Returns the usage of a busy pod: the target, and at least its whole request if the target is a
@@ -164,29 +276,26 @@ pub(super) fn replicas(
 fn busy_usage(target: Target, requested: i64) -> i64 {
     match target {
         Target::Utilization(percent) => requested.saturating_mul(percent.max(100)) / 100,
-        Target::Value(value) => value,
+        Target::AverageValue(value) | Target::Value(value) => value,
     }
 }
 
 /// Returns the containers that a metric covers: the one that it names, or else all regular
 /// containers and sidecars.
-fn measured_containers<'a>(metric: &'a Metric, pod: &'a Object) -> impl Iterator<Item = Container<'a>> {
+fn measured_containers<'a>(resource: &'a Resource, pod: &'a Object) -> impl Iterator<Item = Container<'a>> {
     let containers = pod.as_pod().spec().long_running_containers();
-    containers.filter(|container| metric.container.as_deref().is_none_or(|only| only == name(*container)))
+    containers.filter(|container| resource.container.as_deref().is_none_or(|only| only == name(*container)))
 }
 
 fn name(container: Container<'_>) -> &str {
     container.name().unwrap_or_default()
 }
 
-/// Returns a pod's request for the metric's resource, or 0 if the target is an absolute value.
-fn requested(metric: &Metric, pod: &Object) -> Result<i64, MetricError> {
-    if matches!(metric.target, Target::Value(_)) {
-        return Ok(0);
-    }
-    let resource = &metric.resource;
+/// Returns a pod's request for a resource.
+fn requested(measured: &Resource, pod: &Object) -> Result<i64, MetricError> {
+    let resource = &measured.name;
     let mut total = 0;
-    for container in measured_containers(metric, pod) {
+    for container in measured_containers(measured, pod) {
         let Some(request) = container.requests().and_then(|requests| requests.get(resource)) else {
             return Err(MetricError::MissingRequest {
                 resource: resource.clone(),
@@ -196,7 +305,7 @@ fn requested(metric: &Metric, pod: &Object) -> Result<i64, MetricError> {
         };
         // A manifest may contain an unquoted number.
         let text = request.as_str().map_or_else(|| request.to_string(), str::to_owned);
-        total += parse_amount(resource, &text)?;
+        total += parse_quantity(resource, &text)?.to_amount(resource);
     }
     Ok(total)
 }
@@ -210,11 +319,11 @@ struct PodSample {
 }
 
 /// Returns a pod's usage, or `None` if one of its containers has no metrics.
-fn pod_sample(metric: &Metric, pod: &Object, containers: &[&ContainerUsage]) -> Option<PodSample> {
+fn pod_sample(resource: &Resource, pod: &Object, containers: &[ContainerUsage]) -> Option<PodSample> {
     let mut sample = PodSample::default();
-    for container in measured_containers(metric, pod) {
+    for container in measured_containers(resource, pod) {
         let usage = containers.iter().find(|usage| usage.container == name(container))?;
-        let amount = if metric.resource == "cpu" { usage.cpu } else { usage.memory };
+        let amount = if resource.name == "cpu" { usage.cpu } else { usage.memory };
         sample.used = sample.used.saturating_add(amount);
         sample.window = sample.window.max(usage.window);
     }

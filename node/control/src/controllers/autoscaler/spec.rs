@@ -5,19 +5,14 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    k8s::{
-        api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerSpec, MetricSpec, MetricTarget},
-        apimachinery::pkg::api::resource::Quantity as Text,
-    },
-    kinds::{Kind, SCALABLE},
-    meta::quantity::Quantity,
+    k8s::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerSpec},
+    kinds::Kind,
     object::Object,
+    workload::autoscaler::{ObjectReference, builtin_target},
 };
 
-use crate::{
-    object::edit::view,
-    spec_error::{AmountError, SpecError},
-};
+use super::metric::{Metric, reference};
+use crate::{object::edit::view, spec_error::SpecError};
 
 /// Default scale-down stabilisation window.
 const DEFAULT_SCALE_DOWN_WINDOW: Duration = Duration::from_secs(300);
@@ -28,34 +23,14 @@ const DEFAULT_POLICY_PERIOD: Duration = Duration::from_secs(15);
 /// An autoscaler's spec.
 #[derive(Debug)]
 pub(super) struct Spec {
-    /// Kind of the scale target.
-    pub(super) kind: &'static Kind,
-    /// Name of the scale target.
-    pub(super) name: String,
+    pub(super) target: ObjectReference,
+    /// The kind of the target, if it is a built-in workload.
+    pub(super) builtin: Option<&'static Kind>,
     pub(super) min_replicas: i64,
     pub(super) max_replicas: i64,
     pub(super) metrics: Vec<Metric>,
     pub(super) up: ScalingRules,
     pub(super) down: ScalingRules,
-}
-
-/// A resource metric and its target.
-#[derive(Debug, Clone)]
-pub(super) struct Metric {
-    /// `cpu` or `memory`.
-    pub(super) resource: String,
-    /// If set, only this container is measured.
-    pub(super) container: Option<String>,
-    pub(super) target: Target,
-}
-
-/// The target average usage per pod.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Target {
-    /// A percentage of the pod's request.
-    Utilization(i64),
-    /// An absolute value in millicores or bytes.
-    Value(i64),
 }
 
 /// The scaling rules for one direction.
@@ -99,17 +74,17 @@ impl Spec {
     /// Fails if the spec is malformed or unsupported.
     pub(super) fn parse(autoscaler: &Object) -> Result<Self, SpecError> {
         let spec: HorizontalPodAutoscalerSpec = view(autoscaler, &["spec"]).map_err(SpecError::malformed("spec"))?;
-        let target = spec.scale_target_ref;
-        let kind = Kind::from_type_meta(target.api_version.as_deref().unwrap_or_default(), &target.kind);
-        let kind = kind.filter(|kind| SCALABLE.contains(kind));
+        let namespace = autoscaler.namespace().unwrap_or_default();
+        let target = reference(spec.scale_target_ref, namespace);
+        let metrics = autoscaler.items(&["spec", "metrics"]).iter().map(|metric| Metric::parse(metric, namespace));
         let behavior = spec.behavior.unwrap_or_default();
         let defaults = |amount| ScalingPolicy { amount, period: DEFAULT_POLICY_PERIOD };
         Ok(Self {
-            kind: kind.ok_or(SpecError::NotScalable { kind: target.kind })?,
-            name: target.name,
+            builtin: builtin_target(&target.api_version, &target.kind),
+            target,
             min_replicas: spec.min_replicas.unwrap_or(1).into(),
             max_replicas: spec.max_replicas.into(),
-            metrics: spec.metrics.unwrap_or_default().into_iter().map(metric).collect::<Result<_, _>>()?,
+            metrics: metrics.collect::<Result<_, _>>()?,
             up: rules(behavior.scale_up, Duration::ZERO, &[defaults(Amount::Pods(4)), defaults(Amount::Percent(100))]),
             down: rules(behavior.scale_down, DEFAULT_SCALE_DOWN_WINDOW, &[defaults(Amount::Percent(100))]),
         })
@@ -121,41 +96,6 @@ impl Spec {
         let periods = rules.iter().flat_map(|rules| &rules.policies).map(|policy| policy.period);
         rules.iter().map(|rules| rules.window).chain(periods).max().unwrap_or_default()
     }
-}
-
-impl Metric {
-    /// Returns the metric's description in events and conditions, worded as in Kubernetes.
-    pub(super) fn description(&self) -> String {
-        let source = if self.container.is_some() { "container resource" } else { "resource" };
-        match self.target {
-            Target::Utilization(_) => format!("{} {source} utilization (percentage of request)", self.resource),
-            Target::Value(_) => format!("{} {source}", self.resource),
-        }
-    }
-}
-
-/// Parses a resource quantity into millicores or bytes.
-///
-/// # Errors
-/// Fails if the text is not a valid quantity.
-pub(super) fn parse_amount(resource: &str, text: &str) -> Result<i64, AmountError> {
-    let quantity: Quantity =
-        text.parse().map_err(|source| AmountError::Metric { resource: resource.to_owned(), source })?;
-    Ok(quantity.to_amount(resource))
-}
-
-fn metric(spec: MetricSpec) -> Result<Metric, SpecError> {
-    let (resource, container, target) = match (spec.resource, spec.container_resource) {
-        (Some(whole), _) => (whole.name, None, whole.target),
-        (None, Some(one)) => (one.name, Some(one.container), one.target),
-        (None, None) => return Err(SpecError::UnsupportedMetric { kind: spec.type_ }),
-    };
-    let target = match target {
-        MetricTarget { average_utilization: Some(percent), .. } => Target::Utilization(percent.into()),
-        MetricTarget { average_value: Some(Text(text)), .. } => Target::Value(parse_amount(&resource, &text)?),
-        _ => return Err(SpecError::MetricWithoutTarget { resource }),
-    };
-    Ok(Metric { resource, container, target })
 }
 
 fn rules(given: Option<HPAScalingRules>, window: Duration, defaults: &[ScalingPolicy]) -> ScalingRules {

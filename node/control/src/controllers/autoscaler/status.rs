@@ -1,23 +1,25 @@
 //! Autoscaler status and conditions, with Kubernetes' reasons and messages.
 //!
 //! `currentMetrics` is written only when a value moves by more than 10% of its target, so an idle
-//! Deployment causes no writes.
+//! Deployment causes no writes. For the same reason, a failure keeps its first message while it lasts.
 
-use quorate_objects::{meta::quantity::Quantity, object::Object};
+use quorate_objects::object::Object;
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
-use super::spec::{Metric, Target, parse_amount};
+use super::metric::{Metric, Target};
 use crate::{
-    object::edit::{Condition, set_condition},
-    state::recommendations::AverageUsage,
+    object::edit::{Condition, condition_field, set_condition},
+    state::recommendations::{Failure, Measurement},
 };
 
 /// The state of the `AbleToScale` condition.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum AbleToScale<'a> {
-    /// The target was not found. Holds the message.
-    NoTarget(&'a str),
+    /// The target's scale cannot be read.
+    NoTarget(&'a Failure),
+    /// The target's scale cannot be written.
+    NotScaled(&'a Failure),
     /// The target exists.
     TargetFound,
     /// Stabilisation did not change the recommendation.
@@ -37,8 +39,8 @@ pub(super) enum ScalingActive<'a> {
     ValidMetric(&'a str),
     /// The target is scaled to zero.
     Disabled,
-    /// The replica count could not be computed. Holds the cause.
-    Unknown(&'a str),
+    /// The replica count could not be computed.
+    Unknown(&'a Failure),
 }
 
 /// The limit that keeps the replica count from following the recommendation.
@@ -56,13 +58,29 @@ fn set(autoscaler: &mut Object, kind: &str, status: bool, (reason, message): (&s
     set_condition(autoscaler, Condition { kind, status, reason, message }, wall);
 }
 
+/// Sets a condition to `False`, unless it already reports the same cause.
+fn set_failed(autoscaler: &mut Object, kind: &str, context: &str, cause: &Failure, wall: Timestamp) {
+    let failure = cause.in_context(cause.reason, context);
+    let has_reason = condition_field(autoscaler, kind, "reason") == Some(failure.reason);
+    let has_cause = condition_field(autoscaler, kind, "message").is_some_and(|text| text.starts_with(&failure.summary));
+    if !has_reason || !has_cause {
+        set(autoscaler, kind, false, (failure.reason, &failure.to_string()), wall);
+    }
+}
+
 /// Sets the `AbleToScale` condition.
 pub(super) fn set_able_to_scale(autoscaler: &mut Object, able: &AbleToScale<'_>, wall: Timestamp) {
     let message;
     let details = match able {
-        AbleToScale::NoTarget(missing) => {
-            message = format!("the HPA controller was unable to get the target's current scale: {missing}");
-            ("FailedGetScale", message.as_str())
+        AbleToScale::NoTarget(failure) => {
+            let context = "the HPA controller was unable to get the target's current scale";
+            set_failed(autoscaler, "AbleToScale", context, failure, wall);
+            return;
+        }
+        AbleToScale::NotScaled(failure) => {
+            let context = "the HPA controller was unable to update the target scale";
+            set_failed(autoscaler, "AbleToScale", context, failure, wall);
+            return;
         }
         AbleToScale::TargetFound => {
             ("SucceededGetScale", "the HPA controller was able to get the target's current scale")
@@ -81,7 +99,7 @@ pub(super) fn set_able_to_scale(autoscaler: &mut Object, able: &AbleToScale<'_>,
             ("SucceededRescale", message.as_str())
         }
     };
-    set(autoscaler, "AbleToScale", !matches!(able, AbleToScale::NoTarget(_)), details, wall);
+    set(autoscaler, "AbleToScale", true, details, wall);
 }
 
 /// Sets the `ScalingActive` condition.
@@ -95,9 +113,9 @@ pub(super) fn set_scaling_active(autoscaler: &mut Object, active: &ScalingActive
             let message = "scaling is disabled since the replica count of the target is zero".to_owned();
             (false, "ScalingDisabled", message)
         }
-        ScalingActive::Unknown(why) => {
-            let message = format!("the HPA was unable to compute the replica count: {why}");
-            (false, "FailedGetResourceMetric", message)
+        ScalingActive::Unknown(failure) => {
+            set_failed(autoscaler, "ScalingActive", "the HPA was unable to compute the replica count", failure, wall);
+            return;
         }
     };
     set(autoscaler, "ScalingActive", is_active, (reason, &message), wall);
@@ -137,47 +155,56 @@ pub(super) fn set_replicas(autoscaler: &mut Object, replicas: i64) {
 }
 
 /// Sets `currentMetrics`, unless every value is within the tolerance of the stored one.
-pub(super) fn set_current_metrics(autoscaler: &mut Object, metrics: &[Metric], measured: &[Option<AverageUsage>]) {
+///
+/// `kubectl describe` pairs the items with `spec.metrics` by position. A failed metric before a
+/// measured one therefore has an empty item, as in Kubernetes.
+pub(super) fn set_current_metrics(
+    autoscaler: &mut Object,
+    metrics: &[Metric],
+    measured: &[Result<Measurement, Failure>],
+) {
+    let count = measured.iter().rposition(Result::is_ok).map_or(0, |last| last + 1);
+    let items = || metrics.iter().zip(measured).take(count);
     let before = autoscaler.items(&["status", "currentMetrics"]);
-    let known: Vec<_> = metrics.iter().zip(measured).filter_map(|(metric, mean)| Some((metric, (*mean)?))).collect();
-    let same = before.len() == known.len()
-        && known.iter().zip(before).all(|((metric, mean), reported)| {
-            reported_value(metric, reported).is_some_and(|reported| mean.is_near(reported))
+    let is_same = before.len() == count
+        && items().zip(before).all(|((metric, measured), reported)| match measured {
+            Ok(measured) => reported_value(metric, reported).is_some_and(|reported| measured.is_near(reported)),
+            Err(_) => reported["type"] == "",
         });
-    if !same {
-        let reported: Vec<Value> = known.iter().map(|(metric, mean)| metric_status(metric, *mean)).collect();
-        autoscaler.set(&["status", "currentMetrics"], reported);
+    if !is_same {
+        let statuses = items().map(|(metric, measured)| match measured {
+            Ok(measured) => metric_status(metric, *measured),
+            Err(_) => json!({"type": ""}),
+        });
+        autoscaler.set(&["status", "currentMetrics"], statuses.collect::<Vec<Value>>());
     }
 }
 
-fn source_type(metric: &Metric) -> (&'static str, &'static str) {
-    if metric.container.is_some() { ("ContainerResource", "containerResource") } else { ("Resource", "resource") }
-}
-
-fn metric_status(metric: &Metric, mean: AverageUsage) -> Value {
-    let value = Quantity::from_amount(&metric.resource, mean.value);
-    let mut current = json!({"averageValue": value.to_string()});
-    if let Target::Utilization(_) = metric.target {
-        current["averageUtilization"] = mean.current.into();
-    }
-    let mut source = json!({"name": metric.resource, "current": current});
-    if let Some(container) = &metric.container {
-        source["container"] = container.as_str().into();
-    }
-    let (kind, field) = source_type(metric);
-    json!({"type": kind, field: source})
+fn metric_status(metric: &Metric, measured: Measurement) -> Value {
+    let value = metric.source.quantity(measured.value).to_string();
+    let current = match metric.target {
+        Target::Utilization(_) => json!({"averageValue": value, "averageUtilization": measured.current}),
+        Target::AverageValue(_) => json!({"averageValue": value}),
+        Target::Value(_) => json!({"value": value}),
+    };
+    let mut source = metric.identity.clone();
+    source.insert("current".to_owned(), current);
+    let names = metric.source.names();
+    let field = names.field;
+    json!({"type": names.kind, field: source})
 }
 
 /// Returns the value in a stored metric status, in the unit of the target. Returns `None` if the
 /// status belongs to another metric.
 fn reported_value(metric: &Metric, reported: &Value) -> Option<i64> {
-    let source = reported.get(source_type(metric).1)?;
-    let text = |field: &str| source.get(field).and_then(Value::as_str);
-    if text("name") != Some(&metric.resource) || text("container") != metric.container.as_deref() {
+    let mut source = reported.get(metric.source.names().field)?.as_object()?.clone();
+    let current = source.remove("current")?;
+    if source != metric.identity {
         return None;
     }
     match metric.target {
-        Target::Utilization(_) => source.pointer("/current/averageUtilization")?.as_i64(),
-        Target::Value(_) => parse_amount(&metric.resource, source.pointer("/current/averageValue")?.as_str()?).ok(),
+        Target::Utilization(_) => current["averageUtilization"].as_i64(),
+        Target::AverageValue(_) => metric.source.parse_amount(current["averageValue"].as_str()?).ok(),
+        Target::Value(_) => metric.source.parse_amount(current["value"].as_str()?).ok(),
     }
 }

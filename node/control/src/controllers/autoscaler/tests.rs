@@ -2,15 +2,21 @@
 //!
 //! Pods request 500m CPU with a utilisation target of 50%. The load is spread evenly over them.
 
+mod adapters;
+
 use std::time::Duration;
 
-use quorate_objects::kinds::{DEPLOYMENTS, PODS};
+use quorate_objects::{
+    kinds::{DEPLOYMENTS, PODS},
+    snapshot::Stored,
+    workload::autoscaler::{MetricAnswer, MetricQuery, Scale},
+};
 use quorate_proto::{kv::key::Key, rpc::metrics::ContainerUsage};
 use serde_json::{Value, json};
 
-use super::*;
+use super::sample::{Evaluation, Sample, SamplePlan, UsageByPod};
 use crate::{
-    object::edit::condition_field,
+    object::edit::{condition_field, number},
     state::recommendations::Recommendations,
     testing::{Cluster, deployment},
 };
@@ -63,14 +69,33 @@ fn spread_load(cluster: &Cluster, load: i64) -> Vec<ContainerUsage> {
     pods.into_iter().map(|pod| used(pod)).collect()
 }
 
+/// Samples the only autoscaler. `scale` is that of a target that is not built in.
+fn evaluate(
+    cluster: &Cluster,
+    scale: Option<Scale>,
+    used: Vec<ContainerUsage>,
+    answer: impl Fn(&MetricQuery) -> MetricAnswer,
+) -> Evaluation {
+    let plan = SamplePlan::all(&cluster.objects).remove(0);
+    let scale = plan.builtin_scale(&cluster.objects).unwrap_or_else(|| Ok(scale.unwrap()));
+    let queries = scale.as_ref().map(|scale| plan.queries(scale)).unwrap_or_default();
+    let answers = queries.iter().map(|query| (query.clone(), answer(query))).collect();
+    let sample = Sample { scale, answers, usage: &UsageByPod::new(used) };
+    plan.evaluate(&cluster.objects, &cluster.recommendations, &sample, cluster.now, cluster.context().wall).unwrap()
+}
+
+fn record_usage(cluster: &mut Cluster, used: Vec<ContainerUsage>) {
+    let evaluation = evaluate(cluster, None, used, |query| panic!("unexpected request: {query:?}"));
+    cluster.recommendations.record(evaluation);
+}
+
 /// Takes `times` samples, 15 seconds apart, at a constant load. Returns the desired replica count
 /// after each.
 fn run_load(cluster: &mut Cluster, load: i64, times: usize) -> Vec<i64> {
     let measure = |_| {
         cluster.advance(15);
         let used = spread_load(cluster, load);
-        let (now, wall) = (cluster.now, cluster.context().wall);
-        cluster.recommendations.record(&cluster.objects, &used, now, wall);
+        record_usage(cluster, used);
         cluster.run();
         desired_replicas(cluster)
     };
@@ -175,8 +200,7 @@ fn small_usage_changes_cause_no_writes() {
 fn reports_why_it_cannot_scale() {
     let (mut cluster, key) = setup(2, &json!({}));
     let reason = |cluster: &Cluster, key: &Key| cluster.decide().reasons.get(key).cloned().unwrap_or_default();
-    let (now, wall) = (cluster.now, cluster.context().wall);
-    cluster.recommendations.record(&cluster.objects, &[], now, wall);
+    record_usage(&mut cluster, Vec::new());
     cluster.run();
     assert_eq!(conditions(&cluster, &key), "SucceededGetScale FailedGetResourceMetric -");
     let unready = "failed to get cpu utilization: did not receive metrics for targeted pods (pods might be unready)";
@@ -202,9 +226,10 @@ fn pods_without_metrics_are_estimated_conservatively() {
         let mut used = spread_load(&cluster, 0);
         used.truncate(known);
         used.iter_mut().for_each(|used| used.cpu = each);
-        let mut recommended = Recommendations::default();
-        recommended.record(&cluster.objects, &used, cluster.now, cluster.context().wall);
-        recommended.history(&key)[0].outcome.as_ref().unwrap().replicas
+        record_usage(&mut cluster, used);
+        // Without its history, the controller leaves the replica count for the next measurement.
+        let recommended = std::mem::take(&mut cluster.recommendations);
+        recommended.history(cluster.get(&key)).unwrap().samples[0].outcome.as_ref().unwrap().replicas
     };
     assert_eq!([measure(4, 500), measure(2, 500)], [8, 4], "two busy pods and two assumed idle meet the target");
     assert_eq!([measure(4, 50), measure(2, 50)], [1, 4], "two idle pods and two assumed busy meet the target");
