@@ -3,6 +3,7 @@
 mod acme;
 mod address_change;
 mod autolock;
+mod autoscaling;
 mod backup;
 mod certificates;
 mod chaos;
