@@ -38,6 +38,7 @@ mod strategy;
 mod testing;
 mod validation;
 mod webhook;
+mod zero_values;
 
 pub use self::{
     access::{AccessControl, AuditSink},

@@ -10,6 +10,8 @@ use quorate_objects::{
 };
 use quorate_proto::{kv::txn::Document, rpc::Response};
 
+use crate::zero_values;
+
 /// Converts the objects in a response to the requested version of their kind.
 pub(crate) fn convert_response(kind: &Kind, response: Response) -> Response {
     let converted = |object| convert_document(kind, object);
@@ -22,13 +24,14 @@ pub(crate) fn convert_response(kind: &Kind, response: Response) -> Response {
     }
 }
 
-/// Converts an object to the requested version of its kind.
+/// Converts an object to the requested version of its kind, with the keys that Kubernetes always writes.
 pub(crate) fn convert_document(kind: &Kind, object: Document) -> Document {
-    if kind.is_same_resource(&CONTROLLERREVISIONS) {
+    let converted = if kind.is_same_resource(&CONTROLLERREVISIONS) {
         with_replace_directive(object)
     } else {
         version_conversion::convert_document(kind, object)
-    }
+    };
+    zero_values::add_to_document(kind, converted)
 }
 
 /// Adds `$patch: replace` to the template in a ControllerRevision.

@@ -56,7 +56,8 @@ impl<'a> NodeProxyTarget<'a> {
             }
             "/healthz" => Err(subject.error(Reason::Unavailable, "the node is not ready").into()),
             "/pods" => {
-                let pods: Vec<_> = snapshot.pods_on_node(self.name).map(|pod| pod.to_served_document().0).collect();
+                let pods = snapshot.pods_on_node(self.name).map(|pod| pod.to_served_document());
+                let pods: Vec<_> = pods.map(|pod| crate::zero_values::add_to_document(&PODS, pod).0).collect();
                 let start = format!(r#"{{"kind":"{}List","apiVersion":"v1","metadata":{{}},"items":["#, PODS.kind);
                 Ok(response::buffered(StatusCode::OK, JSON, [start.as_bytes(), &pods.join(&b','), b"]}"].concat()))
             }

@@ -37,6 +37,7 @@ use crate::{
         verbs::{delete_options, duplicate_fields, get},
     },
     scale::scale_of,
+    zero_values,
 };
 
 /// The content type of a server-side apply.
@@ -298,7 +299,7 @@ impl RestHandler {
 /// Builds the response to a write, with the object converted to the requested version of its kind.
 fn object_reply(kind: &Kind, WriteResult { change, object, warnings }: WriteResult) -> Reply {
     let code = if change == ChangeKind::Created { StatusCode::CREATED } else { StatusCode::OK };
-    let object = version_conversion::convert_document(kind, object);
+    let object = zero_values::add_to_document(kind, version_conversion::convert_document(kind, object));
     response::with_warnings(response::buffered(code, JSON, object.0), &warnings)
 }
 
