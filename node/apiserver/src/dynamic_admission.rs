@@ -10,6 +10,7 @@ mod attributes;
 mod expressions;
 mod matching;
 mod policies;
+mod response;
 mod rules;
 mod webhooks;
 

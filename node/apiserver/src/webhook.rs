@@ -9,7 +9,12 @@ use hyper::{
     Request, StatusCode,
     header::{ACCEPT, CONTENT_TYPE, HOST},
 };
-use quorate_objects::{k8s::ByteString, snapshot::Snapshot};
+use quorate_objects::{
+    k8s::ByteString,
+    manifest::{self, ManifestError},
+    snapshot::Snapshot,
+};
+use quorate_offload::offload;
 use serde::Deserialize;
 use serde_json::Value;
 use thiserror::Error;
@@ -25,6 +30,7 @@ use crate::{
 const MAX_RESPONSE: usize = 8 << 20;
 
 const JSON: &str = "application/json";
+const YAML: &[u8] = b"application/yaml";
 
 /// The location of a webhook: Kubernetes' `WebhookClientConfig`.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -62,6 +68,8 @@ pub(crate) enum WebhookError {
     TooLarge,
     #[error("its response is malformed")]
     Malformed(#[from] serde_json::Error),
+    #[error("its response is malformed")]
+    MalformedYaml(#[source] Box<ManifestError>),
 }
 
 impl ClientConfig {
@@ -93,7 +101,8 @@ impl ClientConfig {
                 let body = truncate(String::from_utf8_lossy(&body).trim());
                 return Err(WebhookError::Status { status: head.status, body });
             }
-            Ok(serde_json::from_slice(&body)?)
+            let is_yaml = head.headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(YAML));
+            parse_body(&body, is_yaml)
         };
         let timed_out =
             |_| WebhookError::Timeout { url: format!("https://{}{path}", destination.authority()), timeout };
@@ -140,6 +149,16 @@ impl ClientConfig {
     }
 }
 
+/// Parses a response. Any type but YAML is read as JSON, because a Go server that sets no type sends
+/// `text/plain`.
+fn parse_body(body: &[u8], is_yaml: bool) -> Result<Value, WebhookError> {
+    if !is_yaml {
+        return Ok(serde_json::from_slice(body)?);
+    }
+    let parsed = offload(|| manifest::parse_value(&String::from_utf8_lossy(body), "the response"));
+    parsed.map_err(|error| WebhookError::MalformedYaml(Box::new(error)))
+}
+
 fn parse_url(text: &str) -> Result<Url, UrlError> {
     let url = Url::parse(text).ok().filter(|url| url.scheme() == "https");
     let url = url.ok_or(UrlError::NotHttps)?;
@@ -147,4 +166,18 @@ fn parse_url(text: &str) -> Result<Url, UrlError> {
         return Err(UrlError::ExtraComponent);
     }
     Ok(url)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn response_is_yaml_only_if_its_type_says_so() {
+        let body = b"response:\n  allowed: true\n";
+        assert_eq!(parse_body(body, true).unwrap(), json!({"response": {"allowed": true}}));
+        assert!(matches!(parse_body(body, false), Err(WebhookError::Malformed(_))));
+    }
 }

@@ -112,7 +112,8 @@ impl CustomResource {
         let mut answer =
             config.call(access.cluster, access.snapshot, &review, TIMEOUT).await.map_err(|error| chain(&error))?;
         let response = &answer["response"];
-        if response["uid"] != uid.as_str() {
+        // Kubernetes checks the UID only from `v1` on.
+        if version == "v1" && response["uid"] != uid.as_str() {
             return Err("its response does not have the UID of the request".to_owned());
         }
         if response["result"]["status"] != "Success" {
@@ -157,5 +158,11 @@ fn accept(original: &Object, converted: Value, api_version: &str) -> Result<Obje
     converted.set(&["metadata"], metadata);
     let mut errors = Vec::new();
     validation::metadata(&converted, &mut errors);
+    // An object that an earlier release accepted must stay readable.
+    if !errors.is_empty() {
+        let mut known = Vec::new();
+        validation::metadata(original, &mut known);
+        errors.retain(|error| !known.contains(error));
+    }
     errors.first().map_or(Ok(converted), |error| Err(format!("it returned invalid metadata: {}", error.text)))
 }

@@ -40,8 +40,8 @@ struct Fixture {
     _server: AbortOnDropHandle<()>,
 }
 
-/// Answers as the path says: `/allow`, `/deny`, `/garbage`, `/hang`, `/sidecar`, `/rename`, or
-/// `/label/NAME`, which sets that label to the number of other labels.
+/// Answers as the path says: `/allow`, `/deny`, `/garbage`, `/hang`, `/sidecar`, `/secret`, `/nil`,
+/// `/rename`, or `/label/NAME`, which sets that label to the number of other labels.
 async fn answer(path: &str, request: &Value) -> Value {
     let patched =
         |patch: Value| json!({"allowed": true, "patch": BASE64.encode(json!([patch]).to_string().as_bytes())});
@@ -52,6 +52,8 @@ async fn answer(path: &str, request: &Value) -> Value {
         ["sidecar"] => {
             patched(json!({"op": "add", "path": "/spec/containers/-", "value": {"name": "proxy", "image": "proxy:1"}}))
         }
+        ["secret"] => patched(json!({"op": "add", "path": "/spec/imagePullSecrets/-", "value": {"name": "b"}})),
+        ["nil"] => json!({"allowed": true, "patch": BASE64.encode(b"null"), "status": {"metadata": {}}}),
         ["rename"] => patched(json!({"op": "replace", "path": "/metadata/name", "value": "other"})),
         ["label", name] => {
             let mut labels = request["object"]["metadata"]["labels"].as_object().cloned().unwrap_or_default();
@@ -177,6 +179,27 @@ async fn mutations_chain_and_reinvoke() {
     let (created, _) = cluster.apply(&manifest).await.unwrap();
     assert_eq!(created["metadata"]["labels"], json!({"a": "1", "b": "1"}));
     assert_eq!(created["spec"]["containers"][1]["imagePullPolicy"], "IfNotPresent", "the sidecar is defaulted");
+}
+
+#[tokio::test]
+async fn webhook_sees_a_pod_as_kubernetes_sends_it() {
+    let cluster = Fixture::new().await;
+    let account = json!({
+        "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"},
+        "imagePullSecrets": [{"name": "a"}],
+    });
+    cluster.apply(&account).await.unwrap();
+    cluster.configure("Mutating", &[("/nil", json!({})), ("/secret", json!({}))]).await;
+    let (created, _) = cluster.apply(&pod("web")).await.unwrap();
+    assert_eq!(created["spec"]["imagePullSecrets"], json!([{"name": "a"}, {"name": "b"}]));
+    assert_eq!(cluster.seen("/object/status"), [json!({}), json!({})]);
+}
+
+#[tokio::test]
+async fn patch_of_a_validating_webhook_is_ignored() {
+    let cluster = Fixture::new().await;
+    cluster.configure("Validating", &[("/sidecar", json!({}))]).await;
+    assert_eq!(cluster.apply(&settings()).await.unwrap().0["spec"], Value::Null);
 }
 
 #[tokio::test]

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_objects::{k8s::ByteString, kinds::Kind};
+use quorate_objects::kinds::Kind;
 use quorate_offload::offload;
-use quorate_proto::error::{ApiError, Reason, chain};
+use quorate_proto::error::{Reason, chain};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -15,11 +15,11 @@ use super::{
     attributes::Attributes,
     expressions::{ExpressionError, NamedExpression, Scope},
     matching::Matcher,
+    response::{PatchError, Response},
 };
 use crate::{
-    errors::{ErrorSubject, Verb},
-    pipeline::patch::apply_json_patch,
     webhook::{ClientConfig, WebhookError},
+    zero_values,
 };
 
 /// One entry of a webhook configuration, with its defaults set.
@@ -38,23 +38,12 @@ pub(super) struct Webhook {
     reinvocation_policy: Option<String>,
 }
 
-/// Kubernetes' `AdmissionResponse`.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Response {
-    uid: String,
-    allowed: bool,
-    status: Option<ResponseStatus>,
-    patch: Option<ByteString>,
-    warnings: Option<Vec<String>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct ResponseStatus {
-    code: Option<u16>,
-    message: Option<String>,
-    reason: Option<String>,
+/// The stage of admission in which a webhook is called.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Mutating,
+    /// A patch in the answer is ignored.
+    Validating,
 }
 
 /// The answer of a webhook that allowed a request.
@@ -78,10 +67,8 @@ enum ReviewFailure {
     MalformedResponse(serde_json::Error),
     #[error("its `response.uid` differs from the `request.uid`")]
     WrongUid,
-    #[error("its patch is not JSON: {0}")]
-    MalformedPatch(serde_json::Error),
-    #[error("{}", .0.because)]
-    Patch(ApiError),
+    #[error(transparent)]
+    Patch(#[from] PatchError),
 }
 
 impl Reviewer<'_> {
@@ -90,7 +77,7 @@ impl Reviewer<'_> {
     pub(crate) async fn mutate(&self, request: &mut Attributes) -> Result<Vec<String>, Denial> {
         let (mut warnings, mut reinvocable) = (Vec::new(), Vec::new());
         for webhook in &self.rules.mutating {
-            let Some(approval) = self.call(webhook, request).await? else { continue };
+            let Some(approval) = self.call(Stage::Mutating, webhook, request).await? else { continue };
             approval.apply(request, &mut warnings);
             if webhook.reinvocation_policy.as_deref() == Some("IfNeeded") {
                 reinvocable.push((webhook, request.object.clone()));
@@ -98,7 +85,8 @@ impl Reviewer<'_> {
         }
         for (webhook, seen) in reinvocable {
             if seen != request.object {
-                self.call(webhook, request).await?.unwrap_or_default().apply(request, &mut warnings);
+                let approval = self.call(Stage::Mutating, webhook, request).await?;
+                approval.unwrap_or_default().apply(request, &mut warnings);
             }
         }
         Ok(warnings)
@@ -107,16 +95,17 @@ impl Reviewer<'_> {
     /// Calls the validating webhooks concurrently. Returns the warnings, or the first denial.
     pub(super) async fn call_validating_webhooks(&self, request: &Attributes) -> Result<Vec<String>, Denial> {
         let mut warnings = Vec::new();
-        for verdict in join_all(self.rules.validating.iter().map(|webhook| self.call(webhook, request))).await {
+        let calls = self.rules.validating.iter().map(|webhook| self.call(Stage::Validating, webhook, request));
+        for verdict in join_all(calls).await {
             warnings.extend(verdict?.unwrap_or_default().warnings);
         }
         Ok(warnings)
     }
 
     /// Calls one webhook. Returns `None` if it does not apply, or if it fails and may be ignored.
-    async fn call(&self, webhook: &Webhook, request: &Attributes) -> Result<Option<Approval>, Denial> {
+    async fn call(&self, stage: Stage, webhook: &Webhook, request: &Attributes) -> Result<Option<Approval>, Denial> {
         let Some(version) = self.select(&webhook.matcher, request) else { return Ok(None) };
-        match Box::pin(self.exchange(webhook, request, version)).await {
+        match Box::pin(self.exchange(stage, webhook, request, version)).await {
             Ok(verdict) => verdict,
             Err(cause) if webhook.failure_policy == FailurePolicy::Ignore => {
                 tracing::warn!(webhook = webhook.name, cause = cause.to_string(), "ignoring failed admission webhook");
@@ -133,6 +122,7 @@ impl Reviewer<'_> {
     /// Performs the review. The outer error is a failure of the webhook, and the inner one a denial.
     async fn exchange(
         &self,
+        stage: Stage,
         webhook: &Webhook,
         original: &Attributes,
         version: &Kind,
@@ -145,8 +135,8 @@ impl Reviewer<'_> {
         let uid = self.random.uid();
         let mut body = request.request();
         body["uid"] = json!(uid);
-        body["object"] = request.object.clone();
-        body["oldObject"] = request.old_object.clone();
+        body["object"] = zero_values::add(request.object.clone());
+        body["oldObject"] = zero_values::add(request.old_object.clone());
         let is_beta =
             webhook.admission_review_versions.iter().find(|known| ["v1", "v1beta1"].contains(&known.as_str()));
         let is_beta = is_beta.is_some_and(|version| version != "v1");
@@ -156,22 +146,19 @@ impl Reviewer<'_> {
         let answer = webhook.client_config.call(self.backend, self.snapshot, &review, timeout).await;
         let response = Response::deserialize(&answer.map_err(ReviewFailure::Call)?["response"])
             .map_err(ReviewFailure::MalformedResponse)?;
-        if !is_beta && response.uid != uid {
+        if !is_beta && response.uid.as_deref() != Some(uid.as_str()) {
             return Err(ReviewFailure::WrongUid);
         }
-        if !response.allowed {
-            return Ok(Err(response.status.unwrap_or_default().into_denial(&webhook.name)));
+        if let Some(denial) = response.denial(&webhook.name) {
+            return Ok(Err(denial));
         }
         let mut object = None;
-        if let Some(ByteString(patch)) =
-            response.patch.filter(|patch| !patch.0.is_empty() && request.object.is_object())
+        if stage == Stage::Mutating
+            && let Some(patched) = response.patched(version, &request.object)?
         {
-            let patch = serde_json::from_slice(&patch).map_err(ReviewFailure::MalformedPatch)?;
-            let patched = apply_json_patch(&ErrorSubject::unknown(Verb::Patch), version, &patch, &request.object)
-                .map_err(ReviewFailure::Patch)?;
             object = Some(self.convert(patched, version, &original.resource).await?);
         }
-        Ok(Ok(Some(Approval { object, warnings: response.warnings.unwrap_or_default() })))
+        Ok(Ok(Some(Approval { object, warnings: response.into_warnings() })))
     }
 }
 
@@ -181,21 +168,5 @@ impl Approval {
         if let Some(object) = self.object {
             request.object = object;
         }
-    }
-}
-
-impl ResponseStatus {
-    /// Builds the denial, in Kubernetes' words. Only reasons that clients do not retry are kept.
-    fn into_denial(self, webhook: &str) -> Denial {
-        let reason = match self.code {
-            Some(401 | 403) => Reason::Forbidden,
-            Some(409) => Reason::Conflict,
-            Some(422) => Reason::Invalid,
-            Some(500..) => Reason::Internal,
-            _ => Reason::BadRequest,
-        };
-        let explanation = [self.message, self.reason].into_iter().flatten().find(|text| !text.is_empty());
-        let explanation = explanation.map_or_else(|| " without explanation".to_owned(), |text| format!(": {text}"));
-        Denial { reason, message: format!("admission webhook {webhook:?} denied the request{explanation}"), hint: None }
     }
 }

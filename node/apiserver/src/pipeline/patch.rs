@@ -5,7 +5,8 @@
 //!
 //! Invariant: a patch that cannot be applied in full changes nothing.
 
-use json_patch::{AddOperation, PatchOperation};
+mod operations;
+
 use quorate_objects::{
     kinds::Kind,
     meta::version_conversion,
@@ -15,28 +16,19 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::txn::{Document, MAX_TXN},
+    kv::txn::Document,
     rpc::{
         Reference,
         write::{Patch, PatchType},
     },
 };
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::{
-    errors::{ErrorSubject, FieldError, FieldReason, StatusError, Verb, truncate},
+    errors::{ErrorSubject, FieldError, FieldReason, StatusError, Verb},
     pipeline::{self, RequestContext, WritePlan, decode, field_validation, server_side_apply, update},
+    zero_values,
 };
-
-/// Maximum number of operations in a JSON patch.
-const MAX_OPERATIONS: usize = 1_000;
-
-/// Maximum nesting depth of parsed JSON.
-const READ_DEPTH: usize = 128;
-/// Maximum nesting depth during patching. Objects are processed recursively, and a stack overflow
-/// would abort the node.
-const MAX_DEPTH: usize = 2 * READ_DEPTH;
 
 /// Plans a patch of any type.
 pub(crate) fn plan(
@@ -117,56 +109,16 @@ fn apply_strategic_patch(subject: &ErrorSubject, kind: &Kind, patch: &Value, liv
     Ok(strategic(kind, patch, live))
 }
 
-/// Applies a JSON patch within the limits on operations, copies and nesting.
+/// Applies a JSON patch. Its paths can address the keys that only the served form of `live` has.
 pub(crate) fn apply_json_patch(
     subject: &ErrorSubject,
     _: &Kind,
     patch: &Value,
     live: &Value,
 ) -> Result<Value, ApiError> {
-    let operations = Vec::<PatchOperation>::deserialize(patch).map_err(|error| {
-        subject.error(Reason::BadRequest, format!("invalid JSON patch (RFC 6902): {}", truncate(&error.to_string())))
-    })?;
-    if operations.len() > MAX_OPERATIONS {
-        let because = format!("the patch has {} operations, the limit is {MAX_OPERATIONS}", operations.len());
-        return Err(subject.error(Reason::TooLarge, because));
-    }
-    let levels = |path: &str| path.matches('/').count();
-    let (mut patched, mut depth, mut copied) = (live.clone(), READ_DEPTH, 0);
-    for operation in operations {
-        // Each operation can nest below the result of the previous one.
-        let path = levels(operation.path().as_str());
-        depth = match &operation {
-            PatchOperation::Move(moved) => depth + path.saturating_sub(levels(moved.from.as_str())),
-            PatchOperation::Copy(copy) => {
-                copied += patched.pointer(copy.from.as_str()).map_or(0, |value| value.to_string().len());
-                depth + path.saturating_sub(levels(copy.from.as_str()))
-            }
-            _ => depth.max(path + READ_DEPTH),
-        };
-        // Nested copies can expand to gigabytes.
-        if copied > MAX_TXN {
-            let because = format!("the patch copies more than the limit of {MAX_TXN} bytes (1.5 MiB)");
-            return Err(subject.error(Reason::TooLarge, because));
-        }
-        if depth > MAX_DEPTH {
-            let because = format!("the patch could nest the object deeper than the limit of {MAX_DEPTH} levels");
-            return Err(subject.error(Reason::TooLarge, because));
-        }
-        // Unlike RFC 6902, Kubernetes treats a missing field of an existing map as `null`.
-        let is_unset = |path: &str| {
-            let parent = path.rsplit_once('/').and_then(|(parent, _)| patched.pointer(parent));
-            parent.is_some_and(Value::is_object) && patched.pointer(path).is_none()
-        };
-        let operation = match operation {
-            PatchOperation::Test(test) if test.value.is_null() && is_unset(test.path.as_str()) => continue,
-            PatchOperation::Replace(replace) if is_unset(replace.path.as_str()) => {
-                PatchOperation::Add(AddOperation { path: replace.path, value: replace.value })
-            }
-            operation => operation,
-        };
-        json_patch::patch(&mut patched, &[operation])
-            .map_err(|error| subject.error(Reason::Invalid, format!("the JSON patch does not apply: {error}")))?;
+    let mut patched = operations::apply(subject, patch, zero_values::add(live.clone()))?;
+    if let Value::Object(live) = live {
+        zero_values::remove_added(live, &mut patched);
     }
     Ok(patched)
 }
@@ -175,7 +127,7 @@ pub(crate) fn apply_json_patch(
 mod tests {
     use serde_json::json;
 
-    use super::*;
+    use super::{operations::MAX_DEPTH, *};
     use crate::testing::{TestCluster, autoscaler, deployment, document, reference};
 
     /// Plans a patch of a paused deployment with three replicas.
@@ -259,7 +211,7 @@ mod tests {
         for (operation, reason) in [
             (json!({"op": "test", "path": "/spec/replicas", "value": 1}), Reason::Invalid),
             (json!({"op": "replace", "path": "", "value": 1}), Reason::Invalid),
-            (json!({"op": "move"}), Reason::BadRequest),
+            (json!({"op": "move"}), Reason::Invalid),
         ] {
             assert_eq!(patched(PatchType::Json, &json!([operation])).unwrap_err().reason, reason, "{operation}");
         }
