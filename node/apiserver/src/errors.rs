@@ -42,6 +42,8 @@ pub(crate) enum StandardFailure {
     ObjectNotFound,
     /// The request has a `resourceVersion` other than that of the stored object.
     StaleResourceVersion,
+    /// The name of a new object belongs to one that is being deleted.
+    BeingDeleted,
 }
 
 /// One field that made a request fail.

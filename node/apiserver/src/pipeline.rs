@@ -26,8 +26,9 @@ mod uid;
 mod update;
 
 use quorate_objects::{
+    admission::admit_service_account,
     inventory,
-    kinds::Kind,
+    kinds::{Kind, PODS},
     object::{MAX_OBJECT, Object},
     patch::{LAST_APPLIED, three_way, without_nulls},
     snapshot::{Snapshot, Stored},
@@ -50,7 +51,7 @@ use crate::{
     authorization,
     backend::{ApiSettings, UserInfo},
     custom_resources, defaults,
-    errors::{ErrorSubject, StatusError, Verb, not_found, truncate},
+    errors::{ErrorSubject, StandardFailure, StatusError, Verb, not_found, truncate},
     registry::ResourceRegistry,
 };
 
@@ -248,15 +249,39 @@ pub(crate) fn replace(
     snapshot: &Snapshot,
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
-    let DecodedObject { kind, subject, object, warnings, expected_version, expected_uid } =
-        decode::object(Verb::Replace, document, snapshot, context)?;
-    let stored = snapshot
-        .find(kind, object.namespace(), object.name())
-        .ok_or_else(|| not_found(&subject, kind, object.namespace(), object.name()).hint("create or apply it"))?;
+    let incoming = decode::object(Verb::Replace, document, snapshot, context)?;
+    let Some(stored) = snapshot.find(incoming.kind, incoming.object.namespace(), incoming.object.name()) else {
+        return replace_missing(incoming, snapshot, context);
+    };
+    let DecodedObject { kind, subject, object, warnings, expected_version, expected_uid } = incoming;
     // The update checks the revision.
     check_preconditions(&subject, stored, &Preconditions { uid: expected_uid, resource_version: None })?;
     let next = drop_nulls(kind, &subject, object)?;
     Ok(update::plan(&subject, kind, stored, next, expected_version, snapshot, context)?.with_warnings(warnings))
+}
+
+/// Plans the replace of an object that does not exist. For Kubernetes clients, that creates some kinds.
+fn replace_missing(
+    incoming: DecodedObject<'_>,
+    snapshot: &Snapshot,
+    context: &RequestContext<'_>,
+) -> Result<WritePlan, StatusError> {
+    let DecodedObject { kind, subject, object, .. } = &incoming;
+    let is_created_on_update = matches!(
+        (&*kind.group, &*kind.plural),
+        ("", "endpoints" | "events" | "limitranges" | "services")
+            | ("coordination.k8s.io", "leases")
+            | ("rbac.authorization.k8s.io", _)
+    );
+    let is_kubernetes_client = context.options.field_validation.is_some();
+    if !is_created_on_update || !is_kubernetes_client || !context.options.subresource.is_empty() {
+        return Err(not_found(subject, kind, object.namespace(), object.name()).hint("create or apply it"));
+    }
+    if let Some(uid) = &incoming.expected_uid {
+        let because = format!("the object with UID `{}` no longer exists", truncate(uid));
+        return Err(subject.error(Reason::Conflict, because).hint("omit `metadata.uid` to create it again").into());
+    }
+    plan_create(incoming, snapshot, context)
 }
 
 /// Plans a change of the replica count.
@@ -322,7 +347,8 @@ fn plan_create(
         let error = subject.error(Reason::AlreadyExists, because).hint("apply or replace it, or choose another name");
         // Even a retry does not get the stored object, which its sender may not be allowed to read.
         let may_be_retry = uid::may_be_from_request(stored.object.uid(), context);
-        return Err(StatusError { may_be_retry, ..error.into() });
+        let standard = stored.object.is_terminating().then_some(StandardFailure::BeingDeleted);
+        return Err(StatusError { may_be_retry, standard, ..error.into() });
     }
     let mut object = drop_nulls(kind, &subject, object)?;
     let strategy = context.registry.strategy(kind);
@@ -332,6 +358,7 @@ fn plan_create(
         // Like a client, a webhook cannot set the server-managed metadata.
         metadata::strip(&mut object);
     }
+    warnings.extend(metadata::remove_duplicate_owners(&mut object));
     image_pins::protect(kind, None, &mut object);
     strategy.set_defaults(&mut object);
     defaults::explicit::set(kind, None, &mut object);
@@ -341,6 +368,11 @@ fn plan_create(
         managed_fields::track(kind, None, &mut object, context);
     }
     if matches!(context.mutation, Mutation::Pending) {
+        // Webhooks expect the token's volume, and append to the lists that it creates. They may still
+        // name another account, so a missing one is reported by the admission that follows them.
+        if kind == &PODS {
+            admit_service_account(&mut object, snapshot).ok();
+        }
         return Ok(mutation::candidate(object, None));
     }
     strategy.prepare_for_create(&mut object);

@@ -116,18 +116,37 @@ pub(crate) fn metadata(object: &Object, errors: &mut Vec<FieldError>) {
             );
         }
     }
+    if [finalizers::FOREGROUND, finalizers::ORPHAN].iter().all(|name| object.finalizers().contains(name)) {
+        errors.push(FieldError::invalid("metadata.finalizers", "must not have both `orphan` and `foregroundDeletion`"));
+    }
+    owner_references(object, errors);
+}
+
+fn owner_references(object: &Object, errors: &mut Vec<FieldError>) {
+    const PATH: &str = "metadata.ownerReferences";
     let owners = object.owners();
     if owners.iter().filter(|owner| owner.controller).count() > 1 {
-        errors.push(FieldError::invalid("metadata.ownerReferences", "has more than one owner with `controller: true`"));
+        errors.push(FieldError::invalid(PATH, "has more than one owner with `controller: true`"));
     }
-    if owners
-        .iter()
-        .any(|owner| [&owner.api_version, &owner.kind, &owner.name, &owner.uid].iter().any(|text| text.is_empty()))
-    {
-        errors.push(FieldError::invalid(
-            "metadata.ownerReferences",
-            "must specify `apiVersion`, `kind`, `name` and `uid` for each owner",
-        ));
+    // Kubernetes reports these paths without an index, so each problem is reported once.
+    let has_version = |api_version: &str| {
+        let version = api_version.split_once('/').map_or(api_version, |(_, version)| version);
+        !version.is_empty() && !version.contains('/')
+    };
+    if owners.iter().any(|owner| !has_version(&owner.api_version)) {
+        errors.push(FieldError::invalid(&format!("{PATH}.apiVersion"), "must be a version such as `v1` or `apps/v1`"));
+    }
+    for (field, is_missing) in [
+        ("kind", owners.iter().any(|owner| owner.kind.is_empty())),
+        ("name", owners.iter().any(|owner| owner.name.is_empty())),
+        ("uid", owners.iter().any(|owner| owner.uid.is_empty())),
+    ] {
+        if is_missing {
+            errors.push(FieldError::invalid(&format!("{PATH}.{field}"), "must not be empty"));
+        }
+    }
+    if owners.iter().any(|owner| owner.api_version == "v1" && owner.kind == "Event") {
+        errors.push(FieldError::invalid(PATH, "must not have an Event as an owner"));
     }
 }
 

@@ -37,7 +37,7 @@ pub use self::{
     limit_range::{LimitRangeError, LimitSubject},
     resource_quota::{QuotaError, is_quota_resource, is_valid_for_scope, with_quota_status},
     runtime_class::RuntimeClassError,
-    service_account::preserve_service_account,
+    service_account::{admit_service_account, preserve_service_account},
 };
 
 /// The reason an object was denied admission.
@@ -97,7 +97,7 @@ impl<'a> Admission<'a> {
     pub fn admit_create(&mut self, kind: &Kind, object: &mut Object) -> Result<(), AdmissionError> {
         if kind == &PODS {
             limit_range::set_defaults(&self.ranges, object);
-            service_account::admit(object, self.snapshot)?;
+            admit_service_account(object, self.snapshot)?;
             mountable_secrets::check(object, self.snapshot)?;
             runtime_class::admit(object, self.snapshot).map_err(AdmissionError::RuntimeClass)?;
             self.check_pod_security(object)?;

@@ -239,7 +239,8 @@ pub(crate) fn resolve_kind<'a>(verb: Verb, written: &str, registry: &'a Registry
 pub(crate) fn resource_version(subject: &ErrorSubject, object: &Object) -> Result<Option<Revision>, ApiError> {
     match object.at(&["metadata", "resourceVersion"]) {
         None | Some(Value::Null) => Ok(None),
-        Some(Value::String(text)) if text.is_empty() => Ok(None),
+        // No object has revision 0, and Kubernetes reads it as no precondition.
+        Some(Value::String(text)) if text.is_empty() || text == "0" => Ok(None),
         Some(Value::String(text)) if text.bytes().all(|byte| byte.is_ascii_digit()) => match text.parse() {
             Ok(revision) => Ok(Some(Revision(revision))),
             Err(_) => Err(invalid_resource_version(subject, text)),

@@ -205,12 +205,30 @@ fn remove_now(stored: &Stored, snapshot: &Snapshot) -> WritePlan {
 fn wait_for_dependents(stored: &Stored, finalizer: &str, wall: Timestamp) -> WritePlan {
     let mut object = stored.object.clone();
     object.add_cleanup_finalizer();
+    // The two policies contradict each other, and the requested one wins.
+    match finalizer {
+        finalizers::FOREGROUND => object.remove_finalizer(finalizers::ORPHAN),
+        finalizers::ORPHAN => object.remove_finalizer(finalizers::FOREGROUND),
+        _ => {}
+    }
     object.add_finalizer(finalizer);
     if !object.is_terminating() {
-        object.set(&["metadata", "deletionTimestamp"], rfc3339(wall));
-        wait_for_finalizers(&mut object);
+        start_finalization(&mut object, wall);
     }
     update_plan(stored, object)
+}
+
+/// Marks an object as waiting for its finalizers. It gets a new generation, because many operators
+/// ignore every other change.
+fn start_finalization(object: &mut Object, wall: Timestamp) {
+    object.set(&["metadata", "deletionTimestamp"], rfc3339(wall));
+    wait_for_finalizers(object);
+    // The generation of these kinds identifies their contents, so a new one would roll pods or end watches.
+    let is_configuration = object.api_version() == "v1" && matches!(object.kind(), "ConfigMap" | "Secret");
+    let generation = object.at(&["metadata", "generation"]).and_then(Value::as_i64);
+    if let Some(generation) = generation.filter(|_| !is_configuration && !object.is_definition()) {
+        object.set(&["metadata", "generation"], generation + 1);
+    }
 }
 
 /// Marks an object as terminating. A controller, or the owner of each finalizer, completes the
@@ -220,11 +238,11 @@ fn mark_terminating(stored: &Stored, wall: Timestamp, phase: bool) -> WritePlan 
         return WritePlan::unchanged(stored, ChangeKind::Deleted, Vec::new());
     }
     let mut object = stored.object.clone();
-    object.set(&["metadata", "deletionTimestamp"], rfc3339(wall));
     if phase {
+        object.set(&["metadata", "deletionTimestamp"], rfc3339(wall));
         object.set(&["status", "phase"], "Terminating");
     } else {
-        wait_for_finalizers(&mut object);
+        start_finalization(&mut object, wall);
     }
     update_plan(stored, object)
 }

@@ -3,6 +3,8 @@
 //! Invariant: user input never changes `uid`, timestamps or `generation`. The stored values are
 //! preserved.
 
+use std::collections::BTreeSet;
+
 use quorate_objects::{kinds::Kind, object::Object};
 use quorate_proto::clock::rfc3339;
 use serde_json::Value;
@@ -24,6 +26,19 @@ pub(crate) fn strip(object: &mut Object) {
     for field in SERVER_MANAGED.iter().chain(NOT_STORED) {
         object.unset(&["metadata", field]);
     }
+}
+
+/// Removes the owner references that repeat an earlier one. Returns a warning if there were any.
+pub(crate) fn remove_duplicate_owners(object: &mut Object) -> Option<String> {
+    let path = ["metadata", "ownerReferences"];
+    let owners = object.items(&path);
+    let mut seen = BTreeSet::new();
+    let distinct: Vec<Value> = owners.iter().filter(|owner| seen.insert(owner.to_string())).cloned().collect();
+    if distinct.len() == owners.len() {
+        return None;
+    }
+    object.set(&path, distinct);
+    Some("`metadata.ownerReferences` contains duplicate entries, which were removed".to_owned())
 }
 
 /// Sets the server-managed metadata of a new object.

@@ -23,8 +23,9 @@ use crate::{
         admission::{self, node_capacity},
         check_limits, delete, image_pins, managed_fields, metadata,
         mutation::{self, Mutation},
-        service_allocator, status, subresources,
+        parse_object, service_allocator, status, subresources,
     },
+    zero_values,
 };
 
 /// Plans the update of `stored` to `next`. If `expected_version` is set, it must match the object's
@@ -40,6 +41,13 @@ pub(crate) fn plan(
 ) -> Result<WritePlan, StatusError> {
     let mut warnings = Vec::from_iter(image_pins::warning(kind, Some(&stored.object), &next));
     let is_mutated = mutation::substitute(subject, kind, &mut next, context)?;
+    // A client that writes back what it has read must not change a pod template.
+    if kind.is_builtin() && context.options.subresource != status::STATUS {
+        let mut sent = next.into_value();
+        zero_values::remove_added(stored.object.as_map(), &mut sent);
+        next = parse_object(subject, sent)?;
+    }
+    warnings.extend(metadata::remove_duplicate_owners(&mut next));
     metadata::preserve(&stored.object, &mut next);
     status::restrict_update(subject, kind, &stored.object, &mut next, context)?;
     subresources::restrict_update(subject, kind, &stored.object, &mut next, context)?;

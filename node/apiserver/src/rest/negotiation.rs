@@ -1,6 +1,6 @@
 //! Content negotiation: full objects, their metadata, or the table rows that `kubectl get` prints.
 //!
-//! The client gets the first supported format that it accepts. It is encoded as JSON, which is how
+//! The client gets the supported format that it prefers. It is encoded as JSON, which is how
 //! objects are stored, unless the client accepts only protobuf.
 
 use quorate_objects::kinds::Kind;
@@ -52,7 +52,7 @@ struct MetadataOnly {
 }
 
 impl ResponseFormat {
-    /// Selects the first supported format in an `Accept` header.
+    /// Selects the preferred supported format in an `Accept` header.
     pub(crate) fn from_accept(accept: &str, query: &Query) -> Result<Self, HttpError> {
         let include = match query.text("includeObject") {
             "" | "Metadata" => IncludeObject::Metadata,
@@ -65,6 +65,7 @@ impl ResponseFormat {
         };
         let known = |range: &str| {
             let version = match parameter(range, "v") {
+                _ if parameter(range, "g").is_some_and(|group| group != "meta.k8s.io") => None,
                 Some("v1") => Some("meta.k8s.io/v1"),
                 Some("v1beta1") => Some("meta.k8s.io/v1beta1"),
                 _ => None,
@@ -77,7 +78,7 @@ impl ResponseFormat {
                 Some(_) => None,
             }
         };
-        accept.split(',').find_map(known).ok_or_else(|| {
+        by_preference(accept).into_iter().find_map(known).ok_or_else(|| {
             let because = format!("no media type in `Accept: {accept}` is supported");
             HttpError::new(HttpErrorKind::NotAcceptable, because, "accept `application/json`")
         })
@@ -125,6 +126,15 @@ impl ResponseFormat {
         };
         text.extend_from_slice(item.to_string().as_bytes());
     }
+}
+
+/// Orders the media ranges of an `Accept` header by their weight, and then puts wildcards last.
+fn by_preference(accept: &str) -> Vec<&str> {
+    let weight = |range: &str| parameter(range, "q").and_then(|text| text.trim().parse::<f32>().ok()).unwrap_or(1.0);
+    let wildcards = |range: &str| range.matches('*').count();
+    let mut ranges: Vec<&str> = accept.split(',').collect();
+    ranges.sort_by(|one, other| weight(other).total_cmp(&weight(one)).then(wildcards(one).cmp(&wildcards(other))));
+    ranges
 }
 
 /// Returns whether a response about a kind must be encoded as protobuf.

@@ -214,6 +214,9 @@ impl HttpError {
         let object = qualify(&kind.plural);
         match reason {
             Reason::NotFound if self.standard == Some(StandardFailure::ObjectNotFound) => format!("{object} not found"),
+            Reason::AlreadyExists if self.standard == Some(StandardFailure::BeingDeleted) => {
+                format!("object is being deleted: {object} already exists")
+            }
             Reason::AlreadyExists => format!("{object} already exists"),
             Reason::Conflict if self.standard == Some(StandardFailure::StaleResourceVersion) => format!(
                 "Operation cannot be fulfilled on {object}: the object has been modified; please apply your changes \

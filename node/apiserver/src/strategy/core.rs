@@ -3,6 +3,7 @@
 use quorate_objects::{
     accessors::EXTENDED_RESOURCES,
     csi,
+    kinds::Kind,
     network_settings::{self, NetworkSettings},
     object::Object,
     persistent_volume,
@@ -116,9 +117,17 @@ impl Strategy for PodStrategy {
         }
     }
 
-    /// Completes `podIP` and `podIPs` from each other. As in Kubernetes, `podIP` wins if they disagree,
-    /// because older clients know only that field.
+    fn status_metadata(&self, _: &Kind) -> &'static [&'static str] {
+        &["annotations", "finalizers", "labels", "managedFields"]
+    }
+
+    /// Keeps the QoS class, and completes `podIP` and `podIPs` from each other. As in Kubernetes, `podIP`
+    /// wins if they disagree, because older clients know only that field.
     fn prepare_for_status_update(&self, stored: &Object, next: &mut Object) {
+        let class = ["status", "qosClass"];
+        if let Some(name) = stored.text(&class).filter(|_| next.text(&class).is_none_or(str::is_empty)) {
+            next.set(&class, name);
+        }
         let status = next.at(&["status"]).cloned().unwrap_or_default();
         if !POD_IPS.differ(stored.at(&["status"]).unwrap_or(&Value::Null), &status) {
             return;
@@ -137,6 +146,7 @@ impl Strategy for PodStrategy {
         if let Some(status) = object.at(&["status"]) {
             POD_IPS.validate(status, errors);
             HOST_IPS.validate(status, errors);
+            validation::pod_status::fields(status, errors);
         }
         if object.at(&["spec", "ephemeralContainers"]).is_some() {
             check(object, errors, validation::pod::ephemeral_containers);
@@ -149,6 +159,7 @@ impl Strategy for PodStrategy {
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
         validation::pod_update::update(stored, next, errors);
+        validation::pod_status::update(stored, next, errors);
     }
 
     fn delete_returns_object(&self) -> bool {

@@ -1,12 +1,12 @@
-//! Validation of the addresses in a pod's status.
+//! Validation of a pod's status.
 
 use std::net::IpAddr;
 
-use quorate_objects::dual_stack::Family;
+use quorate_objects::{dual_stack::Family, object::Object};
 use serde_json::Value;
 
 use super::names;
-use crate::errors::FieldError;
+use crate::errors::{FieldError, FieldReason};
 
 /// A field of a pod's status with an address, and the list that repeats it for each family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +64,55 @@ impl AddressFields {
                 errors.push(FieldError::invalid(&format!("status.{}", self.list), sentence));
             }
             families.push(family);
+        }
+    }
+}
+
+/// Checks the names and generations in a status.
+pub(crate) fn fields(status: &Value, errors: &mut Vec<FieldError>) {
+    observed_generation("status", status, errors);
+    let nominated = status["nominatedNodeName"].as_str().filter(|name| !name.is_empty());
+    if let Some(Err(error)) = nominated.map(names::subdomain) {
+        errors.push(error.at("status.nominatedNodeName"));
+    }
+    for (index, condition) in status["conditions"].as_array().into_iter().flatten().enumerate() {
+        let path = format!("status.conditions[{index}]");
+        if let Err(error) = names::qualified(condition["type"].as_str().unwrap_or_default()) {
+            errors.push(error.at(&format!("{path}.type")));
+        }
+        observed_generation(&path, condition, errors);
+    }
+}
+
+fn observed_generation(path: &str, parent: &Value, errors: &mut Vec<FieldError>) {
+    if parent["observedGeneration"].as_i64().is_some_and(i64::is_negative) {
+        errors.push(FieldError::invalid(&format!("{path}.observedGeneration"), "must not be negative"));
+    }
+}
+
+/// Checks a change of the status: the QoS class is fixed, and a container that is not restarted stays
+/// terminated.
+pub(crate) fn update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+    let class = ["status", "qosClass"];
+    if stored.at(&class).is_some_and(|before| next.at(&class) != Some(before)) {
+        errors.push(FieldError::immutable(FieldReason::Invalid, "status.qosClass", "cannot be changed"));
+    }
+    let statuses = ["status", "containerStatuses"];
+    for (index, after) in next.items(&statuses).iter().enumerate() {
+        let has_name = |entry: &&Value| entry["name"] == after["name"];
+        let Some(before) = stored.items(&statuses).iter().find(has_name) else { continue };
+        let exit = &before["state"]["terminated"];
+        let container = stored.items(&["spec", "containers"]).iter().find(has_name);
+        let has_own_policy = container.is_some_and(|container| container.get("restartPolicy").is_some());
+        let is_final = match stored.text(&["spec", "restartPolicy"]) {
+            _ if exit.is_null() || has_own_policy => false,
+            Some("Never") => true,
+            Some("OnFailure") => exit["exitCode"] == 0,
+            _ => false,
+        };
+        if is_final && after["state"]["terminated"].is_null() {
+            let path = format!("status.containerStatuses[{index}].state");
+            errors.push(FieldError::forbidden(&path, "must stay terminated, because the container is not restarted"));
         }
     }
 }

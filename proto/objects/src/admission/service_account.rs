@@ -28,7 +28,7 @@ const CONTAINER_LISTS: [&str; 2] = ["initContainers", "containers"];
 ///
 /// # Errors
 /// Fails if the account does not exist.
-pub(super) fn admit(pod: &mut Object, snapshot: &Snapshot) -> Result<(), AdmissionError> {
+pub fn admit_service_account(pod: &mut Object, snapshot: &Snapshot) -> Result<(), AdmissionError> {
     let spec = pod.as_pod().spec();
     let name = identity::pod_service_account(spec.service_account_name()).to_owned();
     let account = snapshot.find(&SERVICEACCOUNTS, pod.namespace(), &name).map(|stored| &stored.object);
@@ -143,7 +143,7 @@ mod tests {
             ("v0.1.0+8cc39183b0dd", None, Some(true), false),
         ] {
             let mut pod = pod(&json!({"automountServiceAccountToken": own, "containers": [{"name": "web"}]}));
-            admit(&mut pod, &cluster(version, account)).unwrap();
+            admit_service_account(&mut pod, &cluster(version, account)).unwrap();
             assert_eq!(find_token_volume(&pod).is_some(), expected, "{version} {account:?} {own:?}");
         }
     }
@@ -152,7 +152,7 @@ mod tests {
     fn own_mount_at_the_token_path_is_kept() {
         let own = json!({"name": "own", "volumeMounts": [{"name": "vault", "mountPath": TOKEN_MOUNT_PATH}]});
         let mut pod = pod(&json!({"initContainers": [{"name": "setup"}], "containers": [own]}));
-        admit(&mut pod, &cluster("v0.2.0", None)).unwrap();
+        admit_service_account(&mut pod, &cluster("v0.2.0", None)).unwrap();
         assert_eq!(pod.items(&["spec", "containers"]), [own]);
         assert_eq!(pod.items(&["spec", "initContainers"])[0]["volumeMounts"][0]["name"], TOKEN_VOLUME);
     }
@@ -161,7 +161,7 @@ mod tests {
     fn replacing_a_pod_with_its_manifest_keeps_the_token() {
         let mut manifest = pod(&json!({"containers": [{"name": "web"}], "volumes": [{"name": "data"}]}));
         let mut stored = manifest.clone();
-        admit(&mut stored, &cluster("v0.2.0", None)).unwrap();
+        admit_service_account(&mut stored, &cluster("v0.2.0", None)).unwrap();
         preserve_service_account(&stored, &mut manifest);
         assert_eq!(manifest, stored);
     }

@@ -20,6 +20,7 @@ use crate::{
         query::Query,
         status::{HttpError, without_empty_fields},
     },
+    zero_values,
 };
 
 /// The resources whose dependents Kubernetes orphans if the request has no propagation policy.
@@ -29,23 +30,19 @@ const ORPHAN_BY_DEFAULT: [(&str, &str); 2] = [("batch", "jobs"), ("", "replicati
 /// query.
 pub(crate) fn parse(kind: &Kind, options: &Value, query: &Query) -> Result<(DeleteOptions, bool), HttpError> {
     let policy = options.get("propagationPolicy").and_then(Value::as_str);
-    let grace_seconds = match options.get("gracePeriodSeconds") {
-        None | Some(Value::Null) => query.number("gracePeriodSeconds")?,
-        Some(seconds) => match seconds.as_u64().and_then(|seconds| u32::try_from(seconds).ok()) {
-            Some(seconds) => Some(seconds),
-            None => {
-                return Err(HttpError::bad_request(format!(
-                    "`gracePeriodSeconds` must be a number of seconds, not {seconds}"
-                )));
-            }
-        },
-    };
-    let orphans = match options.get("orphanDependents").and_then(Value::as_bool) {
+    let policy = policy.unwrap_or_else(|| query.text("propagationPolicy"));
+    let grace_seconds = parse_grace_period(options, query)?;
+    let orphan_dependents = options.get("orphanDependents").and_then(Value::as_bool);
+    if !policy.is_empty() && (orphan_dependents.is_some() || !query.text("orphanDependents").is_empty()) {
+        let sentence = "must not be set together with `orphanDependents`";
+        return Err(HttpError::invalid_option(FieldError::invalid("propagationPolicy", sentence)));
+    }
+    let orphans = match orphan_dependents {
         Some(orphans) => orphans,
         None if query.text("orphanDependents").is_empty() => ORPHAN_BY_DEFAULT.contains(&(&*kind.group, &*kind.plural)),
         None => query.flag("orphanDependents"),
     };
-    let propagation = match policy.unwrap_or_else(|| query.text("propagationPolicy")) {
+    let propagation = match policy {
         "" if orphans => Propagation::Orphan,
         "" | "Background" => Propagation::Background,
         "Foreground" => Propagation::Foreground,
@@ -66,6 +63,22 @@ pub(crate) fn parse(kind: &Kind, options: &Value, query: &Query) -> Result<(Dele
     };
     let preconditions = parse_preconditions(options.get("preconditions").unwrap_or(&Value::Null))?;
     Ok((DeleteOptions { grace_seconds, propagation, preconditions }, dry_run))
+}
+
+fn parse_grace_period(options: &Value, query: &Query) -> Result<Option<u32>, HttpError> {
+    let invalid = |seconds: &Value| {
+        HttpError::bad_request(format!("`gracePeriodSeconds` must be a number of seconds, not {seconds}"))
+    };
+    let seconds = match options.get("gracePeriodSeconds") {
+        None | Some(Value::Null) => query.number::<i64>("gracePeriodSeconds")?,
+        Some(seconds) => Some(seconds.as_i64().ok_or_else(|| invalid(seconds))?),
+    };
+    match seconds {
+        None => Ok(None),
+        // As in Kubernetes, a negative period is the shortest one that does not force the deletion.
+        Some(..0) => Ok(Some(1)),
+        Some(seconds) => u32::try_from(seconds).map(Some).map_err(|_| invalid(&json!(seconds))),
+    }
 }
 
 fn parse_preconditions(preconditions: &Value) -> Result<Preconditions, HttpError> {
@@ -89,7 +102,7 @@ fn parse_preconditions(preconditions: &Value) -> Result<Preconditions, HttpError
 /// Builds the response body for a deleted object. An object that still exists is returned.
 pub(crate) fn response_body(kind: &Kind, object: Object, registry: &ResourceRegistry) -> Value {
     if object.is_terminating() || registry.strategy(kind).delete_returns_object() {
-        return object.into_value();
+        return zero_values::add(object.into_value());
     }
     // `kubectl` waits until the object with this UID is deleted.
     let details = json!({"name": object.name(), "group": kind.group, "kind": kind.plural, "uid": object.uid()});
@@ -121,6 +134,8 @@ mod tests {
         let (deletion, dry_run) = parse(&PODS, &Value::Null, &query).unwrap();
         assert_eq!((deletion.grace_seconds, deletion.propagation), (Some(5), Propagation::Foreground));
         assert!(dry_run);
+        let (deletion, _) = parse(&PODS, &json!({"gracePeriodSeconds": -1}), &Query::default()).unwrap();
+        assert_eq!(deletion.grace_seconds, Some(1));
     }
 
     #[test]
@@ -128,7 +143,8 @@ mod tests {
         for options in [
             json!({"propagationPolicy": "Never"}),
             json!({"dryRun": "All"}),
-            json!({"gracePeriodSeconds": -1}),
+            json!({"gracePeriodSeconds": "soon"}),
+            json!({"gracePeriodSeconds": u64::from(u32::MAX) + 1}),
             json!({"preconditions": {"uid": 1}}),
             json!({"preconditions": {"UID": "u-1"}}),
             json!({"preconditions": {"resourceVersion": "latest"}}),

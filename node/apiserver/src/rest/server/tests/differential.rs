@@ -40,6 +40,7 @@ impl Answer {
 fn select(value: &Value, path: &[&str]) -> Value {
     match (value, path) {
         (_, []) => value.clone(),
+        (Value::Object(fields), ["keys"]) => fields.keys().cloned().collect(),
         (Value::Array(items), ["*", rest @ ..]) => items.iter().map(|item| select(item, rest)).collect(),
         (Value::Array(_), [index, rest @ ..]) => select(&value[index.parse().unwrap_or(usize::MAX)], rest),
         (_, [field, rest @ ..]) => select(&value[*field], rest),
