@@ -389,9 +389,8 @@ fn plan_create(
         return Err(subject.invalid(&problems));
     }
     admission::autoscalers::check(kind, &subject, None, &object, snapshot)?;
-    admission::container_options::check(&subject, None, &object, snapshot)?;
     admission::storage::check(&subject, None, &object, snapshot)?;
-    admission::older_members::check(kind, &subject, None, &object, snapshot)?;
+    admission::older_members::check(&subject, None, &object, snapshot)?;
     // This follows validation, which rejects a provisioned volume instead of making it a static one.
     warnings.extend(inventory::enforce(kind, None, &mut object));
     warnings.extend(admission::isolation::check(kind, &subject, None, &object, snapshot, context)?);

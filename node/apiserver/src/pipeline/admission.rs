@@ -9,7 +9,6 @@
 
 pub(crate) mod autoscalers;
 pub(crate) mod claims;
-pub(crate) mod container_options;
 pub(crate) mod isolation;
 pub(crate) mod networking;
 pub(crate) mod node_capacity;

@@ -99,11 +99,10 @@ pub(crate) fn plan(
         return Err(subject.invalid(&problems));
     }
     admission::autoscalers::check(kind, subject, Some(&known), &next, snapshot)?;
-    admission::container_options::check(subject, Some(&known), &next, snapshot)?;
     admission::storage::check(subject, Some(&known), &next, snapshot)?;
+    admission::older_members::check(subject, Some(&known), &next, snapshot)?;
     admission::check_single_default_class(kind, subject, &next, snapshot)?;
     warnings.extend(admission::isolation::check(kind, subject, Some(&known), &next, snapshot, context)?);
-    admission::older_members::check(kind, subject, Some(&known), &next, snapshot)?;
     metadata::bump_generation(strategy, kind, &known, &mut next);
     let txn = if delete::completes_deletion(kind, &stored.object, &next) {
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified)

@@ -1,16 +1,13 @@
-//! Admission of claims and claim templates, as far as it depends on their class or on the nodes' releases.
+//! Admission of claims and claim templates, as far as it depends on their class.
 //!
 //! Invariant: only what a write adds is refused, so an admitted object can still be scaled and finalized.
 
 use quorate_objects::{
-    identity,
-    kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STATEFULSETS, STORAGECLASSES},
+    kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STATEFULSETS, STORAGECLASSES},
     meta::resource_list::ResourceList,
-    node_role,
     object::Object,
     persistent_volume::{self, CLASS, DEFAULT_CLASS, PROVISIONER, SIZE_NOT_ENFORCED},
     pod::container_options::PodDefinition,
-    release::Release,
     snapshot::Snapshot,
 };
 use quorate_proto::error::Reason;
@@ -52,14 +49,6 @@ pub(crate) fn check(
     }
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
-    }
-
-    let known = before.map(fields_of_release_0_3).unwrap_or_default();
-    if let Some(field) = fields_of_release_0_3(after).into_iter().find(|field| !known.contains(field))
-        && let Some(node) = older_node(after, snapshot)
-    {
-        let because = format!("node {node} runs a release before 0.3, which would ignore `{field}`");
-        return Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first").into());
     }
 
     match before.and_then(|before| expansion_obstacle(before, after, snapshot)) {
@@ -179,34 +168,9 @@ fn unsupported_fields<'a>(object: &'a Object, snapshot: &Snapshot) -> Vec<Driver
     claims.iter().filter(|claim| is_local(claim.spec, snapshot)).flat_map(driver_fields).collect()
 }
 
-/// Returns the paths of the storage fields that earlier releases refused, and would now ignore.
-fn fields_of_release_0_3(object: &Object) -> Vec<String> {
-    let claims = claim_specs(object);
-    let mut paths: Vec<String> = claims.iter().flat_map(driver_fields).map(|field| field.path).collect();
-    if object.kind() == PERSISTENTVOLUMES.kind && object.text(&["spec", "volumeMode"]) == Some("Block") {
-        paths.push("spec.volumeMode".to_owned());
-    }
-    let Some((path, pod)) = pod_spec(object) else { return paths };
-    if items(&pod["volumes"]).iter().any(|volume| is_set(&volume["ephemeral"])) {
-        paths.push(format!("{path}.volumes[].ephemeral"));
-    }
-    for list in ["initContainers", "containers", "ephemeralContainers"] {
-        if items(&pod[list]).iter().any(|container| is_set(&container["volumeDevices"])) {
-            paths.push(format!("{path}.{list}[].volumeDevices"));
-        }
-    }
-    paths
-}
-
-/// Returns a node before release 0.3 that a pod names, or that could become the leader.
-fn older_node<'a>(object: &Object, snapshot: &'a Snapshot) -> Option<&'a str> {
-    if let Some((_, pod)) = pod_spec(object)
-        && let Some(node) = pod["nodeName"].as_str().and_then(|name| snapshot.find(&NODES, None, name))
-        && node_role::runs_before(&node.object, Release::V0_3)
-    {
-        return Some(node.object.name());
-    }
-    identity::member_before_0_3(snapshot)
+/// Returns the paths of the fields of an object's claims that only a CSI driver can honour.
+pub(super) fn driver_field_paths(object: &Object) -> Vec<String> {
+    claim_specs(object).iter().flat_map(driver_fields).map(|field| field.path).collect()
 }
 
 /// Returns the reason why a claim cannot get the larger size that an update requests.
