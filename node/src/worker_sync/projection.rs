@@ -84,7 +84,6 @@ pub(super) fn node(node: &Object) -> Object {
             &["spec", "podCIDR"],
             &["status", "daemonEndpoints"],
             &["status", "nodeInfo", "architecture"],
-            &["status", "nodeInfo", "kubeletVersion"],
         ],
     );
     // Workers of release 0.2 dial this port, so it is never that of the kubelet API.
