@@ -486,6 +486,12 @@ impl Shared {
             }
             rest = &rest[batch.consumed..];
         }
+        let volumes = status_report::reported_volumes(updates);
+        if !volumes.is_empty() {
+            // The node mounts these volumes if the report succeeds, so an old snapshot must not vouch for them.
+            let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+            status_report::confirm_volumes(&volumes, caller, &snapshot, self.settings.cluster)?;
+        }
         Ok(read)
     }
 }

@@ -40,8 +40,11 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-pub(super) use self::addresses::host_address_updates;
 use self::image_pin::PinReport;
+pub(super) use self::{
+    addresses::host_address_updates,
+    volumes::{confirm_volumes, reported_volumes},
+};
 use crate::{authorization, backend::Caller, errors::truncate, pipeline::delete};
 
 mod image_pin;

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a volume enters `volumesInUse` only in a transaction that compares the Node which grants
 //! it. A grant is therefore never revoked between the check and the write. This holds for members too.
+//! A report succeeds only if all volumes that it lists are stored.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +14,14 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
-    rpc::storage::ExpansionStep,
+    error::{ApiError, Reason},
+    ids::ClusterId,
+    rpc::{StatusUpdate, storage::ExpansionStep},
 };
 use serde_json::{Value, json};
 
 use super::{Refusal, fields::INVALID_STATUS, truncate_message};
-use crate::errors::truncate;
+use crate::{authorization, backend::Caller, errors::truncate};
 
 /// The reason of the event for a volume that is not the node's.
 const FOREIGN_VOLUME: &str = "ForeignVolume";
@@ -60,6 +63,33 @@ pub(super) fn move_volumes_in_use(patch: &mut Value, node: &mut Object, refusals
     } else {
         node.set(&IN_USE, Value::from_iter(accepted));
     }
+}
+
+/// Returns the volumes that a report lists as in use.
+pub(crate) fn reported_volumes(updates: &[StatusUpdate]) -> Vec<String> {
+    let mut volumes = Vec::new();
+    for update in updates {
+        let StatusUpdate::Node { status } = update else { continue };
+        // Planning has rejected a status that is not JSON.
+        let Ok(status) = serde_json::from_slice::<Value>(&status.0) else { continue };
+        let names = status["volumesInUse"].as_array().into_iter().flatten();
+        volumes.extend(names.filter_map(Value::as_str).map(str::to_owned));
+    }
+    volumes
+}
+
+/// Checks that the caller's Node lists `volumes` as in use. The rest of the report is stored either way.
+pub(crate) fn confirm_volumes(
+    volumes: &[String],
+    caller: &Caller,
+    snapshot: &Snapshot,
+    cluster: ClusterId,
+) -> Result<(), ApiError> {
+    let node = authorization::caller_node(caller, snapshot, cluster);
+    let stored: BTreeSet<&str> = node.iter().flat_map(|node| node.items(&IN_USE)).filter_map(Value::as_str).collect();
+    let Some(name) = volumes.iter().find(|name| !stored.contains(name.as_str())) else { return Ok(()) };
+    let because = format!("volume `{}` is not granted to the node", truncate(name));
+    Err(ApiError::new(Reason::Conflict, "failed to record a volume as in use", because))
 }
 
 /// A node's step of an expansion.

@@ -85,6 +85,10 @@ fn node_lists_only_granted_volumes_and_grants_none() {
     assert_eq!(node.at(&["status", "volumesInUse"]), Some(&json!(["granted", "revoked"])));
     assert_eq!(node.at(&["status", "volumesAttached"]), Some(&granted));
     assert!(event_reasons(&world).contains(&"ForeignVolume"));
+    let reported = reported_volumes(&[StatusUpdate::Node { status: document(&patch) }]);
+    confirm_volumes(&reported[..2], &caller(1), &world.snapshot, CLUSTER).unwrap();
+    let error = confirm_volumes(&reported, &caller(1), &world.snapshot, CLUSTER).unwrap_err();
+    assert_eq!(error.because, "volume `foreign` is not granted to the node");
 
     apply_report(&mut world, &[StatusUpdate::Node { status: document(&json!({"volumesInUse": []})) }]);
     assert_eq!(world.get("node", "n1").unwrap().at(&["status", "volumesInUse"]), None);
