@@ -44,6 +44,7 @@ impl Plugins {
             node: config.node.clone(),
             kubelet_dir: config.kubelet_dir.clone(),
             snapshots: snapshots.clone(),
+            runtime: Arc::clone(&parts.runtime),
             reporter: Arc::clone(&parts.reporter),
             tokens: Arc::clone(&parts.tokens),
             clock: Arc::clone(clock),

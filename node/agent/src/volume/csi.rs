@@ -52,7 +52,7 @@ use self::{
     state::{Consumer, InUseEntry, MAX_RETRY_DELAY, State, Task, VolumeState},
 };
 use crate::{
-    runtime::{PodRef, RuntimeError, Volume, VolumeSource},
+    runtime::{PodRef, Runtime, RuntimeError, Volume, VolumeSource},
     status::reporter::Reporter,
     volume::{
         plugin::{Published, VolumePlugin, VolumeStats},
@@ -73,6 +73,7 @@ pub(crate) struct CsiInputs {
     /// `None` if the node cannot run plugins.
     pub(crate) kubelet_dir: Option<PathBuf>,
     pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) reporter: Arc<dyn Reporter>,
     pub(crate) tokens: Arc<dyn TokenSource>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -94,13 +95,14 @@ pub(crate) struct CsiVolumes {
 }
 
 struct ClusterHandles {
+    runtime: Arc<dyn Runtime>,
     reporter: Arc<dyn Reporter>,
     tokens: Arc<dyn TokenSource>,
 }
 
 impl CsiVolumes {
     pub(crate) fn new(inputs: CsiInputs) -> Arc<Self> {
-        let CsiInputs { node, kubelet_dir, snapshots, reporter, tokens, clock } = inputs;
+        let CsiInputs { node, kubelet_dir, snapshots, runtime, reporter, tokens, clock } = inputs;
         Arc::new(Self {
             node,
             layout: kubelet_dir.map(Layout),
@@ -108,14 +110,14 @@ impl CsiVolumes {
             snapshots,
             clock,
             boot: OnceCell::new(),
-            cluster: Mutex::new(Some(ClusterHandles { reporter, tokens })),
+            cluster: Mutex::new(Some(ClusterHandles { runtime, reporter, tokens })),
             stopped: CancellationToken::new(),
             max_wait: MAX_WAIT,
         })
     }
 
     /// Calls the drivers and reports to the cluster until the future is dropped. The mounts stay.
-    /// On a node without a kubelet directory, the future ends at once.
+    /// On a node without a kubelet directory, the future ends at once, and its `volumesInUse` stays.
     pub(crate) fn run(self: Arc<Self>, task: TaskHandle) -> impl Future<Output = ()> + Send {
         // These are taken now, because the future may be dropped before it is polled.
         let cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -141,6 +143,7 @@ impl CsiVolumes {
                 state: self.state.clone(),
                 snapshots: self.snapshots.clone(),
                 clock: Arc::clone(&self.clock),
+                runtime: cluster.runtime,
                 reporter: cluster.reporter,
                 tokens: cluster.tokens,
                 task,

@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{error::CsiError, layout::Layout, state::State};
 use crate::{
-    runtime::PodRef,
+    runtime::{PodRef, Runtime},
     status::{event::Event, reporter::Reporter},
     volume::token::TokenSource,
 };
@@ -38,6 +38,7 @@ pub(super) struct Context {
     pub(super) state: watch::Sender<State>,
     pub(super) snapshots: watch::Receiver<Arc<Snapshot>>,
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) runtime: Arc<dyn Runtime>,
     pub(super) reporter: Arc<dyn Reporter>,
     pub(super) tokens: Arc<dyn TokenSource>,
     pub(super) task: TaskHandle,
@@ -50,6 +51,8 @@ impl Context {
         Arc::clone(&self.snapshots.borrow())
     }
 
+    /// Sends an update in a report of its own. A report fails as a whole, for example while a worker's
+    /// member is too old for one of its updates, and that must not hold up the status of pods.
     pub(super) async fn report(&self, update: StatusUpdate) -> Result<(), CsiError> {
         match timeout(REPORT_TIMEOUT, self.reporter.report(vec![update])).await {
             Ok(Ok(())) => Ok(()),

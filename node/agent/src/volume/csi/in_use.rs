@@ -2,15 +2,18 @@
 //!
 //! The leader revokes a grant only from a node that does not list the volume. A snapshot that shows
 //! the grant and the entry may be stale, though: after a reboot, or just after the entry was
-//! withdrawn. So the node first sees its entry absent, then reports it, and then sees it present.
+//! withdrawn. So the node trusts an entry only after a report that lists it has succeeded, which the
+//! API server allows only if a linearizable read shows the entry.
 //!
 //! Invariant: every report lists all volumes that may be mounted.
 
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    csi::{is_granted, is_in_use},
+    csi::{self, is_granted, is_in_use},
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
+    snapshot::Snapshot,
 };
 use serde_json::Value;
 
@@ -19,6 +22,7 @@ use super::{
     layout::record_name,
     state::{InUseEntry, State, VolumeState},
 };
+use crate::runtime::PodRef;
 
 /// Checks that the node may stage or publish a persistent volume. `node` is its Node object.
 pub(super) fn check(key: &str, volume: &VolumeState, node: Option<&Object>) -> Result<(), CsiError> {
@@ -29,42 +33,58 @@ pub(super) fn check(key: &str, volume: &VolumeState, node: Option<&Object>) -> R
     Ok(())
 }
 
-/// Notes the entries that are absent, and returns the list to report if a report is needed.
-pub(super) fn next_report(state: &mut State, node: &Object) -> Option<BTreeSet<String>> {
-    let stored: BTreeSet<&str> = node.items(&["status", "volumesInUse"]).iter().filter_map(Value::as_str).collect();
-    let mut listed = BTreeSet::new();
-    let mut awaits_acknowledgement = false;
-    for (key, volume) in &mut state.volumes {
-        let is_stored = stored.contains(key.as_str());
-        if volume.entry == InUseEntry::Unknown && !is_stored {
-            volume.entry = InUseEntry::Absent;
-        }
-        let is_wanted = !volume.consumers.is_empty();
-        let is_listed = match volume.entry {
-            // Nothing is mounted. The entry stays until the driver has cleaned up, unless a pod needs a new one.
-            InUseEntry::Unknown => !is_wanted,
-            InUseEntry::Absent => is_wanted && is_granted(node, key),
-            InUseEntry::Reported => true,
-        };
-        if is_listed {
-            awaits_acknowledgement |= volume.entry == InUseEntry::Absent;
-            listed.insert(key.clone());
+/// Returns the entries that a Node has.
+pub(super) fn stored_entries(node: &Object) -> BTreeSet<&str> {
+    node.items(&["status", "volumesInUse"]).iter().filter_map(Value::as_str).collect()
+}
+
+/// Returns the entries that the node's records and pods need.
+pub(super) fn needed_entries(state: &State, node: &Object) -> BTreeSet<String> {
+    let stored = stored_entries(node);
+    let mut needed = BTreeSet::new();
+    for (key, volume) in &state.volumes {
+        let is_requested = !volume.consumers.is_empty() && is_granted(node, key);
+        // After a reboot, a stored entry stays until the driver has cleaned up.
+        if volume.entry == InUseEntry::Reported || is_requested || stored.contains(key.as_str()) {
+            needed.insert(key.clone());
         }
     }
     if !state.damaged.is_empty() {
         let damaged = stored.iter().filter(|key| state.damaged.contains_key(&record_name(key)));
-        listed.extend(damaged.map(|key| (*key).to_owned()));
+        needed.extend(damaged.map(|key| (*key).to_owned()));
     }
-    // The API server drops a new entry without a grant, so such an entry is no reason to report.
-    let storable = listed.iter().map(String::as_str).filter(|key| stored.contains(key) || is_granted(node, key));
-    let differs = !storable.eq(stored.iter().copied());
-    (differs || awaits_acknowledgement).then_some(listed)
+    needed
 }
 
-/// Notes that the cluster has accepted a report with these entries.
+/// Returns whether a pod may use a volume. One whose object or claim is gone may use any.
+pub(super) fn may_use(snapshot: &Snapshot, pod: &PodRef, key: &str) -> bool {
+    let namespace = Some(pod.namespace.as_str());
+    let found = snapshot.find(&PODS, namespace, &pod.name).filter(|found| found.object.uid() == pod.uid);
+    let Some(found) = found else { return true };
+    let object = found.object.unparsed();
+    let is_gone = |claim: &String| snapshot.find(&PERSISTENTVOLUMECLAIMS, namespace, claim).is_none();
+    if csi::claim_names(&object).iter().any(is_gone) {
+        return true;
+    }
+    csi::bound_volumes(snapshot, &object).iter().any(|volume| csi::unique_name_of(volume).as_deref() == Some(key))
+}
+
+/// Returns whether `listed` must be reported, to change the Node or to confirm an entry.
+pub(super) fn needs_report(state: &State, node: &Object, listed: &BTreeSet<String>) -> bool {
+    let stored = stored_entries(node);
+    // The API server refuses a new entry without a grant, so such an entry is no reason to report.
+    let storable = listed.iter().map(String::as_str).filter(|key| stored.contains(key) || is_granted(node, key));
+    if !storable.eq(stored.iter().copied()) {
+        return true;
+    }
+    let mut volumes = listed.iter().filter_map(|key| state.volumes.get(key));
+    volumes.any(|volume| volume.entry == InUseEntry::Unknown && !volume.consumers.is_empty())
+}
+
+/// Notes that a report with these entries has succeeded, so that all of them are stored.
 pub(super) fn acknowledge(state: &mut State, listed: &BTreeSet<String>) {
     for (key, volume) in &mut state.volumes {
-        if volume.entry == InUseEntry::Absent && listed.contains(key) {
+        if listed.contains(key) {
             volume.entry = InUseEntry::Reported;
         }
     }
@@ -77,25 +97,21 @@ mod tests {
     use serde_json::json;
 
     use super::{
-        InUseEntry::{Absent, Reported, Unknown},
+        InUseEntry::{Reported, Unknown},
         *,
     };
-    use crate::{
-        runtime::{CsiVolume, PodRef},
-        volume::csi::state::Consumer,
-    };
+    use crate::{runtime::CsiVolume, volume::csi::state::Consumer};
 
     const KEY: &str = "kubernetes.io/csi/d^h";
 
     #[test]
-    fn entry_is_trusted_only_after_it_was_absent_and_then_reported() {
+    fn entry_is_trusted_only_after_a_report_has_succeeded() {
         // The last two columns are whether a report lists the volume, and whether it may be staged.
         for (entry, is_wanted, has_grant, is_stored, report, may_stage) in [
-            (Unknown, true, true, true, Some(false), false),
+            (Unknown, true, true, true, Some(true), false),
             (Unknown, false, true, true, None, false),
             (Unknown, true, true, false, Some(true), false),
             (Unknown, true, false, false, None, false),
-            (Absent, true, true, true, Some(true), false),
             (Reported, true, true, false, Some(true), false),
             (Reported, true, true, true, None, true),
             (Reported, true, false, true, None, false),
@@ -112,9 +128,10 @@ mod tests {
                 let consumer = Consumer { pod, volume: CsiVolume::default(), group: None, names: Vec::new() };
                 volume.consumers.insert(consumer.target(), Arc::new(consumer));
             }
-            let mut state = State { volumes: [(KEY.to_owned(), volume)].into(), ..State::default() };
+            let state = State { volumes: [(KEY.to_owned(), volume)].into(), ..State::default() };
             let case = format!("{entry:?}, wanted: {is_wanted}, {status}");
-            assert_eq!(next_report(&mut state, &node).map(|listed| listed.contains(KEY)), report, "{case}");
+            let listed = needed_entries(&state, &node);
+            assert_eq!(needs_report(&state, &node, &listed).then(|| listed.contains(KEY)), report, "{case}");
             assert_eq!(check(KEY, &state.volumes[KEY], Some(&node)).is_ok(), may_stage, "{case}");
         }
     }

@@ -3,7 +3,10 @@
 //! Each compares what it wants with the snapshot, and reports until the two agree. A node whose
 //! objects are current sends nothing.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quorate_objects::{
@@ -26,6 +29,10 @@ use super::{
     in_use,
     state::{INITIAL_RETRY_DELAY, MAX_RETRY_DELAY, State},
 };
+use crate::runtime::Role;
+
+/// How often the containers are listed while an entry in `volumesInUse` stays only for their sake.
+const CONTAINER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long after the daemon's start a driver stays in the CSINode without having registered again.
 const REGISTRATION_GRACE: Duration = Duration::from_secs(60);
@@ -79,12 +86,17 @@ pub(super) async fn report_volumes_in_use(context: &Context) {
     loop {
         let snapshot = changes.start_pass();
         let mut listed = None;
+        let mut recheck_at = None;
         if let Some(node) = snapshot.find(&NODES, None, &context.node) {
-            context.state.send_if_modified(|state| {
-                listed = in_use::next_report(state, &node.object);
-                // Nothing else waits for an entry to be absent.
-                false
-            });
+            let mut entries = in_use::needed_entries(&context.state.borrow(), &node.object);
+            let kept = entries_of_containers(context, &snapshot, &node.object, &entries).await;
+            if !kept.is_empty() {
+                recheck_at = Some(context.clock.now() + CONTAINER_CHECK_INTERVAL);
+            }
+            entries.extend(kept);
+            if in_use::needs_report(&context.state.borrow(), &node.object, &entries) {
+                listed = Some(entries);
+            }
         }
         if let Some(listed) = listed {
             // A merge patch removes a field with null.
@@ -96,8 +108,33 @@ pub(super) async fn report_volumes_in_use(context: &Context) {
         } else {
             sender.settle(context);
         }
-        changes.wait(sender.deadline()).await;
+        changes.wait(sender.deadline().into_iter().chain(recheck_at).min()).await;
     }
+}
+
+/// Returns the stored entries that are not `needed`, but whose volumes a container may still use.
+/// Containers outlive the daemon, and so they may outlive its records.
+async fn entries_of_containers(
+    context: &Context,
+    snapshot: &Snapshot,
+    node: &Object,
+    needed: &BTreeSet<String>,
+) -> Vec<String> {
+    let mut entries: Vec<String> = in_use::stored_entries(node).into_iter().map(str::to_owned).collect();
+    entries.retain(|key| !needed.contains(key));
+    if entries.is_empty() {
+        return entries;
+    }
+    // An outage of the runtime has a condition of its own, and its containers may keep running.
+    let Ok(containers) = context.runtime.list().await else { return entries };
+    let mut pods = BTreeSet::new();
+    for container in &containers {
+        if container.node == context.node && container.role != Role::Sandbox && container.is_running() {
+            pods.insert(&container.pod);
+        }
+    }
+    entries.retain(|key| pods.iter().any(|pod| in_use::may_use(snapshot, pod, key)));
+    entries
 }
 
 /// Reports the registered drivers. Never returns.

@@ -83,9 +83,7 @@ pub(super) enum InUseEntry {
     /// An entry in the snapshot proves nothing, because it may have been removed since.
     #[default]
     Unknown,
-    /// The snapshot had no entry.
-    Absent,
-    /// The cluster has accepted a report with the entry since, and no report has omitted it.
+    /// The cluster has confirmed the entry, and no report has omitted it since.
     Reported,
 }
 

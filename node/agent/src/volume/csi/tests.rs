@@ -27,7 +27,7 @@ use self::{
     harness::{DRIVER, HANDLE, TestNode, find, patch, read_json, until},
 };
 use super::driver::Capability;
-use crate::volume::plugin::VolumePlugin as _;
+use crate::{runtime::PodRef, volume::plugin::VolumePlugin as _};
 
 const STAGING: [Capability; 1] = [Capability::StageUnstageVolume];
 
@@ -341,6 +341,27 @@ async fn volume_with_a_damaged_record_is_refused() {
     node.csi.deregister(&node.plugin()).await;
     until("the driver is removed", async || listed_drivers(&node) == Some(0)).await;
     assert!(node.is_in_use());
+}
+
+#[tokio::test]
+async fn volume_without_a_record_stays_in_use_while_its_container_runs() {
+    let mut node = TestNode::start(&STAGING).await;
+    let pod = node.pod("db", None);
+    node.mount(&pod).await;
+    // The pod has been replaced under its name, so nothing says which volumes the container has.
+    let deleted = PodRef { uid: "deleted".to_owned(), ..pod.reference };
+    let container = node.start_container(&deleted).await;
+    fs::remove_file(&node.records()[0]).unwrap();
+    node.restart().await;
+    node.register().await;
+    // This takes a round of reports, in which the entry would have been withdrawn.
+    until("the driver is listed", async || listed_drivers(&node) == Some(1)).await;
+    node.csi.deregister(&node.plugin()).await;
+    until("the driver is removed", async || listed_drivers(&node) == Some(0)).await;
+    assert!(node.is_in_use());
+
+    node.runtime.remove(&container).await.unwrap();
+    until("the entry is withdrawn", async || !node.is_in_use()).await;
 }
 
 #[tokio::test]

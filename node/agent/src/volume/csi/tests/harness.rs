@@ -1,6 +1,7 @@
 //! A node with a fake driver, a kubelet directory of its own, and a cluster that stores its reports.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     sync::Arc,
@@ -34,7 +35,10 @@ use super::fake_driver::FakeDriver;
 use crate::{
     LocalTokenSigner, ReportError, Reporter,
     pod::BoundPod,
-    runtime::{CsiVolume, FsGroup, PodRef, Volume, VolumeSource},
+    runtime::{
+        ContainerSpec, CsiVolume, FsGroup, PodRef, Runtime, SandboxSpec, SeLinuxLabel, Volume, VolumeSource,
+        simulated::{Config, Simulated},
+    },
     testing::{CountingKey, FakeStore, TestClock},
     volume::{
         csi::{CsiInputs, CsiVolumes, driver::Capability, layout::Layout, resolve},
@@ -125,6 +129,7 @@ pub(super) struct TestNode {
     pub(super) dir: TempDir,
     pub(super) store: Arc<FakeStore>,
     pub(super) driver: Arc<FakeDriver>,
+    pub(super) runtime: Arc<dyn Runtime>,
     pub(super) csi: Arc<CsiVolumes>,
     daemon: JoinHandle<()>,
 }
@@ -156,9 +161,13 @@ impl TestNode {
         let listener = grpc::bind(&dir.path().join("csi.sock")).unwrap();
         let service: Arc<FakeDriver> = Arc::clone(&driver);
         TaskTracker::new().spawn(grpc::serve(listener, service));
-        let csi = create(dir.path(), &store);
+        let config =
+            Config { node: "n1".into(), pod_range: "10.214.1.0/24".parse().unwrap(), cpus: 4, memory: 8 << 30 };
+        let simulated = Arc::new(Simulated::new(config, Arc::new(TestClock::new())));
+        let runtime: Arc<dyn Runtime> = Arc::new(simulated);
+        let csi = create(dir.path(), &store, &runtime);
         let daemon = TaskTracker::new().spawn(Arc::clone(&csi).run(TaskHandle::default()));
-        let node = Self { dir, store, driver, csi, daemon };
+        let node = Self { dir, store, driver, runtime, csi, daemon };
         node.set_grant(true);
         node.register().await;
         node
@@ -201,7 +210,7 @@ impl TestNode {
     }
 
     fn resume(&mut self) {
-        self.csi = create(self.dir.path(), &self.store);
+        self.csi = create(self.dir.path(), &self.store, &self.runtime);
         self.daemon = TaskTracker::new().spawn(Arc::clone(&self.csi).run(TaskHandle::default()));
     }
 
@@ -249,6 +258,37 @@ impl TestNode {
         TestPod::new(bound, source, None)
     }
 
+    /// Starts a container of a pod, and returns its ID.
+    pub(super) async fn start_container(&self, pod: &PodRef) -> String {
+        let sandbox = SandboxSpec {
+            pod: pod.clone(),
+            attempt: 0,
+            grace: Duration::ZERO,
+            host_network: true,
+            hostname: pod.name.clone(),
+            domain: None,
+            fqdn_as_hostname: false,
+            dns: None,
+            hosts: Vec::new(),
+            sysctls: BTreeMap::new(),
+            share_processes: false,
+            selinux: SeLinuxLabel::default(),
+        };
+        self.runtime.start_sandbox(&sandbox).await.unwrap();
+        let container = ContainerSpec {
+            namespace: pod.namespace.clone(),
+            pod: pod.name.clone(),
+            uid: pod.uid.clone(),
+            name: "c".to_owned(),
+            image: "web".to_owned(),
+            sandbox: self.runtime.list().await.unwrap().remove(0).id,
+            ..ContainerSpec::default()
+        };
+        let id = self.runtime.create(&container).await.unwrap();
+        self.runtime.start(&id).await.unwrap();
+        id
+    }
+
     /// Makes one attempt to mount a pod's volume, and returns its path.
     pub(super) async fn try_mount(&self, pod: &TestPod) -> Result<PathBuf, String> {
         let published = self.csi.publish(&pod.reference, &pod.volumes).await.map_err(|error| error.to_string())?;
@@ -278,7 +318,7 @@ impl TestNode {
     }
 }
 
-fn create(dir: &Path, store: &Arc<FakeStore>) -> Arc<CsiVolumes> {
+fn create(dir: &Path, store: &Arc<FakeStore>, runtime: &Arc<dyn Runtime>) -> Arc<CsiVolumes> {
     let tokens = LocalTokenSigner {
         key: Arc::new(CountingKey::default()),
         clock: Arc::new(FakeClock::default()),
@@ -288,6 +328,7 @@ fn create(dir: &Path, store: &Arc<FakeStore>) -> Arc<CsiVolumes> {
         node: "n1".to_owned(),
         kubelet_dir: Some(dir.to_owned()),
         snapshots: store.watch(),
+        runtime: Arc::clone(runtime),
         reporter: Arc::new(Cluster(Arc::clone(store))),
         tokens: Arc::new(tokens),
         clock: Arc::new(TestClock::new()),
