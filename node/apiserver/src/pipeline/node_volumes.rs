@@ -1,8 +1,7 @@
 //! The CSI volumes of a node that is deleted.
 //!
-//! The deletion releases them to other nodes. For a node that is not ready, it is the operator's
-//! statement that the machine is gone. A Ready node certainly still runs its pods, so its single-node
-//! volumes are put on hold.
+//! The deletion revokes its grants, but the machine may still run its pods. Its single-node volumes are
+//! therefore put on hold, unless an operator has declared the node out of service.
 
 use quorate_objects::{
     kinds::NODES,
@@ -19,7 +18,7 @@ pub(super) fn protect(mut plan: WritePlan, snapshot: &Snapshot) -> WritePlan {
         return plan;
     }
     let node = plan.object.name();
-    let cause = format!("node {node} was deleted while it was Ready and used the volume");
+    let cause = format!("node {node} was deleted while it used the volume");
     let (mut held, mut released): (Vec<&Stored>, Vec<&Stored>) = (Vec::new(), Vec::new());
     for unique_name in single_writer::volumes_in_use(&plan.object) {
         let objects = single_writer::volume_objects(snapshot, unique_name);
@@ -30,7 +29,7 @@ pub(super) fn protect(mut plan: WritePlan, snapshot: &Snapshot) -> WritePlan {
         let hold = single_writer::hold(oldest, &cause);
         // The deletion of a stolen node must succeed, however many volumes it lists.
         let fits = plan.txn.max_list_len() < MAX_OPERATIONS && plan.txn.size() + hold.size() <= MAX_TXN;
-        if plan.object.as_node().is_ready() && fits {
+        if fits {
             plan.txn.compares.extend(hold.compares);
             plan.txn.writes.extend(hold.writes);
             held.push(oldest);
@@ -40,7 +39,7 @@ pub(super) fn protect(mut plan: WritePlan, snapshot: &Snapshot) -> WritePlan {
     }
     if let Some(volumes) = describe(&held) {
         plan.warnings.push(format!(
-            "{node} is still using {volumes}, which no other node gets until you power off the machine and run \
+            "{node} may still be using {volumes}, which no other node gets until you power off the machine and run \
              `kubectl annotate pv NAME {ATTACH_HOLD}-`"
         ));
     }
@@ -71,18 +70,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_single_node_volumes_of_a_ready_node_are_held() {
-        for (ready, mode, is_held, warning) in [
-            ("True", "ReadWriteOnce", true, Some("n1 is still using volume data,")),
-            ("Unknown", "ReadWriteOnce", false, Some("n1 has not released volume data,")),
-            ("True", "ReadWriteMany", false, None),
+    fn single_node_volumes_are_held_unless_the_node_is_out_of_service() {
+        for (ready, taint, mode, is_held, warning) in [
+            ("True", "other", "ReadWriteOnce", true, Some("n1 may still be using volume data,")),
+            ("Unknown", "other", "ReadWriteOnce", true, Some("n1 may still be using volume data,")),
+            ("False", csi::OUT_OF_SERVICE, "ReadWriteOnce", true, Some("n1 may still be using volume data,")),
+            ("Unknown", csi::OUT_OF_SERVICE, "ReadWriteOnce", false, None),
+            ("True", "other", "ReadWriteMany", false, None),
         ] {
             let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "data"},
                 "spec": {"accessModes": [mode], "csi": {"driver": "disk", "volumeHandle": "7"}}});
             let key = PERSISTENTVOLUMES.key(None, "data").unwrap();
             let mut snapshot = Snapshot::default();
             snapshot.commit(&Txn::new().put(key.clone(), Object::from_value(volume).unwrap().to_document())).unwrap();
-            let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": {
+            let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
+                "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]}, "status": {
                 "conditions": [{"type": "Ready", "status": ready}], "volumesInUse": [csi::unique_name("disk", "7")],
             }});
             let deletion = WritePlan {

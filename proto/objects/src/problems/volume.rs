@@ -1,4 +1,4 @@
-//! Checks of CSI volumes: one that another node holds, a missing driver, and failures to attach or detach.
+//! Checks of CSI volumes: one on hold or on another node, a missing driver, and failures to attach or detach.
 
 use serde_json::Value;
 
@@ -9,8 +9,9 @@ use super::{
 };
 use crate::{
     csi,
-    kinds::{CSINODES, NODES, VOLUMEATTACHMENTS},
+    kinds::{CSINODES, NODES, PERSISTENTVOLUMES, VOLUMEATTACHMENTS},
     object::Object,
+    single_writer::{self, ATTACH_HOLD},
 };
 
 /// Seconds for which an attacher may work without a result.
@@ -23,6 +24,28 @@ pub(super) fn report(inspector: Inspector<'_>, report: &mut Report) {
         let attachment = stored.object.unparsed();
         report.add(&attachment, check_detach(&attachment));
     }
+    for stored in inspector.snapshot.list(&PERSISTENTVOLUMES) {
+        report.add(&stored.object, check_hold(&stored.object));
+    }
+}
+
+/// Finds a volume that waits for an operator to confirm that no former node writes to it.
+fn check_hold(volume: &Object) -> Option<Finding> {
+    let cause = volume.annotation(ATTACH_HOLD)?;
+    let name = volume.name();
+    let hint =
+        format!("when no machine outside the cluster has it mounted, run `kubectl annotate pv {name} {ATTACH_HOLD}-`");
+    Some(Finding::error("VolumeOnHold", format!("volume {name} is on hold: {cause}")).hint(hint))
+}
+
+/// Finds the hold that keeps a volume from a node. A node that already has the volume keeps it.
+fn check_hold_for(inspector: Inspector<'_>, volume: &Object, node: &str) -> Option<Finding> {
+    let unique_name = csi::unique_name_of(volume)?;
+    if matches!(inspector.lookup(&NODES, None, node), Lookup::Found(own) if csi::is_granted(own, &unique_name)) {
+        return None;
+    }
+    let objects = single_writer::volume_objects(inspector.snapshot, &unique_name);
+    objects.into_iter().find_map(|stored| check_hold(&stored.object))
 }
 
 /// Finds a VolumeAttachment whose volume the driver fails to detach.
@@ -44,8 +67,8 @@ pub fn check_pod(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
     let node = pod.as_pod().node_name()?;
     for volume in csi::bound_volumes(inspector.snapshot, pod) {
         let driver = csi::driver_of(&volume).unwrap_or_default();
-        if let Some(finding) = check_holder(inspector, &volume, node).or_else(|| check_driver(inspector, driver, node))
-        {
+        let held = check_hold_for(inspector, &volume, node).or_else(|| check_holder(inspector, &volume, node));
+        if let Some(finding) = held.or_else(|| check_driver(inspector, driver, node)) {
             return Some(finding.since(created(pod), START_GRACE));
         }
         if let Some(finding) = check_attach(inspector, &volume, node) {

@@ -35,6 +35,15 @@ fn volume_on_another_node_suggests_the_taint_only_if_that_node_is_down() {
 }
 
 #[test]
+fn hold_is_a_problem_of_the_volume_and_of_its_waiting_pod() {
+    let all = objects(&json!({"metadata": {"annotations": {crate::single_writer::ATTACH_HOLD: "restored"}}}));
+    let problem = problem_of_pod(&all);
+    assert_eq!(problem.reason, "VolumeOnHold");
+    assert!(problem.hint.unwrap().contains("kubectl annotate pv v quorate.dev/attach-hold-"));
+    assert!(summary(&all).contains("Error PersistentVolume VolumeOnHold"));
+}
+
+#[test]
 fn missing_driver_is_named() {
     let mut all = objects(&json!({}));
     assert_eq!(problem_of_pod(&all).reason, "NotStarted");
