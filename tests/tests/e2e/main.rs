@@ -21,6 +21,7 @@ mod compose_storage;
 mod compose_takeover;
 mod container_options;
 mod containers;
+mod csi;
 mod dashboard;
 mod demo;
 mod deployments;
