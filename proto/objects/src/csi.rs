@@ -6,6 +6,7 @@
 
 use data_encoding::HEXLOWER;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::{
     kinds::{CSIDRIVERS, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
@@ -13,8 +14,6 @@ use crate::{
     persistent_volume,
     snapshot::Snapshot,
 };
-
-mod sha256;
 
 /// The taint by which an operator confirms that a node is powered off.
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
@@ -53,7 +52,7 @@ pub fn unique_name_of(volume: &Object) -> Option<String> {
 /// must be the same as in Kubernetes.
 #[must_use]
 pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
-    let digest = sha256::digest(format!("{handle}{driver}{node}").as_bytes());
+    let digest = Sha256::digest(format!("{handle}{driver}{node}"));
     format!("csi-{}", HEXLOWER.encode(&digest))
 }
 
