@@ -60,7 +60,7 @@ pub(super) fn of_pod(pod: &Object) -> Vec<Key> {
             }
         }
     }
-    for claim in csi::claim_names(pod) {
+    for claim in pod.as_pod().claims() {
         add(&PERSISTENTVOLUMECLAIMS, &claim);
     }
     add(&SERVICEACCOUNTS, pod_service_account(pod.text(&["spec", "serviceAccountName"])));

@@ -33,7 +33,10 @@ pub use self::{
     },
     field::Items,
     node::{ContainerImage, EXTENDED_RESOURCES, Node, NodeAddress, NodeSpec, NodeStatus, POD_CIDR_PREFIX_LEN, Taint},
-    pod::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, Pod, PodSpec, PodStatus, SYSCTL_FORBIDDEN, Toleration, Volume},
+    pod::{
+        HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, Pod, PodSpec, PodStatus, SYSCTL_FORBIDDEN, Toleration, Volume,
+        ephemeral_claim_name,
+    },
 };
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use data_encoding::HEXLOWER;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+pub use crate::accessors::ephemeral_claim_name;
 use crate::{
     kinds::{CSIDRIVERS, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
@@ -89,26 +90,6 @@ pub fn is_out_of_service(node: &Object) -> bool {
     !node.is_ready() && node.taints().any(|taint| taint.key() == Some(OUT_OF_SERVICE))
 }
 
-/// Returns the name of the claim of a pod's generic ephemeral volume.
-#[must_use]
-pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
-    format!("{pod}-{volume}")
-}
-
-/// Returns the names of a pod's claims, including those of its generic ephemeral volumes.
-#[must_use]
-pub fn claim_names(pod: &Object) -> Vec<String> {
-    let mut names = Vec::new();
-    for volume in pod.items(&["spec", "volumes"]) {
-        if let Some(name) = volume["persistentVolumeClaim"]["claimName"].as_str() {
-            names.push(name.to_owned());
-        } else if volume["ephemeral"].is_object() {
-            names.push(ephemeral_claim_name(pod.name(), volume["name"].as_str().unwrap_or_default()));
-        }
-    }
-    names
-}
-
 /// Returns an unparsed copy of the CSI volume that is bound to a claim. A claim's author can name any
 /// volume, so the volume must name the claim too.
 #[must_use]
@@ -123,7 +104,7 @@ pub fn bound_volume(snapshot: &Snapshot, claim: &Object) -> Option<Object> {
 #[must_use]
 pub fn bound_volumes(snapshot: &Snapshot, pod: &Object) -> Vec<Object> {
     let mut volumes = Vec::new();
-    for name in claim_names(pod) {
+    for name in pod.as_pod().claims() {
         if let Some(claim) = snapshot.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), &name) {
             volumes.extend(bound_volume(snapshot, &claim.object.unparsed()));
         }
@@ -210,6 +191,7 @@ mod tests {
             {"name": "b", "ephemeral": {"volumeClaimTemplate": {}}},
             {"name": "c", "emptyDir": {}},
         ]);
-        assert_eq!(claim_names(&object("Pod", &json!({"spec": {"volumes": volumes}}))), ["data", "x-b"]);
+        let pod = object("Pod", &json!({"spec": {"volumes": volumes}}));
+        assert_eq!(pod.as_pod().claims().collect::<Vec<_>>(), ["data", "x-b"]);
     }
 }

@@ -98,7 +98,7 @@ impl Fetcher<'_, '_> {
             let is_pending = pod.status().phase() == Some("Pending");
             has_pending_pod |= is_pending;
             if is_pending && pod.node_name().is_some() {
-                may_wait_for_volume |= !csi::claim_names(&stored.object).is_empty();
+                may_wait_for_volume |= pod.claims().next().is_some();
                 may_wait_for_volume |= csi::inline_drivers(&stored.object).next().is_some();
             }
         }

@@ -19,6 +19,12 @@ pub const SYSCTL_FORBIDDEN: &str = "SysctlForbidden";
 /// The `status.reason` of a pod that its node rejected because it is for another operating system.
 pub const OS_NOT_SUPPORTED: &str = "PodOSNotSupported";
 
+/// Returns the name of the claim of a pod's generic ephemeral volume.
+#[must_use]
+pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
+    format!("{pod}-{volume}")
+}
+
 /// A view of an [`Object`] as a pod. Its predicates, node name and IP address come from the object's
 /// field cache, so they are cheap enough for a scan of all pods.
 #[derive(Debug, Clone, Copy)]
@@ -128,7 +134,7 @@ impl<'a> Pod<'a> {
     fn ephemeral_claims(self) -> impl Iterator<Item = String> {
         let pod = self.0.name();
         let volumes = self.spec().volumes().filter(|volume| volume.is_ephemeral());
-        volumes.filter_map(Volume::name).map(move |volume| format!("{pod}-{volume}"))
+        volumes.filter_map(Volume::name).map(move |volume| ephemeral_claim_name(pod, volume))
     }
 
     /// Returns whether the pod has a generic ephemeral volume.

@@ -158,7 +158,7 @@ pub(super) fn record_expansion(
 
 fn is_used_on(claim: &Object, node: &str, snapshot: &Snapshot) -> bool {
     let mut pods = snapshot.pods_on_node(node).filter(|pod| pod.key.namespace() == claim.namespace());
-    pods.any(|pod| csi::claim_names(&pod.object.unparsed()).iter().any(|name| name == claim.name()))
+    pods.any(|pod| pod.object.unparsed().as_pod().claims().any(|name| name == claim.name()))
 }
 
 fn remove_conditions(claim: &mut Object, types: &[&str]) {
