@@ -169,8 +169,7 @@ fn best_move(cache: &mut SchedulerCache, candidates: &Candidates) -> Option<(Arc
 /// Returns the node that the scheduler prefers for a pod, if moving there is an improvement. The
 /// cache must not count the pod. A pod on a cordoned or tainted node is left to `quorate drain`.
 fn better_node(cache: &mut SchedulerCache, pod: &Arc<PodInfo>, source: usize) -> Option<usize> {
-    let volumes = PodVolumes::without_claims(&pod.stored.object);
-    let target = select_node(cache, pod, &volumes).ok().filter(|target| *target != source)?;
+    let target = select_node(cache, pod, &PodVolumes::default()).ok().filter(|target| *target != source)?;
     let affinity = cache.affinity_state(pod);
     let [source_fit, target_fit] = [source, target].map(|slot| cache.constraints[pod.constraints].node_fit(slot));
     let (source_rank, target_rank) = (affinity.rank(source, source_fit), affinity.rank(target, target_fit));

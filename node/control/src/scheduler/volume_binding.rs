@@ -37,11 +37,9 @@ pub(super) struct ClaimError {
 }
 
 /// The volumes of one pod.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PodVolumes<'a> {
     claims: Vec<Claim<'a>>,
-    /// Whether the pod's own spec has a volume that older nodes cannot mount.
-    needs_release_0_3: bool,
 }
 
 /// The volumes that must be provisioned before a pod is bound.
@@ -59,7 +57,7 @@ impl<'a> PodVolumes<'a> {
     /// # Errors
     /// Fails if a claim makes the pod unschedulable on every node.
     pub(super) fn from_pod(objects: &'a Snapshot, pod: &Object) -> Result<Self, ClaimError> {
-        let mut volumes = Self::without_claims(pod);
+        let mut volumes = Self::default();
         // A pod may mount the same claim under several volume names.
         let names: BTreeSet<Cow<'_, str>> = pod.as_pod().claims().collect();
         for name in names {
@@ -69,11 +67,6 @@ impl<'a> PodVolumes<'a> {
             }
         }
         Ok(volumes)
-    }
-
-    /// Returns the volumes of a pod that mounts no claims.
-    pub(super) fn without_claims(pod: &Object) -> Self {
-        Self { claims: Vec::new(), needs_release_0_3: release::pod_needs_0_3(pod) }
     }
 
     /// Returns whether the pod mounts no claims.
@@ -95,9 +88,6 @@ impl<'a> PodVolumes<'a> {
     /// Returns an error if a node cannot mount one of the pod's volumes.
     pub(super) fn fit_error(&self, objects: &Snapshot, node: &NodeInfo) -> Option<FitError> {
         let registered = node.registered.as_ref()?;
-        if self.needs_release_0_3 && registered.runs_before_0_3 {
-            return Some(FitError::VolumeOldRelease);
-        }
         if self.is_empty() {
             return None;
         }

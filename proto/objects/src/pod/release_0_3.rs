@@ -61,7 +61,9 @@ pub fn new_fields(pod: PodDefinition<'_>) -> impl Iterator<Item = &'static str> 
 /// Returns whether a pod must not run on a node before release 0.3.
 #[must_use]
 pub fn is_needed(pod: PodDefinition<'_>) -> bool {
-    container_options::needs_release_0_3(pod.annotation) || new_fields(pod).next().is_some()
+    // Release 0.2 admits an inline CSI volume and then does not start the pod, so the field is not new.
+    let has_csi_volume = items(&pod.spec["volumes"]).iter().any(|volume| volume["csi"].is_object());
+    has_csi_volume || container_options::needs_release_0_3(pod.annotation) || new_fields(pod).next().is_some()
 }
 
 fn items(list: &Value) -> &[Value] {

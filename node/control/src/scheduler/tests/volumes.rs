@@ -151,10 +151,10 @@ fn single_node_volume_keeps_its_pods_together() {
 #[test]
 fn new_volume_types_wait_for_an_upgraded_node() {
     let version = |version: &str| json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
-    for volume in [
-        json!({"name": "v", "csi": {"driver": DRIVER}}),
-        json!({"name": "v", "nfs": {"server": "nas", "path": "/"}}),
-        json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}}),
+    for (volume, cause) in [
+        (json!({"name": "v", "csi": {"driver": DRIVER}}), "ignores settings of the pod"),
+        (json!({"name": "v", "nfs": {"server": "nas", "path": "/"}}), "ignores settings of the pod"),
+        (json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}}), "cannot mount the pod's volumes"),
     ] {
         let mut cluster = cluster(1);
         bound_claim(&mut cluster);
@@ -165,7 +165,7 @@ fn new_volume_types_wait_for_an_upgraded_node() {
         cluster.run();
         assert_eq!(
             unschedulable_message(&cluster, &user),
-            "0/1 nodes are available: 1 node(s) run a release before 0.3, which cannot mount the pod's volumes"
+            format!("0/1 nodes are available: 1 node(s) run a release before 0.3, which {cause}")
         );
         patch_node(&mut cluster, "n1", &version("v0.3.0"));
         cluster.run();
