@@ -383,6 +383,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Requests a floating address, which the first claim gets.",
     },
     Entry {
+        key: "spec.template.spec.containers",
+        kinds: &[&DEPLOYMENTS],
+        location: Location::Field,
+        writer: Writer::Editors,
+        effect: "MetalLB's controller turns the built-in load balancer off, if its account may update all Services.",
+    },
+    Entry {
         key: "metallb.io/loadBalancerIPs",
         kinds: &[&SERVICES],
         location: Location::Annotation,

@@ -178,3 +178,27 @@ fn metallb_with_a_class_or_without_permission_changes_nothing() {
         assert_eq!(ingress_ips(&cluster, &key), ["10.99.0.1"], "{verb} {class}");
     }
 }
+
+#[test]
+fn tenant_cannot_pose_as_metallb() {
+    // Only `default/controller` is bound for the whole cluster.
+    for (namespace, account) in [("shop", "controller"), ("default", "other")] {
+        let mut cluster = nodes(1);
+        cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
+        install_metallb(&mut cluster, "update", "example.com/metal");
+        cluster.apply(json!({
+            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
+            "metadata": {"name": "own", "namespace": namespace},
+            "roleRef": {"kind": "ClusterRole", "name": "metallb"},
+            "subjects": [{"kind": "ServiceAccount", "namespace": namespace, "name": account}],
+        }));
+        let mut imitation = deployment("imitation", 0, "metallb/controller:1");
+        imitation["metadata"]["namespace"] = json!(namespace);
+        imitation["spec"]["template"]["spec"]["serviceAccountName"] = json!(account);
+        cluster.apply(imitation);
+        cluster.run();
+        let key = cluster.apply(service("web", "LoadBalancer"));
+        cluster.run();
+        assert_eq!(ingress_ips(&cluster, &key), ["10.99.0.1"], "{namespace}/{account}");
+    }
+}
