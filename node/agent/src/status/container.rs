@@ -204,7 +204,9 @@ fn state(inputs: StatusInputs<'_>, current: Option<&Container>, waiting: Option<
     let has_init_containers = inputs.bound.spec.init_containers.as_ref().is_some_and(|list| !list.is_empty());
     let reason = match &waiting.reason {
         // As in the kubelet, all containers of a pod with init containers have this reason.
-        WaitingReason::ContainerCreating if has_init_containers => &WaitingReason::PodInitializing,
+        WaitingReason::ContainerCreating | WaitingReason::ClaimPending if has_init_containers => {
+            &WaitingReason::PodInitializing
+        }
         reason => reason,
     };
     if waiting.message.is_empty() {

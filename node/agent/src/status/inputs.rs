@@ -19,6 +19,8 @@ pub(crate) enum WaitingReason {
     },
     /// A volume could not be set up. The status shows this as `CreateContainerConfigError`.
     FailedMount,
+    /// A claim is yet to be created or bound. The status shows this as `ContainerCreating`.
+    ClaimPending,
     CreateContainerConfigError,
     CreatePodSandboxError,
     CreateContainerError,
@@ -30,7 +32,7 @@ impl WaitingReason {
     /// Returns the Kubernetes reason, as shown in the container's status.
     pub(crate) const fn as_str(&self) -> &'static str {
         match self {
-            Self::ContainerCreating => "ContainerCreating",
+            Self::ContainerCreating | Self::ClaimPending => "ContainerCreating",
             Self::PodInitializing => "PodInitializing",
             Self::CrashLoopBackOff => "CrashLoopBackOff",
             Self::InvalidImageName => "InvalidImageName",
@@ -78,7 +80,7 @@ impl Waiting {
             ),
             // The pull itself reports the cause.
             WaitingReason::ImagePullBackOff { image } => ("BackOff", pull_backoff(image)),
-            WaitingReason::FailedMount => ("FailedMount", self.message.clone()),
+            WaitingReason::FailedMount | WaitingReason::ClaimPending => ("FailedMount", self.message.clone()),
             WaitingReason::CreateContainerConfigError => ("Failed", format!("Error: {}", self.message)),
             _ => return None,
         };

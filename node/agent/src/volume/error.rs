@@ -42,7 +42,7 @@ pub(crate) enum VolumeError {
     UnsupportedType,
     #[error("persistentvolumeclaim {claim:?} not found")]
     ClaimNotFound { claim: String },
-    #[error("persistentvolumeclaim {claim:?} is not bound: the first pod that uses it must not set nodeName")]
+    #[error("persistentvolumeclaim {claim:?} is not bound yet; check its conditions and events")]
     ClaimUnbound { claim: String },
     #[error("persistentvolumeclaim {claim:?} was not created for this pod; delete it, or rename the pod or the volume")]
     ClaimNotOwned { claim: String },
@@ -59,4 +59,11 @@ pub(crate) enum VolumeError {
     UnsupportedPersistentVolume { volume: String },
     #[error("the data of persistentvolumeclaim {claim:?} is on node {node}")]
     DataOnOtherNode { claim: String, node: String },
+}
+
+impl VolumeError {
+    /// Returns whether the claim is yet to be created or bound.
+    pub(crate) const fn is_claim_pending(&self) -> bool {
+        matches!(self, Self::ClaimNotFound { .. } | Self::ClaimUnbound { .. } | Self::ClaimMismatch { .. })
+    }
 }

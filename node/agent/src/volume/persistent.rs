@@ -69,7 +69,6 @@ pub(crate) fn resolve_claim(
         return Err(VolumeError::ClaimNotOwned { claim: name.to_owned() });
     }
     let Some(volume_name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
-        // The scheduler creates the volume when it selects the node.
         return Err(VolumeError::ClaimUnbound { claim: name.to_owned() });
     };
     let volume = snapshot.find(&PERSISTENTVOLUMES, None, volume_name).map(|stored| &stored.object);

@@ -73,6 +73,27 @@ async fn volume_of_other_node_is_not_mounted_or_removed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pod_that_waits_for_its_claim_has_no_configuration_error() {
+    let sim = sim();
+    let waits_because = async |cause: &str| {
+        let message = format!("MountVolume.SetUp failed for volume \"data\" : persistentvolumeclaim \"data\" {cause}");
+        let expected = json!({"reason": "ContainerCreating", "message": message});
+        let state = |store: &FakeStore| store.status("db").unwrap_or_default()["containerStatuses"][0]["state"].clone();
+        sim.store.until(cause, |store| state(store)["waiting"] == expected).await;
+    };
+    sim.store.pod("db", database("db:1", "db"));
+    waits_because("not found").await;
+    sim.store
+        .until("the wait is reported", |store| store.events().iter().any(|event| event.starts_with("FailedMount ")))
+        .await;
+    sim.store.put(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "data", "namespace": "shop", "uid": "claim"}}));
+    waits_because("is not bound yet; check its conditions and events").await;
+    volume(&sim.store, "n1", false);
+    sim.store.until_ready("db").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn volume_is_mounted_after_previous_pod_stops() {
     let ends: [fn(&FakeStore); 2] = [
         |store| store.delete("first", 30),

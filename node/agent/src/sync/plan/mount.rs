@@ -61,6 +61,10 @@ pub(super) fn plan_mount(
             plan.push_action(context, Action::Mount { volumes, tokens, version, rotate_at });
             memory.mount_waiting.clone()
         }
+        // Tools give up on a pod with a configuration error, but this wait normally ends by itself.
+        Err(error) if error.source.is_claim_pending() => {
+            Some(Waiting::new(WaitingReason::ClaimPending, error.to_string()))
+        }
         Err(error) => Some(Waiting::new(WaitingReason::FailedMount, error.to_string())),
     };
     if is_mounted { MountState::Mounted } else { MountState::Pending(why) }
