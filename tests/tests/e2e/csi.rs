@@ -157,7 +157,7 @@ fn expand_database(fixture: &Fixture) {
 }
 
 fn check_statistics(fixture: &Fixture) {
-    // The node caches what it serves, so an earlier scrape would delay the new figures.
+    // The node caches a scrape's figures for 30 s, so the first scrape follows the expansion.
     fixture.wait("a measurement of the expanded volume", || {
         let last = fixture.calls().into_iter().rfind(|call| call["volume"] == DATA).unwrap_or_default();
         ensure(last["method"] == "NodeGetVolumeStats", last.to_string())

@@ -62,10 +62,6 @@ use crate::{
 
 /// How long a pod waits for its volumes before it reports what it is waiting for.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-/// A request for statistics that are older than this causes a new measurement.
-const FRESH_STATS_AGE: Duration = Duration::from_secs(5);
-/// Statistics that are older than this are not served, because measuring has been failing.
-const MAX_STATS_AGE: Duration = Duration::from_secs(150);
 
 /// The dependencies of [`CsiVolumes`].
 pub(crate) struct CsiInputs {
@@ -286,28 +282,21 @@ impl VolumePlugin for CsiVolumes {
         teardown_error(&self.state.borrow(), uid).map_or(Ok(()), Err)
     }
 
-    /// Returns the last measurements without waiting, because a volume that hangs cannot be measured.
+    /// Has the drivers measure now, because the caller caches the result.
     async fn measure(&self, pod: &PodRef) -> BTreeMap<String, VolumeStats> {
-        let now = self.clock.now();
         let mut measured = BTreeMap::new();
+        let Some(layout) = &self.layout else { return measured };
+        let mut requested = Vec::new();
         self.state.send_if_modified(|state| {
-            let mut is_due = false;
-            for volume in state.volumes.values_mut() {
-                for (target, consumer) in volume.consumers.iter().filter(|(target, _)| target.pod_uid == pod.uid) {
-                    let Some(measurement) = volume.measurements.get(target) else { continue };
-                    let age = now.since(measurement.time);
-                    if age <= MAX_STATS_AGE {
-                        measured.extend(consumer.names.iter().map(|name| (name.clone(), measurement.stats.clone())));
-                    }
-                    let timer = volume.timers.get_mut(&Task::Measure(target.clone()));
-                    if let Some(timer) = timer.filter(|timer| timer.failure.is_none() && age > FRESH_STATS_AGE) {
-                        timer.due = now;
-                        is_due = true;
-                    }
-                }
-            }
-            is_due
+            requested = state.request_measurements(layout, &pod.uid);
+            !requested.is_empty()
         });
+        self.wait_briefly(|state| requested.iter().all(|consumer| !state.is_measuring(consumer))).await;
+        let state = self.state.borrow();
+        for consumer in &requested {
+            let Some(stats) = state.measurement(consumer) else { continue };
+            measured.extend(consumer.names.iter().map(|name| (name.clone(), stats.clone())));
+        }
         measured
     }
 

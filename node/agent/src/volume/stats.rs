@@ -24,7 +24,7 @@ use crate::{pod::BoundPod, runtime::PodRef};
 
 /// How long a request waits for the measurements that it has started.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Minimum time for which a result is reused.
+/// Minimum time for which a result is reused if it covers all of the pod's volumes.
 const MIN_INTERVAL: Duration = Duration::from_secs(30);
 /// Walking a large volume is slow, so a result is reused for this multiple of the time that it took,
 /// up to `MAX_INTERVAL`.
@@ -94,7 +94,9 @@ impl StatsCache {
             if is_due {
                 result.send_modify(|latest| latest.next_at = None);
                 started.push(result.subscribe());
-                state.tasks.spawn(measure(plugins.to_vec(), bound.reference.clone(), result.clone()));
+                let volumes = bound.spec.volumes.iter().flatten().filter(|volume| has_usage(volume));
+                let expected = volumes.map(|volume| volume.name.clone()).collect();
+                state.tasks.spawn(measure(plugins.to_vec(), bound.reference.clone(), expected, result.clone()));
             }
             state.pods.insert(bound.reference.uid.clone(), result);
         }
@@ -135,15 +137,21 @@ const fn has_usage(volume: &core::Volume) -> bool {
         || volume.empty_dir.is_some()
 }
 
-async fn measure(plugins: Vec<Arc<dyn VolumePlugin>>, pod: PodRef, result: watch::Sender<Measurement>) {
+/// `expected` has the names of the pod's volumes that should have figures.
+async fn measure(
+    plugins: Vec<Arc<dyn VolumePlugin>>,
+    pod: PodRef,
+    expected: Vec<String>,
+    result: watch::Sender<Measurement>,
+) {
     let started_at = Instant::now();
     let mut measured = BTreeMap::new();
     for plugin in plugins {
         measured.extend(plugin.measure(&pod).await);
     }
     let mut interval = (started_at.elapsed() * INTERVAL_FACTOR).min(MAX_INTERVAL);
-    // Without any result, the volumes may be about to be mounted.
-    if !measured.is_empty() {
+    // A volume without a result may be about to be mounted.
+    if expected.iter().all(|name| measured.contains_key(name)) {
         interval = interval.max(MIN_INTERVAL);
     }
     result.send_replace(Measurement { volumes: measured, next_at: Some(Instant::now() + interval) });

@@ -31,7 +31,7 @@ use super::{
     layout::{self, Layout},
     plan::{self, Action, Inputs, Plan, Step},
     record::{Progress, Record, Target},
-    state::{Consumer, Measurement, Task, Timer, VolumeState},
+    state::{Consumer, Task, Timer, VolumeState},
 };
 use crate::{
     runtime::{
@@ -46,7 +46,7 @@ use crate::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout of a measurement. It is short, because the volume's other operations wait for it.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which a volume is measured, and republished if its driver requires that.
+/// The interval at which a volume is checked for faults, and republished if its driver requires that.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Plans and runs the operations of all volumes concurrently. Never returns.
@@ -288,12 +288,11 @@ impl Operation<'_> {
         };
         let response = driver.client.get_volume_stats(&request, MEASURE_TIMEOUT).await;
         let stats = to_stats(&response.map_err(|status| driver.error("NodeGetVolumeStats", &status))?);
-        let time = self.context.clock.now();
         let mut fault = stats.abnormal.clone();
         self.update(|volume| {
-            let previous = volume.measurements.insert(target, Measurement { time, stats });
+            let previous = volume.measurements.insert(target, stats);
             // A lasting fault is one event.
-            if previous.is_some_and(|previous| previous.stats.abnormal.is_some()) {
+            if previous.is_some_and(|previous| previous.abnormal.is_some()) {
                 fault = None;
             }
         });

@@ -11,7 +11,7 @@ use quorate_objects::csi::unique_name;
 use quorate_proto::{clock::Instant, limits::backoff::Backoff};
 
 use super::{
-    driver::Driver,
+    driver::{Capability, Driver},
     error::CsiError,
     layout::Layout,
     record::{Progress, Record, Target},
@@ -35,6 +35,41 @@ pub(super) struct State {
     pub(super) volumes: BTreeMap<String, VolumeState>,
     /// The records that cannot be read, by file name. Their volumes are neither used nor given up.
     pub(super) damaged: BTreeMap<String, CsiError>,
+}
+
+impl State {
+    /// Makes the measurements of a pod's volumes due, and returns the consumers that will get one. A
+    /// measurement that is failing keeps its backoff.
+    pub(super) fn request_measurements(&mut self, layout: &Layout, uid: &str) -> Vec<Arc<Consumer>> {
+        let mut requested = Vec::new();
+        for volume in self.volumes.values_mut() {
+            for (target, consumer) in volume.consumers.iter().filter(|(target, _)| target.pod_uid == uid) {
+                let task = Task::Measure(target.clone());
+                let driver = self.drivers.get(&consumer.volume.driver);
+                let is_supported = driver.is_some_and(|driver| driver.has(Capability::GetVolumeStats));
+                if is_supported && volume.is_published(layout, target) && volume.failure(&task).is_none() {
+                    // A task without a timer is due, and gets one when it ends.
+                    volume.timers.remove(&task);
+                    requested.push(Arc::clone(consumer));
+                }
+            }
+        }
+        requested
+    }
+
+    /// Returns whether the measurement of a consumer's volume is due or running.
+    pub(super) fn is_measuring(&self, consumer: &Consumer) -> bool {
+        let Some(volume) = self.volumes.get(&consumer.key()) else { return false };
+        let target = consumer.target();
+        volume.consumers.contains_key(&target) && !volume.timers.contains_key(&Task::Measure(target))
+    }
+
+    /// Returns the statistics of a consumer's volume, if the requested measurement has succeeded.
+    pub(super) fn measurement(&self, consumer: &Consumer) -> Option<&VolumeStats> {
+        let volume = self.volumes.get(&consumer.key())?;
+        let timer = volume.timers.get(&Task::Measure(consumer.target()))?;
+        volume.measurements.get(&consumer.target()).filter(|_| timer.failure.is_none())
+    }
 }
 
 /// A pod's request for a volume.
@@ -74,7 +109,8 @@ pub(super) struct VolumeState {
     pub(super) timers: BTreeMap<Task, Timer>,
     /// The size in bytes up to which expansion is finished, or must wait for the next mount.
     pub(super) settled_capacity: u64,
-    pub(super) measurements: BTreeMap<Target, Measurement>,
+    /// The result of each target's last successful measurement.
+    pub(super) measurements: BTreeMap<Target, VolumeStats>,
 }
 
 /// The progress of a volume's entry in the node's `volumesInUse`.
@@ -142,13 +178,6 @@ impl Timer {
 pub(super) struct Failure {
     pub(super) time: Instant,
     pub(super) error: CsiError,
-}
-
-/// The last statistics of a volume.
-#[derive(Debug)]
-pub(super) struct Measurement {
-    pub(super) time: Instant,
-    pub(super) stats: VolumeStats,
 }
 
 impl VolumeState {

@@ -12,8 +12,8 @@ use quorate_objects::{
 };
 use quorate_plugins::{
     csi::{
-        NODE_EXPAND_VOLUME, NODE_PUBLISH_VOLUME, NODE_STAGE_VOLUME, NODE_UNPUBLISH_VOLUME, NODE_UNSTAGE_VOLUME,
-        NodePublishVolumeRequest,
+        NODE_EXPAND_VOLUME, NODE_GET_VOLUME_STATS, NODE_PUBLISH_VOLUME, NODE_STAGE_VOLUME, NODE_UNPUBLISH_VOLUME,
+        NODE_UNSTAGE_VOLUME, NodePublishVolumeRequest,
         volume_capability::{AccessType, MountVolume},
     },
     grpc::Code,
@@ -27,7 +27,10 @@ use self::{
     harness::{DRIVER, HANDLE, TestNode, find, patch, read_json, until},
 };
 use super::driver::Capability;
-use crate::{runtime::PodRef, volume::plugin::VolumePlugin as _};
+use crate::{
+    runtime::PodRef,
+    volume::plugin::{VolumePlugin as _, VolumeStats},
+};
 
 const STAGING: [Capability; 1] = [Capability::StageUnstageVolume];
 
@@ -307,9 +310,13 @@ async fn statistics_and_faults_of_a_volume_are_reported() {
     let pod = node.pod("db", None);
     node.mount(&pod).await;
     until("the fault is reported", async || has_event(&node, "VolumeConditionAbnormal Volume data: degraded")).await;
-    let measured = node.csi.measure(&pod.reference).await;
-    let stats = &measured["data"];
-    assert_eq!([stats.capacity, stats.used, stats.available, stats.inodes], [Some(10), Some(3), Some(7), None]);
+    let measure = async || node.csi.measure(&pod.reference).await.remove("data");
+    let figures = |stats: VolumeStats| [stats.capacity, stats.used, stats.available, stats.inodes];
+    let expected = [Some(10), Some(3), Some(7), None];
+    until("the volume is measured", async || measure().await.map(figures) == Some(expected)).await;
+
+    set_fault(&node, NODE_GET_VOLUME_STATS, Fault::Fail(Code::Internal));
+    assert_eq!(measure().await, None, "earlier figures are not served");
 }
 
 #[tokio::test]
