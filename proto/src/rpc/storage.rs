@@ -17,6 +17,29 @@ pub struct CsiDriverReport {
     pub max_volumes: Option<u32>,
 }
 
+impl CsiDriverReport {
+    /// Returns whether a label is recognizably the driver's: its prefix has the part `topology` or
+    /// `csi`, or is in the driver's domain. The domains of Kubernetes never belong to a driver.
+    ///
+    /// The node chooses the driver's name, so its domain counts only if the driver `is_installed`,
+    /// which means that it has a CSIDriver object.
+    #[must_use]
+    pub fn owns_label(&self, key: &str, is_installed: bool) -> bool {
+        let Some((prefix, _)) = key.split_once('/') else { return false };
+        let domain = base_domain(prefix);
+        if ["kubernetes.io", "k8s.io"].contains(&domain) {
+            return false;
+        }
+        let is_own_domain = is_installed && domain == base_domain(&self.name);
+        is_own_domain || prefix.split('.').any(|part| part == "topology" || part == "csi")
+    }
+}
+
+/// Returns the last two parts of a domain name.
+fn base_domain(name: &str) -> &str {
+    name.rmatch_indices('.').nth(1).map_or(name, |(dot, _)| &name[dot + 1..])
+}
+
 /// The progress of `NodeExpandVolume`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExpansionStep {

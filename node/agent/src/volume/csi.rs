@@ -317,7 +317,7 @@ impl Handler for CsiVolumes {
         let driver = Driver::connect(plugin).await?;
         let snapshot = Arc::clone(&self.snapshots.borrow());
         if let Some(node) = snapshot.find(&NODES, None, &self.node) {
-            driver.check_topology(&node.object)?;
+            driver.check_topology(&node.object, &snapshot)?;
         }
         tracing::info!(driver = %plugin.name, "registered a CSI driver");
         let prefix = unique_name(&plugin.name, "");

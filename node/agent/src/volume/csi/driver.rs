@@ -2,7 +2,14 @@
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use quorate_objects::object::Object;
+use quorate_objects::{
+    inventory,
+    kinds::CSIDRIVERS,
+    meta::selector::{is_label_name, is_label_value},
+    node_role::{self, NodeRole},
+    object::Object,
+    snapshot::Snapshot,
+};
 use quorate_plugins::{
     csi::{
         NodeClient, NodeServiceCapability,
@@ -61,14 +68,32 @@ impl Driver {
         Ok(Self { client, socket: plugin.socket.clone(), report, capabilities })
     }
 
-    /// Refuses a driver that places the node elsewhere than its labels do, as the kubelet does.
-    /// Volumes would otherwise be provisioned where their pods cannot reach them.
-    pub(super) fn check_topology(&self, node: &Object) -> Result<(), Refusal> {
+    /// Refuses a topology that the API server would refuse, because the driver learns of that only
+    /// here. Volumes would otherwise be provisioned where their pods cannot reach them.
+    pub(super) fn check_topology(&self, node: &Object, snapshot: &Snapshot) -> Result<(), Refusal> {
+        let is_member = node_role::role(node) == NodeRole::Member;
+        let is_installed = snapshot.find(&CSIDRIVERS, None, &self.report.name).is_some();
         for (key, value) in &self.report.topology {
-            if let Some(label) = node.label(key).filter(|label| *label != value.as_str()) {
+            if !is_label_name(key) || !is_label_value(value) {
+                return Err(Refusal(format!(
+                    "the driver reports the topology {key}={value}, which is not a valid label"
+                )));
+            }
+            if let Some(label) = node.label(key) {
+                if label == value.as_str() {
+                    continue;
+                }
                 return Err(Refusal(format!(
                     "detected topology value collision: the driver reports {key}={value}, but the node has the \
                      label {key}={label}; remove the label"
+                )));
+            }
+            let may_add = is_member || self.report.owns_label(key, is_installed);
+            if !may_add || inventory::is_own_key(key) {
+                return Err(Refusal(format!(
+                    "the driver reports the topology {key}={value}, a label that only an administrator may set; \
+                     give node {} that label",
+                    node.name()
                 )));
             }
         }

@@ -1,7 +1,7 @@
 //! The loops that keep the node's CSINode and `volumesInUse` up to date.
 //!
 //! Each compares what it wants with the snapshot, and reports until the two agree. A node whose
-//! objects are current sends nothing.
+//! objects are current sends nothing, and neither does one whose drivers the cluster has refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +11,14 @@ use std::{
 use bytes::Bytes;
 use quorate_objects::{
     feature_gate,
-    kinds::{CSINODES, NODES},
+    kinds::{CSIDRIVERS, CSINODES, NODES},
     object::Object,
     release::Release,
     snapshot::Snapshot,
 };
 use quorate_proto::{
     clock::Instant,
-    kv::txn::Document,
+    kv::txn::{Document, Revision},
     limits::backoff::Backoff,
     rpc::{StatusUpdate, storage::CsiDriverReport},
 };
@@ -137,17 +137,39 @@ async fn entries_of_containers(
     entries
 }
 
+/// A list of drivers, with the revisions of the objects that decide what becomes of it. The API server
+/// leaves out the drivers that it refuses, and would do so again until one of these objects changes.
+#[derive(PartialEq, Eq)]
+struct DriversReport {
+    drivers: Vec<CsiDriverReport>,
+    revisions: Vec<Option<Revision>>,
+}
+
+impl DriversReport {
+    fn new(drivers: Vec<CsiDriverReport>, snapshot: &Snapshot, node: &str) -> Self {
+        let mut objects = vec![snapshot.find(&NODES, None, node), snapshot.find(&CSINODES, None, node)];
+        objects.extend(drivers.iter().map(|driver| snapshot.find(&CSIDRIVERS, None, &driver.name)));
+        let revisions = objects.into_iter().map(|found| found.map(|stored| stored.modified)).collect();
+        Self { drivers, revisions }
+    }
+}
+
 /// Reports the registered drivers. Never returns.
 pub(super) async fn report_drivers(context: &Context) {
     let mut changes = Changes::new(context);
     let mut sender = Sender::new("CSINode");
+    let mut delivered = None;
     let grace_end = context.clock.now() + REGISTRATION_GRACE;
     loop {
         let snapshot = changes.start_pass();
         let is_starting = context.clock.now() < grace_end;
         let drivers = next_drivers_report(&context.state.borrow(), &snapshot, &context.node, is_starting);
-        if let Some(drivers) = drivers {
-            sender.send(context, StatusUpdate::CsiDrivers { drivers }).await;
+        let report = drivers.map(|drivers| DriversReport::new(drivers, &snapshot, &context.node));
+        if let Some(report) = report.filter(|report| delivered.as_ref() != Some(report)) {
+            let update = StatusUpdate::CsiDrivers { drivers: report.drivers.clone() };
+            if sender.send(context, update).await {
+                delivered = Some(report);
+            }
         } else {
             sender.settle(context);
         }

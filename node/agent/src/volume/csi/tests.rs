@@ -9,6 +9,7 @@ use nix::mount::{MntFlags, MsFlags};
 use quorate_objects::{
     csi::attachment_name,
     kinds::{CSINODES, NODES, PERSISTENTVOLUMECLAIMS},
+    node_role::ROLE_LABEL,
 };
 use quorate_plugins::{
     csi::{
@@ -332,6 +333,14 @@ async fn csi_node_follows_the_current_registration() {
     patch(&node.store, &NODES, None, "n1", &json!({"metadata": {"labels": {"zone": "b"}}}));
     let refusal = node.csi.register(&node.plugin()).await.unwrap_err();
     assert!(refusal.0.contains("topology value collision"), "{refusal}");
+
+    // A worker may not add the label, but may report one that it has.
+    patch(&node.store, &NODES, None, "n1", &json!({"metadata": {"labels": {ROLE_LABEL: "worker", "zone": null}}}));
+    let refusal = node.csi.register(&node.plugin()).await.unwrap_err();
+    assert!(refusal.0.contains("only an administrator"), "{refusal}");
+    patch(&node.store, &NODES, None, "n1", &json!({"metadata": {"labels": {"zone": "a"}}}));
+    node.register().await;
+    until("the driver is listed again", async || listed_drivers(&node) == Some(1)).await;
 }
 
 #[tokio::test]

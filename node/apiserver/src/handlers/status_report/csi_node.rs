@@ -99,6 +99,7 @@ fn check(
         return Err(DriverError::NodeId);
     }
     let is_member = node_role::role(node) == NodeRole::Member;
+    let is_installed = snapshot.find(&CSIDRIVERS, None, &driver.name).is_some();
     let mut label_count = node.labels().len();
     for (key, value) in &driver.topology {
         let label = || format!("{}={}", truncate(key), truncate(value));
@@ -110,7 +111,7 @@ fn check(
             Some(existing) => return Err(DriverError::Conflict { label: label(), existing: existing.to_owned() }),
             None => label_count += 1,
         }
-        let may_add = is_member || belongs_to_driver(key, &driver.name, snapshot);
+        let may_add = is_member || driver.owns_label(key, is_installed);
         if !may_add || inventory::is_own_key(key) {
             return Err(DriverError::ProtectedLabel(label()));
         }
@@ -119,24 +120,6 @@ fn check(
         }
     }
     Ok(())
-}
-
-/// Returns whether the prefix of a label has the part `topology` or `csi`, or is in the domain of an
-/// installed driver. The domains of Kubernetes never belong to a driver.
-fn belongs_to_driver(key: &str, driver: &str, snapshot: &Snapshot) -> bool {
-    let Some((prefix, _)) = key.split_once('/') else { return false };
-    let domain = base_domain(prefix);
-    if ["kubernetes.io", "k8s.io"].contains(&domain) {
-        return false;
-    }
-    // The node chooses the driver's name, so only a CSIDriver makes its domain trustworthy.
-    let is_installed = snapshot.find(&CSIDRIVERS, None, driver).is_some();
-    prefix.split('.').any(|part| part == "topology" || part == "csi") || (is_installed && domain == base_domain(driver))
-}
-
-/// Returns the last two parts of a domain name.
-fn base_domain(name: &str) -> &str {
-    name.rmatch_indices('.').nth(1).map_or(name, |(dot, _)| &name[dot + 1..])
 }
 
 /// Returns the CSINode of a node with these drivers, and its key.

@@ -54,13 +54,15 @@ fn worker_gets_only_the_labels_of_its_drivers() {
         ("kubernetes.io/hostname", "n1", false, true),
         ("kubernetes.io/hostname", "n2", true, false),
         ("topology.kubernetes.io/zone", "a", true, false),
+        ("topology.kubernetes.io/region", "eu", false, true),
+        ("topology.kubernetes.io/region", "us", true, false),
         ("csi.node-restriction.kubernetes.io/x", "a", true, false),
         ("csi.quorate.dev/x", "a", true, false),
         (node_role::INGRESS_LABEL, "true", true, false),
         ("topology.example/node", "not a value", true, false),
     ] {
         let mut world = TestCluster::new();
-        let labels = json!({node_role::ROLE_LABEL: "worker", "kubernetes.io/hostname": "n1"});
+        let labels = json!({node_role::ROLE_LABEL: "worker", "kubernetes.io/hostname": "n1", "topology.kubernetes.io/region": "eu"});
         patch_node(&mut world, &json!({"metadata": {"labels": labels}}));
         if is_installed {
             world.put(json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": DRIVER}}));
