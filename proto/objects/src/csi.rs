@@ -83,11 +83,6 @@ pub fn is_in_use(node: &Object, unique_name: &str) -> bool {
     node.items(&["status", "volumesInUse"]).iter().any(|name| name.as_str() == Some(unique_name))
 }
 
-/// Returns whether a node is confirmed to be powered off. A node that is Ready disproves its taint.
-#[must_use]
-pub fn is_out_of_service(node: &Object) -> bool {
-    let node = node.as_node();
-    !node.is_ready() && node.taints().any(|taint| taint.key() == Some(OUT_OF_SERVICE))
 }
 
 /// Returns an unparsed copy of the CSI volume that is bound to a claim. A claim's author can name any
@@ -169,19 +164,6 @@ mod tests {
             attachment_name("b", "a", "c"),
             "csi-ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
         );
-    }
-
-    #[test]
-    fn only_a_tainted_node_that_is_not_ready_is_out_of_service() {
-        for (taint, ready, expected) in
-            [(OUT_OF_SERVICE, "Unknown", true), (OUT_OF_SERVICE, "True", false), ("other", "Unknown", false)]
-        {
-            let fields = json!({
-                "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
-                "status": {"conditions": [{"type": "Ready", "status": ready}]},
-            });
-            assert_eq!(is_out_of_service(&object("Node", &fields)), expected, "{taint} {ready}");
-        }
     }
 
     #[test]

@@ -53,7 +53,9 @@ pub fn hold(volume: &Stored, cause: &str) -> Txn {
 /// and it is silent. A node that reports that it is not ready may still run containers.
 #[must_use]
 pub fn is_powered_off(node: &Object) -> bool {
-    csi::is_out_of_service(node) && node.as_node().ready_status() != Some("False")
+    let node = node.as_node();
+    let is_silent = !matches!(node.ready_status(), Some("True" | "False"));
+    is_silent && node.taints().any(|taint| taint.key() == Some(csi::OUT_OF_SERVICE))
 }
 
 /// Returns the unique names of the volumes to which a node may be writing.
@@ -67,7 +69,26 @@ pub fn volumes_in_use(node: &Object) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn only_a_tainted_node_that_is_silent_is_powered_off() {
+        for (taint, ready, expected) in [
+            (csi::OUT_OF_SERVICE, "Unknown", true),
+            (csi::OUT_OF_SERVICE, "True", false),
+            (csi::OUT_OF_SERVICE, "False", false),
+            ("other", "Unknown", false),
+        ] {
+            let node = json!({
+                "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
+                "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            });
+            assert_eq!(is_powered_off(&Object::from_value(node).unwrap()), expected, "{taint} {ready}");
+        }
+    }
 
     #[test]
     fn unique_name_is_split_at_the_first_separator() {
