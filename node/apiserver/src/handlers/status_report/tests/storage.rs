@@ -62,7 +62,9 @@ fn worker_gets_only_the_labels_of_its_drivers() {
         ("topology.example/node", "not a value", true, false),
     ] {
         let mut world = TestCluster::new();
-        let labels = json!({node_role::ROLE_LABEL: "worker", "kubernetes.io/hostname": "n1", "topology.kubernetes.io/region": "eu"});
+        let labels = json!({
+            node_role::ROLE_LABEL: "worker", "kubernetes.io/hostname": "n1", "topology.kubernetes.io/region": "eu",
+        });
         patch_node(&mut world, &json!({"metadata": {"labels": labels}}));
         if is_installed {
             world.put(json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": DRIVER}}));
