@@ -124,7 +124,7 @@ fn ready(bound: &BoundPod, tally: &ContainerTally, phase: Phase) -> Condition {
         match PodStatus::new(&bound.status).condition(name).map(|found| found.status().unwrap_or_default()) {
             Some("True") => {}
             Some(status) => {
-                closed.push(format!("the status of pod readiness gate {name:?} is not \"True\", but {status}"))
+                closed.push(format!("the status of pod readiness gate {name:?} is not \"True\", but {status}"));
             }
             None => closed.push(format!("corresponding condition of pod readiness gate {name:?} does not exist.")),
         }
