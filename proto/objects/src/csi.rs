@@ -83,7 +83,6 @@ pub fn is_in_use(node: &Object, unique_name: &str) -> bool {
     node.items(&["status", "volumesInUse"]).iter().any(|name| name.as_str() == Some(unique_name))
 }
 
-
 /// Returns an unparsed copy of the CSI volume that is bound to a claim. A claim's author can name any
 /// volume, so the volume must name the claim too.
 #[must_use]

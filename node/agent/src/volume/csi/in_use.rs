@@ -62,8 +62,8 @@ pub(super) fn may_use(snapshot: &Snapshot, pod: &PodRef, key: &str) -> bool {
     let found = snapshot.find(&PODS, namespace, &pod.name).filter(|found| found.object.uid() == pod.uid);
     let Some(found) = found else { return true };
     let object = found.object.unparsed();
-    let is_gone = |claim: &String| snapshot.find(&PERSISTENTVOLUMECLAIMS, namespace, claim).is_none();
-    if csi::claim_names(&object).iter().any(is_gone) {
+    let mut claims = object.as_pod().claims();
+    if claims.any(|claim| snapshot.find(&PERSISTENTVOLUMECLAIMS, namespace, &claim).is_none()) {
         return true;
     }
     csi::bound_volumes(snapshot, &object).iter().any(|volume| csi::unique_name_of(volume).as_deref() == Some(key))
