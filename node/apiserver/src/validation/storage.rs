@@ -211,8 +211,9 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
         csi_source(&spec.get("csi"));
     } else {
         spec.get("volumeAttributesClassName").forbidden("without `csi`");
-        if spec.get("volumeMode").text() == Some("Block") {
-            spec.get("volumeMode").error(FieldReason::NotSupported, "can be `Block` only for a `csi` volume");
+        if spec.get("volumeMode").text() == Some("Block") && !spec.get("local").is_set() {
+            let because = "can be `Block` only for a `csi` or a `local` volume";
+            spec.get("volumeMode").error(FieldReason::NotSupported, because);
         }
     }
     for source in ["hostPath", "local", "nfs"].map(|source| spec.get(source)).iter().filter(|source| source.is_set()) {
