@@ -41,8 +41,7 @@ pub fn containing(directory: &Path) -> io::Result<Mount> {
 }
 
 /// Parses lines such as `36 35 98:0 /root /mnt rw shared:1 - ext4 /dev/sda1 rw`.
-#[must_use]
-pub fn parse(table: &[u8]) -> Vec<Mount> {
+fn parse(table: &[u8]) -> Vec<Mount> {
     table.split(|byte| *byte == b'\n').filter_map(parse_line).collect()
 }
 
@@ -79,6 +78,14 @@ mod tests {
             Mount { id: 36, mount_point: "/a b".into(), is_shared: false },
         ];
         assert_eq!(parse(table), expected);
+    }
+
+    #[test]
+    fn mount_points_are_unescaped() {
+        let table = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n36 22 0:5 / /srv/a\\040b\\134c\xff rw - tmpfs none rw\n";
+        let names: Vec<_> =
+            parse(table).into_iter().map(|mount| mount.mount_point.into_os_string().into_vec()).collect();
+        assert_eq!(names, [b"/".to_vec(), b"/srv/a b\\c\xff".to_vec()]);
     }
 
     #[test]

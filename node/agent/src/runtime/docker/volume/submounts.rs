@@ -4,10 +4,7 @@
 //! Invariant: a nested mount is detached before its directory is removed, so its contents are never
 //! deleted. Its source stays mounted.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, path::Path};
 
 use nix::{
     errno::Errno,
@@ -21,7 +18,7 @@ use super::if_exists;
 pub(crate) fn unmount_and_remove(dir: &Path) -> io::Result<()> {
     // The kernel lists mount points with symbolic links resolved.
     let Some(real) = if_exists(fs::canonicalize(dir))? else { return Ok(()) };
-    let mut below = parse_mount_points(&fs::read("/proc/self/mountinfo")?);
+    let mut below: Vec<_> = mount_table::read()?.into_iter().map(|mount| mount.mount_point).collect();
     below.retain(|mount_point| *mount_point != real && mount_point.starts_with(&real));
     // Detach the outermost mounts first, recursively. Each is made private beforehand, or the
     // unmount would propagate to its source.
@@ -42,7 +39,8 @@ pub(crate) fn unmount_and_remove(dir: &Path) -> io::Result<()> {
 pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(false) };
     let Some(parent) = if_exists(fs::canonicalize(parent))? else { return Ok(false) };
-    Ok(parse_mount_points(&fs::read("/proc/self/mountinfo")?).contains(&parent.join(name)))
+    let real = parent.join(name);
+    Ok(mount_table::read()?.iter().any(|mount| mount.mount_point == real))
 }
 
 /// Makes a mount recursively private, so that unmounts do not propagate to its source.
@@ -59,26 +57,9 @@ fn set_propagation(mount_point: &Path, how: MsFlags) -> nix::Result<()> {
     nix::mount::mount(None::<&str>, mount_point, None::<&str>, how | MsFlags::MS_REC, None::<&str>)
 }
 
-/// Parses the mount points from `mountinfo` lines such as `36 35 98:0 /root /mnt rw …`.
-fn parse_mount_points(listed: &[u8]) -> Vec<PathBuf> {
-    mount_table::parse(listed).into_iter().map(|mount| mount.mount_point).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use std::os::unix::ffi::OsStringExt as _;
-
     use super::*;
-
-    #[test]
-    fn mount_points_are_unescaped() {
-        let listed = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n36 22 0:5 / /srv/a\\040b\\134c\xff rw - tmpfs none rw\n";
-        let names = parse_mount_points(listed)
-            .into_iter()
-            .map(|mount_point| mount_point.into_os_string().into_vec())
-            .collect::<Vec<_>>();
-        assert_eq!(names, [b"/".to_vec(), b"/srv/a b\\c\xff".to_vec()]);
-    }
 
     #[test]
     fn root_removing_volume_does_not_unmount_shared_source() {
