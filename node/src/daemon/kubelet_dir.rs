@@ -138,14 +138,19 @@ pub fn inspect(directory: &Path, data: &Path, has_started: bool) -> Result<Kubel
     }
 }
 
-/// Unmounts the volumes of a removed node, and deletes its files. Does nothing in a directory that no
-/// node has claimed, or that is now in other use. Idempotent.
+/// Unmounts the volumes of the removed node in `data`, and deletes its files. Does nothing in a
+/// directory that this node was not the last to claim, or that is now in other use. Idempotent.
 ///
 /// The directory itself stays, because removing it would detach it in other mount namespaces, such
 /// as those of dev hosts.
-pub(super) fn release(directory: &Path) -> io::Result<()> {
+pub(super) fn release(directory: &Path, data: &Path) -> io::Result<()> {
     let lock_path = directory.join(LOCK_FILE);
     let Some(file) = if_exists(File::open(&lock_path))? else { return Ok(()) };
+    // A stopped daemon holds no lock, but its pods still use their volumes. The owner is checked
+    // first, because taking the lock would make that daemon's claim fail if it is starting.
+    if !names_owner(&file, &path::absolute(data)?)? {
+        return Ok(());
+    }
     match check_not_foreign(directory).and_then(|()| lock(&file)) {
         Ok(()) => {}
         Err(KubeletDirError::Foreign(_) | KubeletDirError::Locked) => return Ok(()),
@@ -205,11 +210,16 @@ fn lock(file: &File) -> Result<(), KubeletDirError> {
     })
 }
 
-/// Returns whether the newly opened lock file names the data directory `data`.
+/// Returns whether the newly opened lock file names the data directory `data`, by any path.
 fn names_owner(file: &File, data: &Path) -> io::Result<bool> {
     let mut contents = Vec::new();
     file.take(MAX_LOCK_FILE_BYTES).read_to_end(&mut contents)?;
-    Ok(Path::new(std::ffi::OsStr::from_bytes(&contents)) == data)
+    let owner = Path::new(std::ffi::OsStr::from_bytes(&contents));
+    if owner == data {
+        return Ok(true);
+    }
+    // A path that cannot be resolved is not known to be the same directory.
+    Ok(fs::canonicalize(owner).is_ok_and(|owner| fs::canonicalize(data).is_ok_and(|data| owner == data)))
 }
 
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -253,7 +263,7 @@ mod tests {
         assert!(matches!(claim(&directory), Err(KubeletDirError::Locked)));
         assert!(matches!(inspect(&directory, Path::new(DATA), true), Ok(KubeletDirState::Held { .. })));
         assert!(matches!(inspect(&directory, Path::new("/other"), true), Err(KubeletDirError::Locked)));
-        release(&directory).unwrap();
+        release(&directory, Path::new(DATA)).unwrap();
         stop(first);
         claim(&directory).unwrap();
         assert!(directory.join("pods/uid/volumes/record").exists());
@@ -265,10 +275,30 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             create_file(&directory.path().join(file));
             assert!(matches!(claim(directory.path()), Err(KubeletDirError::Foreign(_))), "{file}");
-            release(directory.path()).unwrap();
+            release(directory.path(), Path::new(DATA)).unwrap();
             assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
             assert!(directory.path().join(file).exists());
         }
+    }
+
+    #[test]
+    fn directory_of_a_stopped_daemon_is_released_only_for_its_data_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let [directory, data, other, link] = ["kubelet", "data", "other", "link"].map(|name| root.path().join(name));
+        fs::create_dir(&data).unwrap();
+        fs::create_dir(&other).unwrap();
+        std::os::unix::fs::symlink(&data, &link).unwrap();
+        let record = directory.join("pods/uid/volumes/record");
+        stop(KubeletDir::claim(&directory, &data).unwrap());
+        create_file(&record);
+
+        release(&directory, &other).unwrap();
+        assert!(record.exists());
+        assert!(directory.join(LOCK_FILE).exists());
+
+        release(&directory, &link).unwrap();
+        assert!(!record.exists());
+        assert!(!directory.join(LOCK_FILE).exists());
     }
 
     #[test]
@@ -289,7 +319,7 @@ mod tests {
         }
         stop(claimed);
 
-        let released = release(&directory);
+        let released = release(&directory, Path::new(DATA));
         detach_mounts(&fs::canonicalize(&directory).unwrap()).unwrap();
         released.unwrap();
         assert!(kept.iter().all(|file| file.exists()));

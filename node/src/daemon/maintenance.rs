@@ -204,7 +204,7 @@ pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -
                 )
             })?;
         }
-        kubelet_dir::release(&settings.kubelet_dir).map_err(|error| file_error(&settings.kubelet_dir, &error))?;
+        kubelet_dir::release(&settings.kubelet_dir, data).map_err(|error| file_error(&settings.kubelet_dir, &error))?;
         // Only the cluster's ranges matter here, so the node's record may be lost.
         let network = PodNetwork {
             range: settings.pod_range,
