@@ -388,7 +388,6 @@ fn plan_create(
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
-    admission::autoscalers::check(kind, &subject, None, &object, snapshot)?;
     admission::storage::check(&subject, None, &object, snapshot)?;
     admission::older_members::check(&subject, None, &object, snapshot)?;
     // This follows validation, which rejects a provisioned volume instead of making it a static one.

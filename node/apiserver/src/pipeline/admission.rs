@@ -7,7 +7,6 @@
 //! Invariant: a create compares the revision of its namespace, so nothing is created in a namespace
 //! that was deleted concurrently.
 
-pub(crate) mod autoscalers;
 pub(crate) mod claims;
 pub(crate) mod isolation;
 pub(crate) mod networking;

@@ -98,7 +98,6 @@ pub(crate) fn plan(
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
-    admission::autoscalers::check(kind, subject, Some(&known), &next, snapshot)?;
     admission::storage::check(subject, Some(&known), &next, snapshot)?;
     admission::older_members::check(subject, Some(&known), &next, snapshot)?;
     admission::check_single_default_class(kind, subject, &next, snapshot)?;

@@ -9,7 +9,7 @@ use quorate_objects::{
     admission::mountable_secrets,
     endpoints::has_sctp_port,
     identity,
-    kinds::{CRONJOBS, DAEMONSETS, JOBS, NODES, PERSISTENTVOLUMES, SERVICES},
+    kinds::{CRONJOBS, DAEMONSETS, HORIZONTALPODAUTOSCALERS, JOBS, NODES, PERSISTENTVOLUMES, SERVICES},
     node_role,
     object::Object,
     pod::{
@@ -18,7 +18,10 @@ use quorate_objects::{
     },
     release::Release,
     snapshot::Snapshot,
-    workload::job::{external_manager, is_managed_externally},
+    workload::{
+        autoscaler,
+        job::{external_manager, is_managed_externally},
+    },
 };
 use quorate_proto::error::{ApiError, Reason};
 
@@ -33,9 +36,24 @@ pub(crate) fn check(
     after: &Object,
     snapshot: &Snapshot,
 ) -> Result<(), ApiError> {
+    if adds_autoscaler_setting(before, after)
+        && let Some(member) = identity::member_before_0_3(snapshot)
+    {
+        let because = format!(
+            "member {member} runs a release before 0.3, which scales only built-in workloads, and only by CPU and memory"
+        );
+        return Err(subject.error(Reason::Forbidden, because).hint("upgrade all members first"));
+    }
     let Some(Ignored { node, setting }) = find_ignored(before, after, snapshot) else { return Ok(()) };
     let because = format!("node {node} runs a release before 0.3, which would ignore {setting}");
     Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first"))
+}
+
+/// Returns whether an autoscaler gets its first metric of an adapter, or a target that is not a built-in
+/// workload. An older leader would stop scaling it.
+fn adds_autoscaler_setting(before: Option<&Object>, after: &Object) -> bool {
+    let is_autoscaler = !after.is_custom() && after.kind() == HORIZONTALPODAUTOSCALERS.kind;
+    is_autoscaler && autoscaler::needs_release_0_3(after) && !before.is_some_and(autoscaler::needs_release_0_3)
 }
 
 /// A setting, and an older node that could ignore it.
@@ -120,10 +138,11 @@ fn new_field(object: &Object) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::kv::txn::Txn;
+    use quorate_proto::{ids::NodeId, kv::txn::Txn};
     use serde_json::json;
 
     use super::*;
+    use crate::testing::{self, TestCluster};
 
     fn ignoring_node<'a>(before: Option<&Object>, after: &Object, snapshot: &'a Snapshot) -> Option<&'a str> {
         find_ignored(before, after, snapshot).map(|ignored| ignored.node)
@@ -203,5 +222,28 @@ mod tests {
         assert_eq!(ignoring_node(None, &bound, &with_worker), None);
         bound.set(&["spec", "volumes"], json!([{"name": "data", "ephemeral": {}}]));
         assert_eq!(ignoring_node(None, &bound, &with_worker), Some("old"));
+    }
+
+    #[test]
+    fn adapters_and_custom_targets_wait_for_the_last_old_member() {
+        let external = json!({"metric": {"name": "queue"}, "target": {"type": "Value", "value": "1"}});
+        let rollout = json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Rollout", "name": "web"});
+        for spec in
+            [json!({"metrics": [{"type": "External", "external": external}]}), json!({"scaleTargetRef": rollout})]
+        {
+            let mut world = TestCluster::new();
+            let mut member = testing::node("n2", NodeId(2), "True");
+            member["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.2.0"});
+            world.put(member.clone());
+            world.create(&testing::autoscaler("web")).unwrap();
+            let patch = json!({"spec": spec});
+            let error = world.patch("hpa", "web", &patch).unwrap_err();
+            assert_eq!(error.reason, Reason::Forbidden);
+            assert!(error.because.starts_with("member n2 runs a release before 0.3"), "{error}");
+
+            member["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.3.0"});
+            world.put(member);
+            world.patch("hpa", "web", &patch).unwrap();
+        }
     }
 }
