@@ -137,6 +137,24 @@ fn device_needs_a_claim_and_a_cluster_that_knows_the_field() {
 }
 
 #[test]
+fn block_volume_can_be_local_but_not_a_host_path() {
+    let volume = |source: &str| {
+        let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]});
+        let mut spec = json!({
+            "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "volumeMode": "Block",
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
+        });
+        spec[source] = json!({"path": "/dev/sdb"});
+        json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": spec})
+    };
+    cluster().apply(&volume("local")).unwrap();
+
+    let error = cluster().apply(&volume("hostPath")).unwrap_err();
+    assert_eq!(error.reason, Reason::Invalid);
+    assert!(error.because.contains("can be `Block` only for a `csi` or a `local` volume"), "{error}");
+}
+
+#[test]
 fn sidecars_can_provision_and_attach() {
     let mut world = cluster();
     let secret = json!({"namespace": "default", "name": "s"});
