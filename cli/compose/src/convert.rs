@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use self::{
-    context::{Context, ContextInputs},
+    context::{Context, with_context},
     graph::{Graph, Group},
     pod::Pod,
     ports::Port,
@@ -45,8 +45,8 @@ use self::{
 };
 use crate::{
     diagnostic::{Diagnostic, Result, without_repetitions},
-    files::{FileSystem, Files},
-    load::{self, Document, Options},
+    files::FileSystem,
+    load::Options,
     project::{Project, Resource, Service},
 };
 
@@ -56,19 +56,12 @@ use crate::{
 /// Returns the first problem that would make a service run incorrectly: an unreadable or invalid
 /// file, an exceeded limit, or a key that can be neither converted nor safely ignored.
 pub fn convert(options: &Options, system: &dyn FileSystem) -> std::result::Result<Project, Diagnostic> {
-    let Document { id, engine_name, root, directory, variables, budget, warnings } = load::load(options, system)?;
-    let files = Files { system, working_directory: &options.working_directory };
-    let mut context = Context::new(ContextInputs {
-        id,
-        root: &root,
-        site: &options.site,
-        directory: &directory,
-        files,
-        variables: &variables,
-        budget,
-        warnings,
-    });
-    keys::check(&root)?;
+    with_context(options, system, |context, engine_name| convert_loaded(context, engine_name, options))
+}
+
+fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) -> Result<Project> {
+    // The new binding shortens the context's lifetime to that of the groups, which plans borrow.
+    let mut context = context;
     let Graph { groups, disabled } = graph::resolve(&mut context, options)?;
     let plans = groups.iter().map(|group| Plan::new(&mut context, group, &groups)).collect::<Result<Vec<_>>>()?;
     let consumers = plans.iter().map(|plan| Consumer {
@@ -93,7 +86,7 @@ pub fn convert(options: &Options, system: &dyn FileSystem) -> std::result::Resul
     keys::warn_unread(&mut context, &groups)?;
 
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": context.id.namespace}});
-    let Context { id, warnings, manifest_warnings, host_gateway, .. } = context;
+    let Context { id, root, warnings, manifest_warnings, host_gateway, .. } = context;
     let (volumes, mut storage) = storage.finish();
     // A service of a disabled profile may still use the recorded node.
     if host_gateway.is_some() {

@@ -4,10 +4,12 @@ use std::{collections::BTreeMap, path::Path};
 
 use serde_json::{Value, json};
 
+use super::keys;
 use crate::{
     diagnostic::{Diagnostic, Location, Result},
-    files::Files,
+    files::{FileSystem, Files},
     interpolate::Variables,
+    load::{self, Document, Options},
     node::{Budget, Node},
     project::{PROJECT_LABEL, ProjectId, Resource, SERVICE_LABEL},
     site::Site,
@@ -33,38 +35,32 @@ pub(super) struct Context<'a> {
     objects: BTreeMap<(&'static str, String), Location>,
 }
 
-/// The loaded project and its surroundings, from which a conversion starts.
-pub(super) struct ContextInputs<'a> {
-    pub(super) id: ProjectId,
-    pub(super) root: &'a Node,
-    pub(super) site: &'a Site,
-    /// The project directory.
-    pub(super) directory: &'a Path,
-    pub(super) files: Files<'a>,
-    pub(super) variables: &'a Variables,
-    pub(super) budget: Budget,
-    /// The warnings that precede those of the conversion.
-    pub(super) warnings: Vec<Diagnostic>,
+/// Loads a project and checks its keys. Passes `read` the context, which has the warnings from
+/// loading, and the project's name as Docker Compose normalises it.
+pub(super) fn with_context<T>(
+    options: &Options,
+    system: &dyn FileSystem,
+    read: impl FnOnce(Context<'_>, String) -> Result<T>,
+) -> Result<T> {
+    let Document { id, engine_name, root, directory, variables, budget, warnings } = load::load(options, system)?;
+    keys::check(&root)?;
+    let context = Context {
+        id,
+        root: &root,
+        site: &options.site,
+        directory: &directory,
+        files: Files { system, working_directory: &options.working_directory },
+        variables: &variables,
+        budget,
+        warnings,
+        manifest_warnings: Vec::new(),
+        host_gateway: None,
+        objects: BTreeMap::new(),
+    };
+    read(context, engine_name)
 }
 
-impl<'a> Context<'a> {
-    pub(super) fn new(inputs: ContextInputs<'a>) -> Self {
-        let ContextInputs { id, root, site, directory, files, variables, budget, warnings } = inputs;
-        Self {
-            id,
-            root,
-            site,
-            directory,
-            files,
-            variables,
-            budget,
-            warnings,
-            manifest_warnings: Vec::new(),
-            host_gateway: None,
-            objects: BTreeMap::new(),
-        }
-    }
-
+impl Context<'_> {
     pub(super) fn warn(&mut self, warning: Diagnostic) {
         self.warnings.push(warning);
     }

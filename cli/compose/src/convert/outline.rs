@@ -7,16 +7,15 @@ use std::collections::BTreeSet;
 
 use super::{
     build,
-    context::{Context, ContextInputs},
+    context::{Context, with_context},
     graph::{self, Group},
-    keys,
     mounts::{self, EntryKind},
     storage,
 };
 use crate::{
     diagnostic::{Diagnostic, Result},
-    files::{FileSystem, Files},
-    load::{self, Document, Options},
+    files::FileSystem,
+    load::Options,
     names::dns_label,
     project::Dependency,
 };
@@ -91,30 +90,20 @@ pub fn declared_volumes(
     options: &Options,
     system: &dyn FileSystem,
 ) -> std::result::Result<DeclaredVolumes, Diagnostic> {
-    let Document { id, root, directory, variables, budget, .. } = load::load(options, system)?;
-    let files = Files { system, working_directory: &options.working_directory };
-    let mut context = Context::new(ContextInputs {
-        id,
-        root: &root,
-        site: &options.site,
-        directory: &directory,
-        files,
-        variables: &variables,
-        budget,
-        warnings: Vec::new(),
-    });
-    keys::check(&root)?;
-    let top_level = storage::declared_volumes(&root)?;
-    let mut anonymous = BTreeSet::new();
-    for (name, service) in root.entries_of("services")? {
-        // A volume that is missing from the result is only kept.
-        for (target, entry) in mounts::entries(&mut context, service).unwrap_or_default() {
-            if entry.kind == EntryKind::Volume && entry.source.is_empty() {
-                anonymous.insert(dns_label(&format!("{}{target}", dns_label(name))));
+    with_context(options, system, |mut context, _| {
+        let root = context.root;
+        let top_level = storage::declared_volumes(root)?;
+        let mut anonymous = BTreeSet::new();
+        for (name, service) in root.entries_of("services")? {
+            // A volume that is missing from the result is only kept.
+            for (target, entry) in mounts::entries(&mut context, service).unwrap_or_default() {
+                if entry.kind == EntryKind::Volume && entry.source.is_empty() {
+                    anonymous.insert(dns_label(&format!("{}{target}", dns_label(name))));
+                }
             }
         }
-    }
-    Ok(DeclaredVolumes { named: top_level.named_volumes, external: top_level.external_volumes, anonymous })
+        Ok(DeclaredVolumes { named: top_level.named_volumes, external: top_level.external_volumes, anonymous })
+    })
 }
 
 /// Loads and checks a project, and passes its selected groups to `read`. The context has only the
@@ -124,21 +113,11 @@ pub(super) fn with_selected_groups<T>(
     system: &dyn FileSystem,
     read: impl for<'a> FnOnce(&mut Context<'a>, &[Group<'a>]) -> Result<T>,
 ) -> Result<T> {
-    let Document { id, root, directory, variables, budget, warnings, .. } = load::load(options, system)?;
-    let files = Files { system, working_directory: &options.working_directory };
-    let mut context = Context::new(ContextInputs {
-        id,
-        root: &root,
-        site: &options.site,
-        directory: &directory,
-        files,
-        variables: &variables,
-        budget,
-        warnings: Vec::new(),
-    });
-    keys::check(&root)?;
-    let mut groups = graph::resolve(&mut context, options)?.groups;
-    groups.retain(|group| group.is_selected);
-    context.warnings = warnings;
-    read(&mut context, &groups)
+    with_context(options, system, |mut context, _| {
+        let warnings = std::mem::take(&mut context.warnings);
+        let mut groups = graph::resolve(&mut context, options)?.groups;
+        groups.retain(|group| group.is_selected);
+        context.warnings = warnings;
+        read(&mut context, &groups)
+    })
 }
