@@ -5,14 +5,13 @@
 
 use std::{
     fs::{self, File},
-    net::TcpListener,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::Command,
 };
 
 use super::{grpc, process::Process, session::Session};
-use crate::error::BoxError;
+use crate::{error::BoxError, launch};
 
 /// etcd's maximum recommended backend size, in bytes. The history of a long benchmark exceeds the
 /// default quota of 2 GiB.
@@ -49,10 +48,12 @@ impl EtcdCluster {
     /// If they cannot be started.
     pub fn start(directory: &Path) -> Result<Self, BoxError> {
         fs::create_dir_all(directory)?;
+        // One call, because two could return the same port.
+        let ports = launch::free_ports::<6>()?;
         let mut cluster = Self {
             directory: directory.to_owned(),
-            clients: free_ports()?,
-            peers: free_ports()?,
+            clients: [ports[0], ports[1], ports[2]],
+            peers: [ports[3], ports[4], ports[5]],
             nodes: [const { None }; 3],
         };
         (0..3).try_for_each(|node| cluster.start_node(node))?;
@@ -134,19 +135,4 @@ pub fn single_member(directory: &Path, client: u16, peer: u16) -> Command {
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
     command.args(["--initial-cluster", &format!("n0={peer}"), "--initial-cluster-state", "new"]);
     command
-}
-
-/// Returns TCP ports that are currently free.
-///
-/// # Errors
-/// If no port can be bound.
-pub fn free_ports<const COUNT: usize>() -> Result<[u16; COUNT], BoxError> {
-    let mut listeners = Vec::new();
-    let mut ports = [0; COUNT];
-    for port in &mut ports {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
-        *port = listener.local_addr()?.port();
-        listeners.push(listener);
-    }
-    Ok(ports)
 }

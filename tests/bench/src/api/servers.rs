@@ -11,9 +11,10 @@ use std::{
 
 use quorate_tests::{
     error::BoxError,
+    launch::free_ports,
     stores::{
         cluster::StoreCluster,
-        etcd::{self, EtcdCluster},
+        etcd::EtcdCluster,
         process::Process,
         quorate::{self, QuorateCluster},
     },
@@ -48,7 +49,7 @@ impl Server {
     }
 
     pub(crate) async fn start_kubernetes(directory: &Path) -> Result<Self, BoxError> {
-        let (store, [port]) = (EtcdCluster::start(directory)?, etcd::free_ports()?);
+        let (store, [port]) = (EtcdCluster::start(directory)?, free_ports()?);
         let members = store.client_ports().map(|port| format!("http://127.0.0.1:{port}")).join(",");
         let key = Command::new("openssl").args(["ecparam", "-name", "prime256v1", "-genkey", "-noout"]).output()?;
         fs::write(directory.join("accounts.key"), key.stdout)?;

@@ -94,7 +94,7 @@ pub(crate) async fn memory(clusters: &ClusterPair, plan: &BenchPlan, report: &mu
 pub(crate) async fn start(directory: &Path, plan: &BenchPlan, report: &mut Report) -> Result<(), BoxError> {
     let mut nodes = [
         SingleNode::Ours { directory: directory.join("ours-alone"), port: launch::free_ports::<1>()?[0] },
-        SingleNode::Etcd { directory: directory.join("etcd-alone"), ports: etcd::free_ports()? },
+        SingleNode::Etcd { directory: directory.join("etcd-alone"), ports: launch::free_ports()? },
     ];
     for side in &mut nodes {
         let (process, _) = side.start().await?;
