@@ -25,7 +25,8 @@ pub(crate) fn unmount_and_remove(dir: &Path) -> io::Result<()> {
     below.sort();
     for mount_point in below {
         match make_private(&mount_point) {
-            Ok(()) => nix::mount::umount2(&mount_point, MntFlags::MNT_DETACH)?,
+            // A stale NFS mount can still be unmounted.
+            Ok(()) | Err(Errno::ESTALE) => nix::mount::umount2(&mount_point, MntFlags::MNT_DETACH)?,
             // Already detached with its parent.
             Err(Errno::EINVAL | Errno::ENOENT) => {}
             Err(error) => return Err(error.into()),
