@@ -69,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::NODES;
+    use crate::{kinds::NODES, node_role::NodeRole};
 
     #[test]
     fn api_port_comes_from_the_condition_only_if_that_names_the_published_port() {
@@ -97,20 +97,22 @@ mod tests {
     #[test]
     fn kubelet_port_is_not_published_while_an_older_release_reads_the_store() {
         for (role, version, expected) in [
-            ("member", "v0.3.0", true),
-            ("member", "v0.2.0", false),
-            ("member", "", false),
-            ("witness", "v0.2.0", false),
-            ("worker", "v0.2.0", true),
+            (NodeRole::Member, "v0.3.0", true),
+            (NodeRole::Member, "v0.2.0", false),
+            (NodeRole::Member, "", false),
+            (NodeRole::Witness, "v0.2.0", false),
+            (NodeRole::Worker, "v0.2.0", true),
         ] {
             let node = json!({
-                "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": {node_role::ROLE_LABEL: role}},
+                "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
                 "status": {"nodeInfo": {"kubeletVersion": version}},
             });
-            let document = Object::from_value(node).unwrap().to_document();
+            let mut node = Object::from_value(node).unwrap();
+            node_role::set_role(&mut node, role);
+            let document = node.to_document();
             let mut snapshot = Snapshot::default();
             snapshot.commit(&Txn::new().put(NODES.key(None, "n1").unwrap(), document)).unwrap();
-            assert_eq!(may_publish_kubelet_port(&snapshot), expected, "{role} {version}");
+            assert_eq!(may_publish_kubelet_port(&snapshot), expected, "{role:?} {version}");
         }
     }
 }

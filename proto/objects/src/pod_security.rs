@@ -255,6 +255,9 @@ const DEFAULT_CAPABILITIES: &[&str] = &[
 /// SELinux types that confine a container.
 const CONFINED_SELINUX_TYPES: &[&str] = &["container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
+/// The supported volume types that the level `restricted` forbids.
+const RESTRICTED_VOLUME_TYPES: [&str; 2] = ["hostPath", "nfs"];
+
 fn host_namespaces(spec: &Value) -> Option<String> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| spec[*field] == true);
     let shared: Vec<_> = shared.map(|field| format!("{field}=true")).collect();
@@ -266,9 +269,18 @@ fn host_paths(spec: &Value) -> Vec<&Value> {
 }
 
 fn restricted_volumes(spec: &Value) -> Option<String> {
-    let volumes = host_paths(spec);
+    let mut volumes = Vec::new();
+    let mut types = BTreeSet::new();
+    for volume in items(spec, "volumes") {
+        if let Some(source) = RESTRICTED_VOLUME_TYPES.into_iter().find(|source| !volume[*source].is_null()) {
+            volumes.push(volume);
+            types.insert(quoted(source));
+        }
+    }
     let verb = if volumes.len() == 1 { "uses" } else { "use" };
-    Some(format!("{} {verb} restricted volume type \"hostPath\"", format_names("volume", &volumes)?))
+    let noun = if types.len() == 1 { "type" } else { "types" };
+    let types = Vec::from_iter(types).join(", ");
+    Some(format!("{} {verb} restricted volume {noun} {types}", format_names("volume", &volumes)?))
 }
 
 fn host_ports(spec: &Value) -> Option<String> {

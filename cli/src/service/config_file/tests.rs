@@ -88,7 +88,7 @@ fn updates_preserve_comments() {
 fn errors_name_the_line_and_the_key() {
     for (text, because, hint) in [
         ("\ndata_dir = '/a'", "config.toml:2: unknown key `data_dir`", "did you mean `data-dir`?"),
-        ("[server]\nname = 'a'", "config.toml:1: unknown key `server`", "the keys are data-dir, listen,"),
+        ("[server]\nname = 'a'", "config.toml:1: unknown key `server`", "the keys are data-dir, kubelet-dir, listen,"),
         ("listen = 'here'", "config.toml:1: invalid value for `listen`: invalid socket address syntax", "--listen"),
         ("simulated = 'yes'", "expected true or false, found string", "--simulated"),
         ("name = ['a']", "expected a string or an integer, found array", "--name"),

@@ -263,6 +263,22 @@ fn fields_without_control_are_rejected_by_schema() {
         let source = field.path.strip_prefix("spec.volumes[].")?;
         (!source.contains('.') && source != "name").then_some(source)
     });
-    let known = ["configMap", "downwardAPI", "emptyDir", "hostPath", "persistentVolumeClaim", "projected", "secret"];
-    assert_eq!(sources.collect::<Vec<_>>(), known);
+    let allowed =
+        ["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"];
+    let known: BTreeSet<_> = allowed.into_iter().chain(RESTRICTED_VOLUME_TYPES).collect();
+    assert_eq!(sources.collect::<BTreeSet<_>>(), known);
+}
+
+#[test]
+fn only_the_restricted_level_forbids_nfs_volumes() {
+    let mut spec = hardened_spec(&json!({"name": "b"}));
+    spec["volumes"][0] = json!({"name": "share", "nfs": {"server": "nas", "path": "/"}});
+    assert_eq!(violations(SecurityLevel::Baseline, &spec), "nothing");
+    let message = violations(SecurityLevel::Restricted, &spec);
+    assert!(message.contains("(volume \"share\" uses restricted volume type \"nfs\")"), "{message}");
+
+    spec["volumes"][1] = json!({"name": "root", "hostPath": {"path": "/"}});
+    let message = violations(SecurityLevel::Restricted, &spec);
+    let both = "(volumes \"share\", \"root\" use restricted volume types \"hostPath\", \"nfs\")";
+    assert!(message.contains(both), "{message}");
 }
