@@ -208,6 +208,7 @@ fn assert_pods_start_on_every_host(cluster: &DevCluster) {
 /// follows, so the resource version of DaemonSets is left out too. So is that of Secrets, which the
 /// leader rewrites to encrypt them. Nodes from release 0.1.0 gain the kubelet's beta platform labels
 /// and the record of their certificate, and their cluster gains the objects of [`is_built_in`].
+/// Before release 0.3, Nodes lack `podCIDRs`, and bound claims the annotation that says so.
 fn objects(cluster: &DevCluster) -> String {
     let state = cluster.dump_state();
     let mut documents = serde_json::Deserializer::from_str(&state).into_iter::<Value>();
@@ -216,6 +217,12 @@ fn objects(cluster: &DevCluster) -> String {
         if item["kind"] == "DaemonSet" || item["kind"] == "Secret" {
             item["metadata"]["resourceVersion"].take();
         }
+        if item["kind"] == "PersistentVolumeClaim" {
+            item["metadata"]["resourceVersion"].take();
+            let mut annotations = item["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+            annotations.remove("pv.kubernetes.io/bind-completed");
+            item["metadata"]["annotations"] = annotations.into();
+        }
     }
     for node in list["items"].as_array_mut().unwrap().iter_mut().filter(|item| item["kind"] == "Node") {
         let labels = node["metadata"]["labels"].as_object_mut().unwrap();
@@ -223,6 +230,9 @@ fn objects(cluster: &DevCluster) -> String {
         let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
         annotations.retain(|annotation, _| ![ISSUER, PUBLIC_KEY].contains(&annotation.as_str()));
         node["metadata"]["annotations"] = annotations.into();
+        if let Some(ranges) = node["spec"].as_object_mut().unwrap().remove("podCIDRs") {
+            assert_eq!(ranges[0], node["spec"]["podCIDR"]);
+        }
     }
     let items = list["items"].as_array().unwrap().iter().filter(|item| item["kind"] != "Event" && !is_built_in(item));
     let by_uid: BTreeMap<_, _> = items.map(|item| (item["metadata"]["uid"].as_str().unwrap(), item)).collect();
@@ -236,6 +246,7 @@ fn is_built_in(object: &Value) -> bool {
     let (name, labels) = (&object["metadata"]["name"], &object["metadata"]["labels"]);
     labels["kubernetes.io/bootstrapping"] == "rbac-defaults"
         || object["kind"] == "ServiceAccount" && name == "default"
+        || object["kind"] == "Namespace" && (name == "kube-public" || name == "kube-node-lease")
         || name == "kube-root-ca.crt"
         || name == "extension-apiserver-authentication"
         || name == "kubernetes"
