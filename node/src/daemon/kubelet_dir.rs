@@ -20,7 +20,7 @@ use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
 };
-use quorate_fs::{atomic_file, mount_table};
+use quorate_fs::{atomic_file, if_exists, mount_table};
 use thiserror::Error;
 
 /// The directory that the manifests of plugins name.
@@ -220,13 +220,6 @@ fn names_owner(file: &File, data: &Path) -> io::Result<bool> {
     }
     // A path that cannot be resolved is not known to be the same directory.
     Ok(fs::canonicalize(owner).is_ok_and(|owner| fs::canonicalize(data).is_ok_and(|data| owner == data)))
-}
-
-fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use std::{
 };
 
 use nix::mount::MsFlags;
+pub(crate) use quorate_fs::if_exists;
 
 use self::fs_group::{GroupAccess, RemappedRoot};
 use crate::runtime::{File, FsGroup, RuntimeError, Volume, VolumeSource};
@@ -173,15 +174,6 @@ pub(crate) fn component(name: &str) -> io::Result<&str> {
         return Err(io::Error::other(format!("`{name}` is not a valid directory name")));
     }
     Ok(name)
-}
-
-/// Converts `NotFound` to `None`.
-pub(crate) fn if_exists<T>(found: io::Result<T>) -> io::Result<Option<T>> {
-    match found {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf> {
