@@ -1,10 +1,11 @@
-//! File operations that survive a crash or a power failure, and the mount table. Everything here
-//! blocks on I/O.
+//! File operations that survive a crash or a power failure, the mount table, and nested mounts.
+//! Everything here blocks on I/O.
 
 use std::io;
 
 pub mod atomic_file;
 pub mod mount_table;
+pub mod submounts;
 
 /// Converts `NotFound` to `None`.
 ///

@@ -16,11 +16,8 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use nix::{
-    errno::Errno,
-    mount::{MntFlags, MsFlags, mount, umount2},
-};
-use quorate_fs::{atomic_file, if_exists, mount_table};
+use nix::mount::{MsFlags, mount};
+use quorate_fs::{atomic_file, if_exists, mount_table, submounts};
 use thiserror::Error;
 
 /// The directory that the manifests of plugins name.
@@ -100,7 +97,7 @@ impl KubeletDir {
         if current.mount_point != fs::canonicalize(&self.path)? {
             mount(Some(&self.path), &self.path, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         }
-        Ok(set_propagation(&self.path, MsFlags::MS_SHARED)?)
+        Ok(submounts::make_shared(&self.path)?)
     }
 }
 
@@ -158,33 +155,10 @@ pub(super) fn release(directory: &Path, data: &Path) -> io::Result<()> {
     }
     for name in DELETED_BY_RESET {
         let Some(real) = if_exists(fs::canonicalize(directory.join(name)))? else { continue };
-        detach_mounts(&real)?;
+        submounts::detach(|mount_point| mount_point.starts_with(&real))?;
         fs::remove_dir_all(directory.join(name))?;
     }
     fs::remove_file(lock_path)
-}
-
-/// Detaches the mounts on and below `directory`, whose path must have no symbolic links.
-fn detach_mounts(directory: &Path) -> io::Result<()> {
-    let mut mounts = mount_table::read()?;
-    mounts.retain(|entry| entry.mount_point.starts_with(directory));
-    // The outermost mount goes first, and takes the nested ones with it.
-    mounts.sort_by(|first, second| first.mount_point.cmp(&second.mount_point));
-    for entry in mounts {
-        // Otherwise the unmount of a nested mount would propagate to the source of a bind mount.
-        match set_propagation(&entry.mount_point, MsFlags::MS_PRIVATE) {
-            // A stale NFS mount can still be unmounted.
-            Ok(()) | Err(Errno::ESTALE) => umount2(&entry.mount_point, MntFlags::MNT_DETACH)?,
-            // It was detached with its parent, or is hidden by another mount.
-            Err(Errno::EINVAL | Errno::ENOENT) => {}
-            Err(errno) => return Err(errno.into()),
-        }
-    }
-    Ok(())
-}
-
-fn set_propagation(mount_point: &Path, propagation: MsFlags) -> nix::Result<()> {
-    mount(None::<&str>, mount_point, None::<&str>, propagation | MsFlags::MS_REC, None::<&str>)
 }
 
 /// A kubelet takes no lock, so its files are the only sign of it.
@@ -313,7 +287,8 @@ mod tests {
         stop(claimed);
 
         let released = release(&directory, Path::new(DATA));
-        detach_mounts(&fs::canonicalize(&directory).unwrap()).unwrap();
+        let real = fs::canonicalize(&directory).unwrap();
+        submounts::detach(|mount_point| mount_point.starts_with(&real)).unwrap();
         released.unwrap();
         assert!(kept.iter().all(|file| file.exists()));
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);

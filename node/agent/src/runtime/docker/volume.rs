@@ -16,7 +16,6 @@ pub(crate) mod fs_group;
 mod nfs;
 pub(crate) mod recursive_read_only;
 pub(super) mod stats;
-pub(crate) mod submounts;
 pub(crate) mod subpath;
 
 use std::{
@@ -27,7 +26,7 @@ use std::{
 };
 
 use nix::mount::MsFlags;
-pub(crate) use quorate_fs::if_exists;
+pub(crate) use quorate_fs::{if_exists, submounts};
 
 use self::fs_group::{GroupAccess, RemappedRoot};
 use crate::runtime::{File, FsGroup, RuntimeError, Volume, VolumeSource};

@@ -10,34 +10,48 @@ use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags},
 };
-use quorate_fs::mount_table;
 
-use super::if_exists;
+use crate::{if_exists, mount_table};
 
 /// Removes a directory recursively, detaching nested mounts instead of deleting their contents.
-pub(crate) fn unmount_and_remove(dir: &Path) -> io::Result<()> {
-    // The kernel lists mount points with symbolic links resolved.
+///
+/// # Errors
+/// Fails if a mount cannot be detached or a file cannot be removed.
+pub fn unmount_and_remove(dir: &Path) -> io::Result<()> {
     let Some(real) = if_exists(fs::canonicalize(dir))? else { return Ok(()) };
-    let mut below: Vec<_> = mount_table::read()?.into_iter().map(|mount| mount.mount_point).collect();
-    below.retain(|mount_point| *mount_point != real && mount_point.starts_with(&real));
-    // Detach the outermost mounts first, recursively. Each is made private beforehand, or the
-    // unmount would propagate to its source.
-    below.sort();
-    for mount_point in below {
+    detach(|mount_point| mount_point != real && mount_point.starts_with(&real))?;
+    if_exists(fs::remove_dir_all(dir)).map(drop)
+}
+
+/// Detaches the selected mounts, and all that are nested in them. `is_selected` gets each mount point
+/// with symbolic links resolved.
+///
+/// # Errors
+/// Fails if the mount table cannot be read or a mount cannot be detached.
+pub fn detach(is_selected: impl Fn(&Path) -> bool) -> io::Result<()> {
+    let mut mount_points: Vec<_> = mount_table::read()?.into_iter().map(|mount| mount.mount_point).collect();
+    mount_points.retain(|mount_point| is_selected(mount_point.as_path()));
+    // The outermost mount goes first, and takes the nested ones with it.
+    mount_points.sort();
+    for mount_point in mount_points {
+        // Otherwise the unmount of a nested mount would propagate to the source of a bind mount.
         match make_private(&mount_point) {
             // A stale NFS mount can still be unmounted.
             Ok(()) | Err(Errno::ESTALE) => nix::mount::umount2(&mount_point, MntFlags::MNT_DETACH)?,
-            // Already detached with its parent.
+            // It was detached with its parent, or is hidden by another mount.
             Err(Errno::EINVAL | Errno::ENOENT) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    if_exists(fs::remove_dir_all(dir)).map(drop)
+    Ok(())
 }
 
 /// Returns whether `path` is a mount point. It does not access the mounted file system, which may
 /// hang.
-pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
+///
+/// # Errors
+/// Fails if the parent directory cannot be resolved or the mount table cannot be read.
+pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(false) };
     let Some(parent) = if_exists(fs::canonicalize(parent))? else { return Ok(false) };
     let real = parent.join(name);
@@ -45,13 +59,27 @@ pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
 }
 
 /// Makes a mount recursively private, so that unmounts do not propagate to its source.
-pub(crate) fn make_private(mount_point: &Path) -> nix::Result<()> {
+///
+/// # Errors
+/// Fails with `EINVAL` if nothing is mounted there.
+pub fn make_private(mount_point: &Path) -> nix::Result<()> {
     set_propagation(mount_point, MsFlags::MS_PRIVATE)
 }
 
 /// Makes a mount a recursive slave, which receives mounts from its source but propagates none back.
-pub(crate) fn make_slave(mount_point: &Path) -> nix::Result<()> {
+///
+/// # Errors
+/// Fails with `EINVAL` if nothing is mounted there.
+pub fn make_slave(mount_point: &Path) -> nix::Result<()> {
     set_propagation(mount_point, MsFlags::MS_SLAVE)
+}
+
+/// Makes a mount recursively shared, so that mounts propagate to and from its peers.
+///
+/// # Errors
+/// Fails with `EINVAL` if nothing is mounted there.
+pub fn make_shared(mount_point: &Path) -> nix::Result<()> {
+    set_propagation(mount_point, MsFlags::MS_SHARED)
 }
 
 fn set_propagation(mount_point: &Path, how: MsFlags) -> nix::Result<()> {
@@ -76,7 +104,7 @@ mod tests {
         };
         // Use shared propagation, like a host's file systems.
         bind(&share, &share);
-        nix::mount::mount(None::<&str>, &share, None::<&str>, MsFlags::MS_SHARED, None::<&str>).unwrap();
+        make_shared(&share).unwrap();
         bind(&disk, &share.join("disk"));
         bind(&share, &volume.join("share"));
         assert!(volume.join("share/disk/kept").exists());
