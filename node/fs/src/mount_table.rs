@@ -1,4 +1,4 @@
-//! The mounts of this process, from `/proc/self/mountinfo`.
+//! The mounts of a process, from its `mountinfo` file in `/proc`.
 
 use std::{
     ffi::OsString,
@@ -13,18 +13,28 @@ use std::{
 pub struct Mount {
     /// The kernel's ID of the mount.
     pub id: u64,
+    /// The mounted path within its file system, which is `/` except for a bind mount.
+    pub root: PathBuf,
     /// The mount point, with symbolic links resolved. A later mount may hide it.
     pub mount_point: PathBuf,
     /// Whether mounts below it propagate to its peers, and theirs to it.
     pub is_shared: bool,
 }
 
-/// Lists all mounts. It does not access the mounted file systems, which may hang.
+/// Lists the mounts of this process. It does not access the mounted file systems, which may hang.
 ///
 /// # Errors
 /// Fails if `/proc` cannot be read.
 pub fn read() -> io::Result<Vec<Mount>> {
     Ok(parse(&fs::read("/proc/self/mountinfo")?))
+}
+
+/// Lists the mounts that another process sees.
+///
+/// # Errors
+/// Fails if the process has exited or cannot be inspected.
+pub fn of_process(pid: u32) -> io::Result<Vec<Mount>> {
+    Ok(parse(&fs::read(format!("/proc/{pid}/mountinfo"))?))
 }
 
 /// Returns the mount that `directory` is on.
@@ -48,9 +58,11 @@ fn parse(table: &[u8]) -> Vec<Mount> {
 fn parse_line(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|byte| *byte == b' ');
     let id = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
-    let mount_point = OsString::from_vec(unescaped(fields.nth(3)?)).into();
+    // Skips the parent's ID and the device number.
+    let root = OsString::from_vec(unescaped(fields.nth(2)?)).into();
+    let mount_point = OsString::from_vec(unescaped(fields.next()?)).into();
     let is_shared = fields.take_while(|field| *field != b"-").any(|field| field.starts_with(b"shared:"));
-    Some(Mount { id, mount_point, is_shared })
+    Some(Mount { id, root, mount_point, is_shared })
 }
 
 /// Unescapes a field, in which whitespace and backslashes are written as `\` and three octal digits.
@@ -72,10 +84,10 @@ mod tests {
     #[test]
     fn only_the_optional_fields_make_a_mount_shared() {
         let table = b"22 1 8:1 / / rw master:2 shared:1 - ext4 /dev/sda1 rw\n\
-            36 22 0:5 / /a\\040b rw master:1 - nfs shared:/export rw\n";
+            36 22 0:5 /c\\040d /a\\040b rw master:1 - nfs shared:/export rw\n";
         let expected = [
-            Mount { id: 22, mount_point: "/".into(), is_shared: true },
-            Mount { id: 36, mount_point: "/a b".into(), is_shared: false },
+            Mount { id: 22, root: "/".into(), mount_point: "/".into(), is_shared: true },
+            Mount { id: 36, root: "/c d".into(), mount_point: "/a b".into(), is_shared: false },
         ];
         assert_eq!(parse(table), expected);
     }
@@ -86,6 +98,12 @@ mod tests {
         let names: Vec<_> =
             parse(table).into_iter().map(|mount| mount.mount_point.into_os_string().into_vec()).collect();
         assert_eq!(names, [b"/".to_vec(), b"/srv/a b\\c\xff".to_vec()]);
+    }
+
+    #[test]
+    fn mounts_of_a_process_are_found_by_its_id() {
+        let mounts = of_process(std::process::id()).unwrap();
+        assert!(mounts.iter().any(|mount| mount.mount_point == Path::new("/proc")));
     }
 
     #[test]

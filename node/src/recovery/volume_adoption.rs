@@ -16,6 +16,7 @@ use std::{
 };
 
 use quorate_apiserver::ObjectStore;
+use quorate_fs::mount_table::{self, Mount};
 use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
@@ -116,24 +117,20 @@ fn adopt(volume: &Stored, node: &Object) -> Txn {
 /// cannot be inspected are skipped.
 fn find_mounting_process(volume: &str, data_dir: &Path) -> Option<u32> {
     let processes = fs::read_dir("/proc").ok()?.flatten();
-    processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(|process| {
-        let mounts = fs::read_to_string(format!("/proc/{process}/mountinfo"));
-        mounts.is_ok_and(|mounts| mounts_volume(&mounts, volume, data_dir))
+    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    pids.find(|pid| {
+        let mounts = mount_table::of_process(*pid).unwrap_or_default();
+        mounts.iter().any(|mount| is_container_mount(mount, volume, data_dir))
     })
 }
 
-/// Returns whether a `mountinfo` file lists a bind mount of the volume or of a path in it. The
-/// agent's own mounts below `data_dir` and at the kubelet's paths do not count, because they outlive
-/// containers.
-fn mounts_volume(mountinfo: &str, volume: &str, data_dir: &Path) -> bool {
-    mountinfo.lines().any(|line| {
-        let mut fields = line.split(' ').skip(3);
-        let (Some(root), Some(mount_point)) = (fields.next(), fields.next()) else { return false };
-        // Propagation also shows a kubelet path in the containers of drivers, under any prefix.
-        let is_kubelet_path = mount_point.contains("/volumes/kubernetes.io~local-volume/");
-        let is_agents = is_kubelet_path || Path::new(mount_point).starts_with(data_dir);
-        root.split('/').any(|component| component == volume) && !is_agents
-    })
+/// Returns whether a mount is a bind mount of the volume or of a path in it. The agent's own mounts
+/// below `data_dir` and at the kubelet's paths do not count, because they outlive containers.
+fn is_container_mount(mount: &Mount, volume: &str, data_dir: &Path) -> bool {
+    // Propagation also shows a kubelet path in the containers of drivers, under any prefix.
+    let is_kubelet_path = mount.mount_point.to_string_lossy().contains("/volumes/kubernetes.io~local-volume/");
+    let is_agents = is_kubelet_path || mount.mount_point.starts_with(data_dir);
+    mount.root.iter().any(|component| component == volume) && !is_agents
 }
 
 #[cfg(test)]
@@ -164,9 +161,8 @@ mod tests {
     #[test]
     fn container_mounts_block_adoption() {
         let blocks = |root: &str, mount_point: &str| {
-            let mountinfo =
-                format!("1 0 8:1 / / rw - ext4 /dev/a rw\n\n9 1 8:1 {root} {mount_point} rw - ext4 /dev/a rw");
-            mounts_volume(&mountinfo, "pvc-1", Path::new("/var/lib/quorate"))
+            let mount = Mount { id: 9, root: root.into(), mount_point: mount_point.into(), is_shared: false };
+            is_container_mount(&mount, "pvc-1", Path::new("/var/lib/quorate"))
         };
         assert!(blocks("/var/lib/quorate/pods/volumes/pvc-1", "/data"));
         assert!(blocks("/pvc-1/tables", "/data"), "a subPath on a dedicated disk");
