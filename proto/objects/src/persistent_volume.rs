@@ -102,6 +102,12 @@ pub fn is_shared(claim: &Object) -> bool {
     claim.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany")
 }
 
+/// Returns whether a claim or a PersistentVolume is a raw block device.
+#[must_use]
+pub fn is_block(object: &Object) -> bool {
+    object.text(&["spec", "volumeMode"]) == Some("Block")
+}
+
 /// The name of the node that has a volume.
 #[must_use]
 pub fn node_name(volume: &Object) -> Option<&str> {

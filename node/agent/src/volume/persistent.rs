@@ -11,6 +11,7 @@ use std::{
     hash::{Hash as _, Hasher},
 };
 
+pub(crate) use quorate_objects::persistent_volume::is_block;
 use quorate_objects::{
     csi::{driver_of, ephemeral_claim_name, is_granted, is_in_use, unique_name_of},
     k8s::api::core::v1 as core,
@@ -44,11 +45,6 @@ pub(crate) fn find_claim<'a>(snapshot: &'a Snapshot, bound: &BoundPod, volume: &
 pub(crate) fn find_volume<'a>(snapshot: &'a Snapshot, bound: &BoundPod, volume: &core::Volume) -> Option<&'a Object> {
     let name = find_claim(snapshot, bound, volume)?.text(&["spec", "volumeName"])?;
     Some(&snapshot.find(&PERSISTENTVOLUMES, None, name)?.object)
-}
-
-/// Returns whether a claim or a PersistentVolume is a raw block device.
-pub(crate) fn is_block(object: &Object) -> bool {
-    object.text(&["spec", "volumeMode"]) == Some("Block")
 }
 
 /// Returns the source of the volume that is bound to the claim `name` of `pod_volume`.

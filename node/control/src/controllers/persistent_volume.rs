@@ -14,6 +14,7 @@
 //! Invariant: a volume is released only if the snapshot has no claim with the UID that it is bound
 //! to.
 
+pub(crate) use quorate_objects::persistent_volume::is_block;
 use quorate_objects::{
     kinds::STORAGECLASSES,
     object::Object,
@@ -24,7 +25,7 @@ use quorate_objects::{
 pub(crate) use self::{
     claim::data_loss_reason,
     error::ProvisionError,
-    matching::{Provisioner, is_block, matching_volumes, requested_bytes, waits_for_consumer},
+    matching::{Provisioner, matching_volumes, requested_bytes, waits_for_consumer},
     provision::{bind_static, provision},
     selected_node::{SELECTED_NODE, select_node, was_tried},
 };

@@ -9,6 +9,7 @@ use quorate_objects::{
     k8s::api::core::v1::CSIVolumeSource,
     kinds::CSIDRIVERS,
     object::Object,
+    persistent_volume::is_block,
     snapshot::Snapshot,
 };
 use serde_json::Value;
@@ -65,7 +66,7 @@ pub(crate) fn persistent(
     let attributes = volume.strings(&["spec", "csi", "volumeAttributes"]);
     let mount_options = volume.items(&["spec", "mountOptions"]).iter().filter_map(Value::as_str);
     Ok(CsiVolume {
-        is_block: volume.text(&["spec", "volumeMode"]) == Some("Block"),
+        is_block: is_block(volume),
         read_only: read_only || is_set(volume, &["spec", "csi", "readOnly"]),
         name: path_segment(volume.name())?,
         attributes: attributes.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),

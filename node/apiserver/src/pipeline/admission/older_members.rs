@@ -12,6 +12,7 @@ use quorate_objects::{
     kinds::{CRONJOBS, DAEMONSETS, HORIZONTALPODAUTOSCALERS, JOBS, NODES, PERSISTENTVOLUMES, SERVICES},
     node_role,
     object::Object,
+    persistent_volume::is_block,
     pod::{
         container_options::{self, ANNOTATION, PodDefinition},
         release_0_3,
@@ -130,7 +131,7 @@ fn new_field(object: &Object) -> Option<&'static str> {
     } else if kind == SERVICES.kind {
         has_sctp_port(object).then_some("SCTP ports")
     } else if kind == PERSISTENTVOLUMES.kind {
-        (object.text(&["spec", "volumeMode"]) == Some("Block")).then_some("`spec.volumeMode`")
+        is_block(object).then_some("`spec.volumeMode`")
     } else {
         None
     }

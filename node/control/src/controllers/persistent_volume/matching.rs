@@ -11,7 +11,7 @@ use quorate_objects::{
     kinds::PERSISTENTVOLUMES,
     meta::{resource_list::ResourceList, selector::Selector},
     object::Object,
-    persistent_volume::{self, PROVISIONER},
+    persistent_volume::{self, PROVISIONER, is_block},
     snapshot::{Snapshot, Stored},
 };
 use serde_json::Value;
@@ -119,11 +119,6 @@ pub(crate) fn requested_bytes(claim: &Object) -> Option<i64> {
 
 fn capacity_bytes(volume: &Object) -> Option<i64> {
     ResourceList::from_quantities(volume.at(&["spec", "capacity"])).get("storage")
-}
-
-/// Returns whether a claim or a volume is for a raw block device.
-pub(crate) fn is_block(object: &Object) -> bool {
-    object.text(&["spec", "volumeMode"]) == Some("Block")
 }
 
 /// Returns the VolumeAttributesClass of a claim or a volume.
