@@ -4,11 +4,10 @@
 //! claim as waiting for a node. Only that mark starts the node's step.
 
 use quorate_objects::{
-    feature_gate,
+    identity::member_before_0_3,
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     meta::quantity::Quantity,
     object::Object,
-    release::Release,
     snapshot::Snapshot,
 };
 
@@ -57,7 +56,7 @@ pub(super) fn due(
         record.allows_several_nodes && record.capacity < capacity && driver.has(Capability::ExpandVolume)
     } else {
         // An older member could not decode the reports.
-        feature_gate::member_before(snapshot, Release::V0_3).is_none()
+        member_before_0_3(snapshot).is_none()
     };
     is_due.then_some(Expansion { capacity, claim_phase })
 }

@@ -10,10 +10,9 @@ use std::{
 
 use bytes::Bytes;
 use quorate_objects::{
-    feature_gate,
+    identity::member_before_0_3,
     kinds::{CSIDRIVERS, CSINODES, NODES},
     object::Object,
-    release::Release,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -196,7 +195,7 @@ fn next_drivers_report(
     for (name, driver) in &state.drivers {
         drivers.insert(name.clone(), driver.report.clone());
     }
-    if stored.as_ref() == Some(&drivers) || feature_gate::member_before(snapshot, Release::V0_3).is_some() {
+    if stored.as_ref() == Some(&drivers) || member_before_0_3(snapshot).is_some() {
         return None;
     }
     Some(drivers.into_values().collect())

@@ -37,24 +37,9 @@ pub(crate) fn check(
     after: &Object,
     snapshot: &Snapshot,
 ) -> Result<(), ApiError> {
-    if adds_autoscaler_setting(before, after)
-        && let Some(member) = identity::member_before_0_3(snapshot)
-    {
-        let because = format!(
-            "member {member} runs a release before 0.3, which scales only built-in workloads, and only by CPU and memory"
-        );
-        return Err(subject.error(Reason::Forbidden, because).hint("upgrade all members first"));
-    }
     let Some(Ignored { node, setting }) = find_ignored(before, after, snapshot) else { return Ok(()) };
     let because = format!("node {node} runs a release before 0.3, which would ignore {setting}");
     Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first"))
-}
-
-/// Returns whether an autoscaler gets its first metric of an adapter, or a target that is not a built-in
-/// workload. An older leader would stop scaling it.
-fn adds_autoscaler_setting(before: Option<&Object>, after: &Object) -> bool {
-    let is_autoscaler = !after.is_custom() && after.kind() == HORIZONTALPODAUTOSCALERS.kind;
-    is_autoscaler && autoscaler::needs_release_0_3(after) && !before.is_some_and(autoscaler::needs_release_0_3)
 }
 
 /// A setting, and an older node that could ignore it.
@@ -118,7 +103,7 @@ fn object_settings(object: &Object) -> Vec<String> {
     settings
 }
 
-/// Names the field of a workload, a Service or a volume that needs release 0.3.
+/// Names the field of a workload, an autoscaler, a Service or a volume that needs release 0.3.
 fn new_field(object: &Object) -> Option<&'static str> {
     let kind = object.kind();
     if kind == DAEMONSETS.kind {
@@ -128,6 +113,8 @@ fn new_field(object: &Object) -> Option<&'static str> {
         is_managed_externally(object).then_some("`managedBy`")
     } else if kind == CRONJOBS.kind {
         external_manager(object.at(&["spec", "jobTemplate", "spec"])?).map(|_| "`managedBy`")
+    } else if kind == HORIZONTALPODAUTOSCALERS.kind {
+        autoscaler::needs_release_0_3(object).then_some("an autoscaler with a metric of an adapter or a custom target")
     } else if kind == SERVICES.kind {
         has_sctp_port(object).then_some("SCTP ports")
     } else if kind == PERSISTENTVOLUMES.kind {
@@ -240,7 +227,7 @@ mod tests {
             let patch = json!({"spec": spec});
             let error = world.patch("hpa", "web", &patch).unwrap_err();
             assert_eq!(error.reason, Reason::Forbidden);
-            assert!(error.because.starts_with("member n2 runs a release before 0.3"), "{error}");
+            assert!(error.because.starts_with("node n2 runs a release before 0.3"), "{error}");
 
             member["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.3.0"});
             world.put(member);

@@ -2,7 +2,8 @@
 
 use quorate_objects::{
     csi::OUT_OF_SERVICE,
-    feature_gate, node_role,
+    identity::member_before_0_3,
+    node_role,
     object::Object,
     release::Release,
     single_writer::ATTACH_HOLD,
@@ -118,7 +119,7 @@ fn find_obstacle<'a>(snapshot: &'a Snapshot, volume: &Volume<'a>, node: &'a Obje
         return Some(Obstacle::OldRelease { node: node.name() });
     }
     // The API server of an earlier release lets nodes and clients write grants.
-    if let Some(member) = feature_gate::member_before(snapshot, Release::V0_3) {
+    if let Some(member) = member_before_0_3(snapshot) {
         return Some(Obstacle::OldRelease { node: member });
     }
     if !volume.is_single_node {
