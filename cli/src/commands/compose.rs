@@ -13,7 +13,6 @@ mod down;
 mod exec;
 mod images;
 mod inventory;
-mod json_list;
 mod lifecycle;
 mod list;
 mod logs;

@@ -20,6 +20,7 @@ use crate::{
         SOURCE_RANGES_ANNOTATION, check_external_port, check_foreign_address, external_ports, is_builtin_load_balancer,
         published_addresses, slices_of,
     },
+    json_list::items,
     kinds::{ENDPOINTS, ENDPOINTSLICES, INGRESSES, Kind, NODES, PODS, SERVICES},
     network_settings::NetworkSettings,
     object::Object,
@@ -215,10 +216,6 @@ fn of_host_ports(kind: &Kind, object: &Object, snapshot: &Snapshot) -> Vec<Viola
 /// Returns whether a node reports an address. Nodes on different private networks may have the same one.
 fn has_address(node: &str, address: IpAddr, snapshot: &Snapshot) -> bool {
     snapshot.with_address(&NODES, address).iter().any(|stored| stored.key.name() == node)
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn parse_address(text: &Value) -> Option<IpAddr> {

@@ -24,6 +24,7 @@ pub mod ingress;
 pub mod inventory;
 pub mod isolation;
 pub mod issuance_failure;
+pub mod json_list;
 pub mod kinds;
 pub mod manifest;
 pub mod meta;

@@ -21,6 +21,7 @@ use crate::{
     dual_stack::DualStack,
     endpoints::{Protocol, pod_ports},
     identity,
+    json_list::items,
     kinds::{NAMESPACES, NETWORKPOLICIES, PODS},
     meta::{namespace_label, selector::Selector},
     object::Object,
@@ -277,10 +278,6 @@ fn dns_pod(address: Ipv4Addr) -> Option<Object> {
         "status": {"podIP": address},
     });
     Object::from_value(pod).ok()
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn port_number(number: Option<u64>) -> Option<u16> {

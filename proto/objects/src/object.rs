@@ -25,7 +25,10 @@ use self::{
     encoded::Encoded,
     field_cache::{FieldCache, LazyFieldCache},
 };
-use crate::kinds::{CLEANUP_FINALIZER, CUSTOMRESOURCEDEFINITIONS, is_custom_api_version};
+use crate::{
+    json_list,
+    kinds::{CLEANUP_FINALIZER, CUSTOMRESOURCEDEFINITIONS, is_custom_api_version},
+};
 
 mod encoded;
 pub(crate) mod field_cache;
@@ -172,7 +175,7 @@ impl Object {
     /// The items of a list at a path; none if there is no list.
     #[must_use]
     pub fn items(&self, path: &[&str]) -> &[Value] {
-        self.at(path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+        self.at(path).map(json_list::items).unwrap_or_default()
     }
 
     /// Returns the cache of frequently read fields.

@@ -8,6 +8,8 @@
 
 use std::sync::LazyLock;
 
+// Renamed, because `items` is a keyword of schemas.
+pub(super) use quorate_objects::json_list::items as list;
 use quorate_objects::patch::{ListMapKey, ListType, MapType, MergeSchema};
 use serde_json::{Value, json};
 
@@ -193,11 +195,6 @@ impl MergeSchema for Schema {
     fn map_type(&self, path: &[&str]) -> MapType {
         self.at(path).map(|schema| schema.innermost().map_type).unwrap_or_default()
     }
-}
-
-/// Returns the items of a list, or none if the value is something else.
-pub(super) fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Compiles the fields that every resource has, with the restrictions in `declared`.

@@ -9,6 +9,7 @@
 use quorate_objects::{
     claims::{metallb_record, write_metallb_record},
     identity::{member_before_0_3, pod_service_account},
+    json_list::items,
     kinds::{CLUSTERROLEBINDINGS, CLUSTERROLES, DEPLOYMENTS},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -84,8 +85,4 @@ fn is_controller_without_class(container: &Value) -> bool {
         None => option == CLASS_OPTION,
     });
     is_metallb && !has_class
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }

@@ -10,6 +10,7 @@ use std::{borrow::Cow, cmp::Reverse};
 use serde_json::{Map, Value};
 
 use super::{Access, KINDS, Kind};
+use crate::json_list::items;
 
 /// The finalizer that keeps a deleted CRD until its custom resources are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -134,10 +135,6 @@ impl CustomVersion {
         });
         Some(Self { kind, has_status: declared["subresources"]["status"].is_object(), scale, deprecation_warning })
     }
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Returns whether CRDs must not use an API group: it has no dot, is built in or belongs to Quorate.

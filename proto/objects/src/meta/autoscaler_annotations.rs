@@ -4,6 +4,8 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::json_list::items;
+
 /// The prefix of the annotations.
 const PREFIX: &str = "autoscaling.alpha.kubernetes.io/";
 
@@ -99,10 +101,6 @@ fn recase(value: &Value, change: fn(&str) -> String) -> Value {
         Value::Array(items) => items.iter().map(|item| recase(item, change)).collect(),
         other => other.clone(),
     }
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Returns whether `autoscaling/v1` has a field for a metric of a spec.

@@ -3,13 +3,12 @@
 //! Earlier releases refuse these fields at apply time, but their agents and controllers ignore them in a
 //! stored pod. The scheduler and the API server therefore keep such a pod away from those nodes.
 
-use serde_json::Value;
-
 use super::{
     apparmor::{self, Profile},
     container_options::{self, PodDefinition, SAFE_SYSCTLS},
     huge_pages,
 };
+use crate::json_list::items;
 
 /// A field or a value that release 0.3 introduced.
 struct Feature {
@@ -64,10 +63,6 @@ pub fn is_needed(pod: PodDefinition<'_>) -> bool {
     // Release 0.2 admits an inline CSI volume and then does not start the pod, so the field is not new.
     let has_csi_volume = items(&pod.spec["volumes"]).iter().any(|volume| volume["csi"].is_object());
     has_csi_volume || container_options::needs_release_0_3(pod.annotation) || new_fields(pod).next().is_some()
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 fn has_apparmor_annotation(pod: PodDefinition<'_>) -> bool {

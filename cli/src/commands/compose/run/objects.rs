@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 
 use quorate_compose::{ClaimOrigin, ONE_OFF_LABEL, PROJECT_LABEL, Resource, SERVICE_LABEL, Service, dns_label};
-use quorate_objects::pod::{
-    START_ON_ATTACH,
-    container_options::{self, PodOptions},
+use quorate_objects::{
+    json_list::items,
+    pod::{
+        START_ON_ATTACH,
+        container_options::{self, PodOptions},
+    },
 };
 use serde_json::{Value, json};
 
-use crate::{
-    args::compose::ComposeRun,
-    commands::compose::{exec::Streams, json_list::items},
-};
+use crate::{args::compose::ComposeRun, commands::compose::exec::Streams};
 
 /// Everything that distinguishes the pod from the service's template.
 pub(super) struct PodSettings<'a> {

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use quorate_compose::{PROJECT_LABEL, ProjectId, Resource, dns_label};
-use quorate_objects::{kinds::PODS, object::Object};
+use quorate_objects::{json_list::items, kinds::PODS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -24,7 +24,6 @@ use super::{plan::FILL_SOURCE, transfer::RemoteDirectory};
 use crate::{
     commands::compose::{
         inventory::{self, POLL_INTERVAL},
-        json_list::items,
         replicas,
     },
     error::CliError,

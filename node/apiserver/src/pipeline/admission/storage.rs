@@ -3,6 +3,7 @@
 //! Invariant: only what a write adds is refused, so an admitted object can still be scaled and finalized.
 
 use quorate_objects::{
+    json_list::items,
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STATEFULSETS, STORAGECLASSES},
     meta::resource_list::ResourceList,
     object::Object,
@@ -78,10 +79,6 @@ pub(super) fn warnings(before: Option<&Object>, after: &Object, snapshot: &Snaps
         }
     }
     warnings
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[][..], Vec::as_slice)
 }
 
 fn is_set(value: &Value) -> bool {

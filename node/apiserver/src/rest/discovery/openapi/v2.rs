@@ -3,7 +3,7 @@
 //! The field numbers are those of `github.com/google/gnostic/openapiv2/OpenAPIv2.proto`. The
 //! protobuf form has the keywords that its clients read: it omits numeric bounds and examples.
 
-use quorate_objects::{kinds::Kind, schema::REFERENCE_PREFIX};
+use quorate_objects::{json_list::items, kinds::Kind, schema::REFERENCE_PREFIX};
 use quorate_proto::codec::protobuf::put_bytes;
 use serde_json::{Value, json};
 
@@ -89,10 +89,6 @@ pub(super) fn downgrade(schema: Value) -> Value {
         }
     }
     keywords.into()
-}
-
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Encodes a length-delimited field.
