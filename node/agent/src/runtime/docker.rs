@@ -664,7 +664,7 @@ fn ignore_not_found(done: Result<(), RuntimeError>) -> Result<(), RuntimeError> 
 }
 
 /// Runs blocking file system work on the blocking thread pool.
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
     match tokio::task::spawn_blocking(work).await {

@@ -22,7 +22,7 @@ use super::{
     kubelet_paths,
     plugin::{Published, VolumePlugin, VolumeStats},
 };
-use crate::runtime::{PodRef, Runtime, RuntimeError, Volume, VolumeExtent, VolumeSource};
+use crate::runtime::{PodRef, Runtime, RuntimeError, Volume, VolumeExtent, VolumeSource, docker::blocking};
 
 /// The result of a successful mount.
 #[derive(Clone)]
@@ -99,9 +99,8 @@ impl VolumePlugin for LocalVolumes {
         self.mounts().remove(uid);
         if let Some(dir) = self.kubelet_dir.clone() {
             let pod = uid.to_owned();
-            let unbound = blocking("failed to unmount volumes in the kubelet directory", move || {
-                kubelet_paths::unbind(&dir, &pod)
-            });
+            let what = "failed to unmount volumes in the kubelet directory";
+            let unbound = blocking(move || kubelet_paths::unbind(&dir, &pod).map_err(failed(what)));
             // No container uses these paths, so they must not keep the pod. The next agent tries again.
             if let Err(error) = unbound.await {
                 tracing::warn!(pod = uid, %error, "leaving a pod's directory behind");
@@ -126,9 +125,8 @@ impl VolumePlugin for LocalVolumes {
     async fn pods(&self) -> Result<Vec<String>, RuntimeError> {
         let mut uids = self.runtime.pods_with_volumes().await?;
         if let Some(dir) = self.kubelet_dir.clone() {
-            let listed =
-                blocking("failed to list the pods in the kubelet directory", move || kubelet_paths::pods(&dir));
-            uids.extend(listed.await?);
+            let what = "failed to list the pods in the kubelet directory";
+            uids.extend(blocking(move || kubelet_paths::pods(&dir).map_err(failed(what))).await?);
         }
         Ok(uids)
     }
@@ -146,8 +144,8 @@ async fn mount(
     if let Some(dir) = kubelet_dir {
         let sources = paths.clone();
         let what = "backup tools cannot reach the pod's volumes in the kubelet directory";
-        kubelet_path_error =
-            blocking(what, move || kubelet_paths::bind(&dir, &pod.uid, &volumes, &sources)).await.err();
+        let bind = move || kubelet_paths::bind(&dir, &pod.uid, &volumes, &sources).map_err(failed(what));
+        kubelet_path_error = blocking(bind).await.err();
     }
     Ok(Mounted { paths, extents, kubelet_path_error })
 }
@@ -165,11 +163,7 @@ const fn extent(source: &VolumeSource) -> Option<VolumeExtent> {
     }
 }
 
-/// Runs file system work on the blocking thread pool. `what` describes its failure.
-async fn blocking<T: Send + 'static>(
-    what: &'static str,
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, RuntimeError> {
-    let result = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    result.map_err(|error| RuntimeError::Host { what: what.to_owned(), because: error.to_string() })
+/// Returns the conversion of an I/O error to the failure that `what` describes.
+fn failed(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
+    move |error| RuntimeError::Host { what: what.to_owned(), because: error.to_string() }
 }

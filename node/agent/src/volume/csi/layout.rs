@@ -22,7 +22,10 @@ use super::{
     record::{Progress, Record, Target},
     resolve::lifecycle_mode,
 };
-use crate::runtime::{CsiVolume, docker::volume::submounts::is_mount_point};
+use crate::runtime::{
+    CsiVolume,
+    docker::{self, volume::submounts::is_mount_point},
+};
 
 const DIRECTORY_MODE: u32 = 0o750;
 const DATA_FILE: &str = "vol_data.json";
@@ -231,11 +234,11 @@ pub(super) fn boot_identity() -> Result<String, CsiError> {
     Ok(format!("{}/{}", kernel.trim(), init.starttime))
 }
 
-/// Runs file operations off the runtime's workers.
+/// Runs [`docker::blocking`] for work that fails with a [`CsiError`].
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, CsiError> + Send + 'static,
 ) -> Result<T, CsiError> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| CsiError::Io {
+    docker::blocking(move || Ok(work())).await.map_err(|error| CsiError::Io {
         action: "access",
         path: "the kubelet directory".to_owned(),
         because: error.to_string(),
