@@ -50,7 +50,7 @@ use crate::{
         self, SyncLoop,
         attach_gate::{AttachGate, HeldContainer},
         endpoint_drain::EndpointDrain,
-        execute::{ActionExecutor, ExecutorInputs},
+        execute::{ActionExecutor, InFlight},
         network_gate::NetworkGate,
         node_shutdown::NodeShutdown,
         plan_cache::PlanCache,
@@ -239,7 +239,7 @@ impl Agent {
             task_registry.register("runtime_events"),
             shutdown.clone(),
         ));
-        let executor = ActionExecutor::new(ExecutorInputs {
+        let executor = ActionExecutor {
             runtime,
             images,
             tokens,
@@ -249,8 +249,9 @@ impl Agent {
             volumes,
             device_manager: Arc::clone(&device_manager),
             messages,
-            parallel_starts: config.parallel_starts,
-        });
+            sandbox_suspected: Arc::default(),
+            in_flight: Arc::new(InFlight::new(config.parallel_starts)),
+        };
         spawn_monitors(&executor, &config.node, &task_registry, tasks, shutdown);
         let now = clock.now();
         let sync_loop = SyncLoop {

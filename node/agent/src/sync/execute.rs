@@ -157,65 +157,36 @@ pub(crate) struct ActionExecutor {
     pub(crate) messages: mpsc::Sender<SyncMessage>,
     /// Notified when a sandbox fails, which may be a fault of the node.
     pub(crate) sandbox_suspected: Arc<Notify>,
-    images: ImageManager,
-    tokens: Arc<dyn TokenSource>,
-    withdrawal: Arc<dyn EndpointDrain>,
-    network_gate: Option<Arc<dyn NetworkGate>>,
-    attach_gate: Arc<AttachGate>,
-    device_manager: Arc<DeviceManager>,
-    starts: Arc<Semaphore>,
-    pulls: Arc<Semaphore>,
-    /// The `preStop` hooks of stopping containers. Each runs once, even if the stop is repeated. An
-    /// entry is removed with its container.
-    hooks: Arc<Mutex<PreStopHooks>>,
-}
-
-/// The parts of the agent that actions use, and their concurrency limit.
-pub(crate) struct ExecutorInputs {
-    pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) volumes: Volumes,
     pub(crate) images: ImageManager,
     pub(crate) tokens: Arc<dyn TokenSource>,
     pub(crate) withdrawal: Arc<dyn EndpointDrain>,
     pub(crate) network_gate: Option<Arc<dyn NetworkGate>>,
     pub(crate) attach_gate: Arc<AttachGate>,
     pub(crate) device_manager: Arc<DeviceManager>,
-    pub(crate) messages: mpsc::Sender<SyncMessage>,
-    /// Maximum number of concurrent starts. Zero counts as one.
-    pub(crate) parallel_starts: usize,
+    pub(crate) in_flight: Arc<InFlight>,
+}
+
+/// The state by which concurrent actions coordinate.
+pub(crate) struct InFlight {
+    starts: Semaphore,
+    pulls: Semaphore,
+    /// The `preStop` hooks of stopping containers. Each runs once, even if the stop is repeated. An
+    /// entry is removed with its container.
+    hooks: Mutex<PreStopHooks>,
+}
+
+impl InFlight {
+    /// `parallel_starts` is the maximum number of concurrent starts. Zero counts as one.
+    pub(crate) fn new(parallel_starts: usize) -> Self {
+        Self {
+            starts: Semaphore::new(parallel_starts.max(1)),
+            pulls: Semaphore::new(PARALLEL_PULLS),
+            hooks: Mutex::default(),
+        }
+    }
 }
 
 impl ActionExecutor {
-    pub(crate) fn new(inputs: ExecutorInputs) -> Self {
-        let ExecutorInputs {
-            runtime,
-            volumes,
-            images,
-            tokens,
-            withdrawal,
-            network_gate,
-            attach_gate,
-            device_manager,
-            messages,
-            parallel_starts,
-        } = inputs;
-        Self {
-            runtime,
-            volumes,
-            images,
-            tokens,
-            withdrawal,
-            network_gate,
-            attach_gate,
-            device_manager,
-            messages,
-            sandbox_suspected: Arc::default(),
-            starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
-            pulls: Arc::new(Semaphore::new(PARALLEL_PULLS)),
-            hooks: Arc::default(),
-        }
-    }
-
     /// Waits until no node routes new connections to endpoints that `revision` removed, then
     /// notifies the sync loop.
     pub(crate) async fn drain_endpoint(self, uid: String, revision: Revision) {
@@ -402,7 +373,7 @@ impl ActionExecutor {
 
     fn hooks(&self) -> MutexGuard<'_, PreStopHooks> {
         // Poisoning is harmless, because no update leaves the map inconsistent.
-        self.hooks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_flight.hooks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a hook with a timeout.
@@ -427,7 +398,7 @@ impl ActionExecutor {
     }
 
     async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
-        let _permit = self.starts.acquire().await;
+        let _permit = self.in_flight.starts.acquire().await;
         let started = self.runtime.start_sandbox(sandbox).await;
         if !matches!(started, Err(RuntimeError::NotFound(_))) {
             return started;
@@ -467,7 +438,7 @@ impl ActionExecutor {
         let Some(prepared) = cancel.run_until_cancelled(preparing).await else { return Ok(Outcome::Done) };
         prepared
             .map_err(|error| failed(WaitingReason::CreateContainerError, RuntimeError::Rejected(error.to_string())))?;
-        let permit = self.starts.acquire().await;
+        let permit = self.in_flight.starts.acquire().await;
         let name = &container.name;
         let id = self
             .runtime
@@ -483,7 +454,7 @@ impl ActionExecutor {
             if cancel.is_cancelled() {
                 return Ok(Outcome::Done);
             }
-            (Some(client), self.starts.acquire().await)
+            (Some(client), self.in_flight.starts.acquire().await)
         } else {
             (None, permit)
         };

@@ -242,7 +242,7 @@ impl ActionExecutor {
         }
         self.record_pulling(request).await;
         let queued_at = Instant::now();
-        let permit = self.pulls.acquire().await.ok();
+        let permit = self.in_flight.pulls.acquire().await.ok();
         Ok(PullPermit { queued_at, granted_at: Instant::now(), _permit: permit })
     }
 
