@@ -20,7 +20,7 @@ use quorate_objects::{
 };
 use quorate_proto::kv::txn::{MAX_OPERATIONS, Txn};
 
-use self::spec::Spec;
+use self::{rollout_inputs::RolloutInputs, spec::Spec};
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{edit::update_as_lock, event, pod::delete_pod},
@@ -38,6 +38,7 @@ mod backoff;
 mod new_pod;
 mod node_pods;
 mod rollout;
+mod rollout_inputs;
 mod should_run;
 mod spec;
 mod status;
@@ -98,10 +99,14 @@ fn reconcile_set(
             actions.insert(entry.node, action);
         }
     }
-    for (node, old) in rollout::pods_to_replace(&node_pods, &actions, spec, state, context, decision) {
+    // The strategy allows either `maxUnavailable` or `maxSurge`, so at most one of the lists has entries.
+    let inputs = RolloutInputs { nodes: &node_pods, planned: &actions, spec, state, context };
+    let replaced = rollout::pods_to_replace(&inputs, decision);
+    let surged = surge::next_actions(&inputs, decision);
+    for (node, old) in replaced {
         actions.insert(node, NodeAction { delete: [Some(old), None], create: None });
     }
-    for (node, action) in surge::next_actions(&node_pods, &actions, spec, state, context, decision) {
+    for (node, action) in surged {
         if may_create || action.create.is_none() {
             actions.insert(node, action);
         }

@@ -3,47 +3,33 @@
 //! Invariant: a step never raises the number of eligible nodes without an available pod above
 //! `maxUnavailable`. An old pod that is already unavailable is replaced immediately.
 
-use std::collections::BTreeMap;
-
 use quorate_objects::snapshot::Stored;
 
-use super::{
-    NodeAction,
-    node_pods::{NodePods, is_updated},
-    should_run::Eligibility,
-    spec::Spec,
-};
-use crate::{
-    decision::{Decision, ReconcileContext},
-    object::pod::available_in,
-    state::ClusterState,
-};
+use super::{node_pods::is_updated, rollout_inputs::RolloutInputs};
+use crate::decision::Decision;
 
-/// Returns the old pods to delete now, by node. `actions` holds the changes that are already
-/// planned. Replacements are created once the old pods have terminated.
+/// Returns the old pods to delete now, by node. Replacements are created once the old pods have
+/// terminated.
 pub(super) fn pods_to_replace<'a>(
-    nodes: &[NodePods<'a>],
-    actions: &BTreeMap<&'a str, NodeAction<'a>>,
-    spec: &Spec,
-    state: &ClusterState<'_>,
-    context: &ReconcileContext<'_>,
+    inputs: &RolloutInputs<'a, '_>,
     decision: &mut Decision,
 ) -> Vec<(&'a str, &'a Stored)> {
-    let eligible: Vec<&NodePods<'a>> = nodes.iter().filter(|entry| entry.eligibility == Eligibility::Run).collect();
+    let spec = inputs.spec;
+    let eligible = inputs.eligible();
     let Some(max_unavailable) = spec.max_unavailable(eligible.len()) else { return Vec::new() };
     let (mut unavailable, mut old_unavailable, mut old_available) = (0, Vec::new(), Vec::new());
     for entry in eligible {
-        let Some(pod) = entry.active().filter(|_| !actions.contains_key(entry.node)) else {
+        let Some(pod) = entry.active().filter(|_| !inputs.planned.contains_key(entry.node)) else {
             unavailable += 1;
             continue;
         };
-        let wait = available_in(pod, spec.min_ready, state, context);
+        let wait = inputs.available_in(pod);
         let available = wait.is_some_and(|wait| wait.is_zero());
         unavailable += usize::from(!available);
         if !is_updated(&pod.object, spec) {
             if available { &mut old_available } else { &mut old_unavailable }.push((entry.node, pod));
         } else if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
-            decision.wake_at(context.now + wait);
+            decision.wake_at(inputs.context.now + wait);
         }
     }
     old_available.truncate(max_unavailable.saturating_sub(unavailable));

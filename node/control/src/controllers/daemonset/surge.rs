@@ -3,33 +3,22 @@
 //! Invariant: a step never raises the number of nodes that run an available old pod beside a new one
 //! above `maxSurge`. An old pod that is unavailable is replaced immediately.
 
-use std::collections::BTreeMap;
-
 use quorate_objects::snapshot::Stored;
 
-use super::{NodeAction, node_pods::NodePods, should_run::Eligibility, spec::Spec};
-use crate::{
-    decision::{Decision, ReconcileContext},
-    object::pod::available_in,
-    state::ClusterState,
-};
+use super::{NodeAction, rollout_inputs::RolloutInputs, should_run::Eligibility};
+use crate::decision::Decision;
 
-/// Returns the new pods to create and the old pods to delete now, by node. `actions` holds the
-/// changes that are already planned.
+/// Returns the new pods to create and the old pods to delete now, by node.
 pub(super) fn next_actions<'a>(
-    nodes: &[NodePods<'a>],
-    actions: &BTreeMap<&'a str, NodeAction<'a>>,
-    spec: &Spec,
-    state: &ClusterState<'_>,
-    context: &ReconcileContext<'_>,
+    inputs: &RolloutInputs<'a, '_>,
     decision: &mut Decision,
 ) -> Vec<(&'a str, NodeAction<'a>)> {
-    let eligible = nodes.iter().filter(|entry| entry.eligibility == Eligibility::Run).count();
-    let Some(max_surge) = spec.max_surge(eligible) else { return Vec::new() };
+    let spec = inputs.spec;
+    let Some(max_surge) = spec.max_surge(inputs.eligible().len()) else { return Vec::new() };
     let mut is_available = |pod: &Stored| {
-        let Some(wait) = available_in(pod, spec.min_ready, state, context) else { return false };
+        let Some(wait) = inputs.available_in(pod) else { return false };
         if !wait.is_zero() {
-            decision.wake_at(context.now + wait);
+            decision.wake_at(inputs.context.now + wait);
         }
         wait.is_zero()
     };
@@ -37,11 +26,11 @@ pub(super) fn next_actions<'a>(
     let mut next = Vec::new();
     let mut candidates = Vec::new();
     let mut surging = 0;
-    for entry in nodes {
+    for entry in inputs.nodes {
         let Some(old) = entry.outdated(spec) else { continue };
         // An unreachable node is not eligible, so it cannot hold up the rollout.
         let is_eligible = entry.eligibility == Eligibility::Run;
-        if actions.contains_key(entry.node) || entry.has_failed_pod() {
+        if inputs.planned.contains_key(entry.node) || entry.has_failed_pod() {
             surging += usize::from(is_eligible);
             continue;
         }
