@@ -123,7 +123,7 @@ impl AsyncWrite for BackendStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // Most requests have no body, and `send` is cheaper than `writev`.
+        // A request without a body is one slice, for which `send` is cheaper than `writev`.
         if let [slice] = slices {
             return self.poll_write(context, slice);
         }
