@@ -34,16 +34,35 @@ pub fn detach(is_selected: impl Fn(&Path) -> bool) -> io::Result<()> {
     // The outermost mount goes first, and takes the nested ones with it.
     mount_points.sort();
     for mount_point in mount_points {
-        // Otherwise the unmount of a nested mount would propagate to the source of a bind mount.
-        match make_private(&mount_point) {
-            // A stale NFS mount can still be unmounted.
-            Ok(()) | Err(Errno::ESTALE) => nix::mount::umount2(&mount_point, MntFlags::MNT_DETACH)?,
-            // It was detached with its parent, or is hidden by another mount.
-            Err(Errno::EINVAL | Errno::ENOENT) => {}
+        match detach_top(&mount_point) {
+            // One that is not found was detached with its parent, or is hidden by another mount.
+            Ok(_) | Err(Errno::ENOENT) => {}
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
+}
+
+/// Detaches all mounts that are stacked on one mount point, which stays.
+///
+/// # Errors
+/// Fails if the path does not exist or a mount cannot be detached.
+pub fn detach_stack(mount_point: &Path) -> io::Result<()> {
+    while detach_top(mount_point)? {}
+    Ok(())
+}
+
+/// Detaches the visible mount at a path, with the mounts that are nested in it. Returns `false` if
+/// nothing is mounted there.
+fn detach_top(mount_point: &Path) -> nix::Result<bool> {
+    // Otherwise the unmount of a nested mount would propagate to the source of a bind mount.
+    match make_private(mount_point) {
+        // A stale NFS mount can still be unmounted.
+        Ok(()) | Err(Errno::ESTALE) => nix::mount::umount2(mount_point, MntFlags::MNT_DETACH)?,
+        Err(Errno::EINVAL) => return Ok(false),
+        Err(error) => return Err(error),
+    }
+    Ok(true)
 }
 
 /// Returns whether `path` is a mount point. It does not access the mounted file system, which may
@@ -89,6 +108,21 @@ fn set_propagation(mount_point: &Path, how: MsFlags) -> nix::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn root_stacked_mounts_are_all_detached() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("target");
+        fs::create_dir(&target).unwrap();
+        for _ in 0..2 {
+            nix::mount::mount(Some("tmpfs"), &target, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        }
+        assert!(is_mount_point(&target).unwrap());
+        detach_stack(&target).unwrap();
+        assert!(!is_mount_point(&target).unwrap());
+        detach_stack(&target).unwrap();
+        assert!(target.is_dir());
+    }
 
     #[test]
     fn root_removing_volume_does_not_unmount_shared_source() {

@@ -12,16 +12,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::{
-    errno::Errno,
-    mount::{MntFlags, MsFlags},
-};
+use nix::mount::MsFlags;
 
 use crate::runtime::{
     Volume, VolumeSource,
     docker::volume::{
         component, if_exists,
-        submounts::{is_mount_point, make_private},
+        submounts::{detach_stack, is_mount_point, make_private},
     },
 };
 
@@ -127,15 +124,8 @@ fn bind_directory(source: &Path, target: &Path) -> io::Result<()> {
 }
 
 fn unbind_directory(target: &Path) -> io::Result<()> {
-    loop {
-        // After a crash the mount may still be shared, and unmounts below it would reach its source.
-        match make_private(target) {
-            Ok(()) => nix::mount::umount2(target, MntFlags::MNT_DETACH)?,
-            // Nothing is mounted there.
-            Err(Errno::EINVAL) => return fs::remove_dir(target),
-            Err(error) => return Err(error.into()),
-        }
-    }
+    detach_stack(target)?;
+    fs::remove_dir(target)
 }
 
 fn with_path(path: &Path, error: &io::Error) -> io::Error {

@@ -27,7 +27,7 @@ use std::{
 use nix::{
     errno::Errno,
     fcntl::{OFlag, open, openat, readlinkat},
-    mount::{MntFlags, MsFlags},
+    mount::MsFlags,
     sys::stat::{Mode, mkdirat},
 };
 
@@ -35,7 +35,7 @@ use super::{
     component,
     fs_group::RemappedRoot,
     if_exists, pod_dir,
-    submounts::{make_private, make_slave},
+    submounts::{detach_stack, make_private, make_slave},
 };
 use crate::runtime::{ContainerSpec, Propagation, RuntimeError};
 
@@ -170,21 +170,19 @@ fn bind(opened: &File, mount_point: &Path, propagation: Propagation) -> io::Resu
 
 /// Unmounts everything at a path and removes the mount point.
 fn release(mount_point: &Path) -> io::Result<()> {
-    let Some(_) = if_exists(fs::symlink_metadata(mount_point))? else { return Ok(()) };
-    loop {
-        match make_private(mount_point) {
-            Ok(()) => nix::mount::umount2(mount_point, MntFlags::MNT_DETACH)?,
-            // Nothing is mounted there.
-            Err(Errno::EINVAL) => break,
-            Err(error) => return Err(error.into()),
-        }
+    // Any other error may come from a stale NFS mount, which must be detached too.
+    if matches!(if_exists(fs::symlink_metadata(mount_point)), Ok(None)) {
+        return Ok(());
     }
+    detach_stack(mount_point)?;
     if fs::symlink_metadata(mount_point)?.is_dir() { fs::remove_dir(mount_point) } else { fs::remove_file(mount_point) }
 }
 
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;
+
+    use nix::mount::MntFlags;
 
     use super::*;
     use crate::runtime::docker::volume as volumes;
