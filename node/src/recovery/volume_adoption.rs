@@ -9,7 +9,7 @@
 //! former node still mounts the data.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -24,7 +24,7 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    error::ApiError,
+    error::{ApiError, Reason},
     ids::NodeId,
     kv::{
         query::ReadConsistency,
@@ -81,7 +81,10 @@ async fn adopt_all(
         if !data_dir.join(persistent_volume::path(name)).is_dir() {
             continue;
         }
-        if let Some(process) = find_mounting_process(name, data_dir) {
+        let mounted_by = find_mounting_process(name, data_dir).map_err(|error| {
+            ApiError::new(Reason::Internal, "failed to adopt a volume", format!("cannot list /proc: {error}"))
+        })?;
+        if let Some(process) = mounted_by {
             tracing::warn!(volume = name, process, "cannot adopt volume while it is mounted: stop its old container");
             is_complete = false;
             continue;
@@ -115,13 +118,16 @@ fn adopt(volume: &Stored, node: &Object) -> Txn {
 
 /// Returns the ID of a process that has the volume mounted. Processes that exit during the scan or
 /// cannot be inspected are skipped.
-fn find_mounting_process(volume: &str, data_dir: &Path) -> Option<u32> {
-    let processes = fs::read_dir("/proc").ok()?.flatten();
-    let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.find(|pid| {
-        let mounts = mount_table::of_process(*pid).unwrap_or_default();
-        mounts.iter().any(|mount| is_container_mount(mount, volume, data_dir))
-    })
+fn find_mounting_process(volume: &str, data_dir: &Path) -> io::Result<Option<u32>> {
+    for entry in fs::read_dir("/proc")? {
+        let name = entry?.file_name();
+        let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
+        let Ok(mounts) = mount_table::of_process(pid) else { continue };
+        if mounts.iter().any(|mount| is_container_mount(mount, volume, data_dir)) {
+            return Ok(Some(pid));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns whether a mount is a bind mount of the volume or of a path in it. The agent's own mounts
