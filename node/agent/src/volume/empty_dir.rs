@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_objects::{
     k8s::api::core::v1::{Container, EmptyDirVolumeSource},
     meta::quantity::Quantity,
-    pod::resources::limit,
+    pod::{huge_pages, resources::limit},
 };
 
 use crate::{pod::BoundPod, runtime::VolumeSource, volume::error::VolumeError};
@@ -24,13 +24,13 @@ pub(crate) fn resolve(bound: &BoundPod, volume: &EmptyDirVolumeSource) -> Result
             let size = [size, pod_memory_limit(bound)].into_iter().flatten().min();
             Ok(VolumeSource::Empty { memory: true, size })
         }
-        medium => huge_pages(bound, medium),
+        medium => hugetlbfs(bound, medium),
     }
 }
 
 /// Returns the hugetlbfs for the medium `HugePages` or `HugePages-SIZE`. It is as large as the pod's
 /// limit for that page size. As in the kubelet, `sizeLimit` does not apply.
-fn huge_pages(bound: &BoundPod, medium: &str) -> Result<VolumeSource, VolumeError> {
+fn hugetlbfs(bound: &BoundPod, medium: &str) -> Result<VolumeSource, VolumeError> {
     let mut limits = huge_page_limits(bound);
     if medium != "HugePages" {
         let wanted = medium.strip_prefix("HugePages-").and_then(parse_page_size);
@@ -48,7 +48,7 @@ fn huge_pages(bound: &BoundPod, medium: &str) -> Result<VolumeSource, VolumeErro
 fn huge_page_limits(bound: &BoundPod) -> BTreeMap<u64, u64> {
     let mut limits = BTreeMap::new();
     for resource in bound.limits.to_quantities().keys() {
-        let page_size = resource.strip_prefix("hugepages-").and_then(parse_page_size);
+        let page_size = huge_pages::page_size(resource);
         let total = bound.limits.get(resource).map(Quantity::from_bytes).and_then(positive_bytes);
         limits.extend(page_size.zip(total));
     }

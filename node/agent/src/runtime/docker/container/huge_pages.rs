@@ -66,8 +66,9 @@ impl Docker {
 }
 
 fn limit_process(id: &str, pid: i32, limits: &BTreeMap<u64, u64>) -> io::Result<()> {
-    let read = || Ok::<_, ProcError>((Process::new(pid)?.cgroups()?.0, Process::myself()?.mountinfo()?.0));
-    let (groups, mounts) = read().map_err(|error| io::Error::other(error.to_string()))?;
+    let unreadable = |error: ProcError| io::Error::other(error.to_string());
+    let groups = Process::new(pid).and_then(|container| container.cgroups()).map_err(unreadable)?.0;
+    let mounts = Process::myself().and_then(|agent| agent.mountinfo()).map_err(unreadable)?.0;
     let cgroup = HugetlbCgroup::locate(id, &groups, &mounts).ok_or_else(no_controller)?;
     for page_size in read_pools(Path::new(POOLS)).into_keys() {
         cgroup.write(page_size, limits.get(&page_size).copied().unwrap_or_default())?;
