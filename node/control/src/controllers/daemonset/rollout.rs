@@ -17,7 +17,9 @@ pub(super) fn pods_to_replace<'a>(
     let spec = inputs.spec;
     let eligible = inputs.eligible();
     let Some(max_unavailable) = spec.max_unavailable(eligible.len()) else { return Vec::new() };
-    let (mut unavailable, mut old_unavailable, mut old_available) = (0, Vec::new(), Vec::new());
+    let mut unavailable = 0;
+    let mut old_unavailable = Vec::new();
+    let mut old_available = Vec::new();
     for entry in eligible {
         let Some(pod) = entry.active().filter(|_| !inputs.planned.contains_key(entry.node)) else {
             unavailable += 1;
@@ -27,7 +29,8 @@ pub(super) fn pods_to_replace<'a>(
         let available = wait.is_some_and(|wait| wait.is_zero());
         unavailable += usize::from(!available);
         if !is_updated(&pod.object, spec) {
-            if available { &mut old_available } else { &mut old_unavailable }.push((entry.node, pod));
+            let old_pods = if available { &mut old_available } else { &mut old_unavailable };
+            old_pods.push((entry.node, pod));
         } else if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
             decision.wake_at(inputs.context.now + wait);
         }
