@@ -4,6 +4,8 @@
 //! Grants in Node objects normally show where a volume may be written. An operation that discards that
 //! knowledge puts the volume on hold, until an operator confirms that no machine still writes to it.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::kv::txn::Txn;
 use serde_json::Value;
 
@@ -15,6 +17,15 @@ use crate::{
 
 /// The annotation that keeps a PersistentVolume from being attached or detached. Its value is the cause.
 pub const ATTACH_HOLD: &str = "quorate.dev/attach-hold";
+
+/// The annotation of a Node that counts its reports which added or confirmed entries in `volumesInUse`.
+pub const IN_USE_GENERATION: &str = "quorate.dev/volumes-in-use-generation";
+
+/// The field of a node's status report that makes its `volumesInUse` a withdrawal of the unlisted entries.
+/// Its value is the generation on which the node based the report. It is not stored.
+pub const OBSERVED_GENERATION: &str = "observedVolumesGeneration";
+
+const IN_USE: [&str; 2] = ["status", "volumesInUse"];
 
 /// Splits the name of a volume in a Node's status into its driver and its handle.
 #[must_use]
@@ -64,7 +75,37 @@ pub fn volumes_in_use(node: &Object) -> Vec<&str> {
     if is_powered_off(node) {
         return Vec::new();
     }
-    node.items(&["status", "volumesInUse"]).iter().filter_map(Value::as_str).collect()
+    node.items(&IN_USE).iter().filter_map(Value::as_str).collect()
+}
+
+/// Returns the value of a Node's [`IN_USE_GENERATION`].
+#[must_use]
+pub fn in_use_generation(node: &Object) -> u64 {
+    node.annotation(IN_USE_GENERATION).and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Applies a node's report to its `volumesInUse`.
+///
+/// Without an `observed` generation, the report adds the `listed` volumes. With one, it removes all
+/// others. A report that has timed out may still arrive later. Every addition therefore starts a new
+/// generation, even if the entries exist, and a withdrawal from an earlier one has no effect.
+pub fn apply_in_use_report(node: &mut Object, listed: BTreeSet<String>, observed: Option<u64>) {
+    let generation = in_use_generation(node);
+    let stored = node.items(&IN_USE).iter().filter_map(Value::as_str);
+    let mut entries: BTreeSet<String> = stored.map(str::to_owned).collect();
+    match observed {
+        None if !listed.is_empty() => {
+            entries.extend(listed);
+            node.set(&["metadata", "annotations", IN_USE_GENERATION], generation.wrapping_add(1).to_string());
+        }
+        Some(observed) if observed == generation => entries.retain(|name| listed.contains(name)),
+        _ => return,
+    }
+    if entries.is_empty() {
+        node.unset(&IN_USE);
+    } else {
+        node.set(&IN_USE, Value::from_iter(entries));
+    }
 }
 
 #[cfg(test)]

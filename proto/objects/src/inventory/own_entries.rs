@@ -125,6 +125,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         writer: Writer::ClusterAndEditors,
         effect: "The resources that clients added to the node's capacity, which the node keeps.",
     },
+    Entry {
+        key: "quorate.dev/volumes-in-use-generation",
+        kinds: &[&NODES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "Keeps a delayed report from removing a newer entry in `status.volumesInUse`.",
+    },
     // Pods and workloads
     Entry {
         key: "quorate.dev/forced",

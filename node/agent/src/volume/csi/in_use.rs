@@ -5,7 +5,8 @@
 //! withdrawn. So the node trusts an entry only after a report that lists it has succeeded, which the
 //! API server allows only if a linearizable read shows the entry.
 //!
-//! Invariant: every report lists all volumes that may be mounted.
+//! Invariant: a withdrawal omits no volume that may be mounted, and has no effect once a later report
+//! has confirmed an entry.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +14,10 @@ use quorate_objects::{
     csi::{self, is_granted, is_in_use},
     kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
+    single_writer::{self, OBSERVED_GENERATION},
     snapshot::Snapshot,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     error::CsiError,
@@ -69,19 +71,42 @@ pub(super) fn may_use(snapshot: &Snapshot, pod: &PodRef, key: &str) -> bool {
     csi::bound_volumes(snapshot, &object).iter().any(|volume| csi::unique_name_of(volume).as_deref() == Some(key))
 }
 
-/// Returns whether `listed` must be reported, to change the Node or to confirm an entry.
-pub(super) fn needs_report(state: &State, node: &Object, listed: &BTreeSet<String>) -> bool {
-    let stored = stored_entries(node);
-    // The API server refuses a new entry without a grant, so such an entry is no reason to report.
-    let storable = listed.iter().map(String::as_str).filter(|key| stored.contains(key) || is_granted(node, key));
-    if !storable.eq(stored.iter().copied()) {
-        return true;
-    }
-    let mut volumes = listed.iter().filter_map(|key| state.volumes.get(key));
-    volumes.any(|volume| volume.entry == InUseEntry::Unknown && !volume.consumers.is_empty())
+/// A report about the volumes in use.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Report {
+    /// Adds these entries, or confirms them.
+    Add(BTreeSet<String>),
+    /// Removes all entries but these, unless the Node has left this generation.
+    Withdraw { kept: BTreeSet<String>, generation: u64 },
 }
 
-/// Notes that a report with these entries has succeeded, so that all of them are stored.
+impl Report {
+    /// Returns the report as a patch of the Node's status.
+    pub(super) fn to_patch(&self) -> Value {
+        match self {
+            Self::Add(listed) => json!({"volumesInUse": listed}),
+            Self::Withdraw { kept, generation } => json!({"volumesInUse": kept, OBSERVED_GENERATION: generation}),
+        }
+    }
+}
+
+/// Returns the next report that gives the Node the `needed` entries or confirms one, if any is due.
+pub(super) fn next_report(state: &State, node: &Object, mut needed: BTreeSet<String>) -> Option<Report> {
+    let stored = stored_entries(node);
+    // Withdrawals come first, because an addition keeps failing while it lists a revoked volume.
+    if stored.iter().any(|key| !needed.contains(*key)) {
+        needed.retain(|key| stored.contains(key.as_str()));
+        return Some(Report::Withdraw { kept: needed, generation: single_writer::in_use_generation(node) });
+    }
+    // The API server refuses a new entry without a grant, so such an entry is no reason to report.
+    let has_new = needed.iter().any(|key| !stored.contains(key.as_str()) && is_granted(node, key));
+    let awaits_confirmation =
+        |volume: &VolumeState| volume.entry == InUseEntry::Unknown && !volume.consumers.is_empty();
+    let has_unconfirmed = needed.iter().filter_map(|key| state.volumes.get(key)).any(awaits_confirmation);
+    (has_new || has_unconfirmed).then_some(Report::Add(needed))
+}
+
+/// Notes that an addition of these entries has succeeded, so that all of them are stored.
 pub(super) fn acknowledge(state: &mut State, listed: &BTreeSet<String>) {
     for (key, volume) in &mut state.volumes {
         if listed.contains(key) {
@@ -93,8 +118,6 @@ pub(super) fn acknowledge(state: &mut State, listed: &BTreeSet<String>) {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-
-    use serde_json::json;
 
     use super::{
         InUseEntry::{Reported, Unknown},
@@ -131,7 +154,8 @@ mod tests {
             let state = State { volumes: [(KEY.to_owned(), volume)].into(), ..State::default() };
             let case = format!("{entry:?}, wanted: {is_wanted}, {status}");
             let listed = needed_entries(&state, &node);
-            assert_eq!(needs_report(&state, &node, &listed).then(|| listed.contains(KEY)), report, "{case}");
+            let is_added = |report: Report| matches!(report, Report::Add(added) if added.contains(KEY));
+            assert_eq!(next_report(&state, &node, listed).map(is_added), report, "{case}");
             assert_eq!(check(KEY, &state.volumes[KEY], Some(&node)).is_ok(), may_stage, "{case}");
         }
     }

@@ -21,11 +21,11 @@ use quorate_proto::{
     limits::backoff::Backoff,
     rpc::{StatusUpdate, storage::CsiDriverReport},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{
     context::{Changes, Context},
-    in_use,
+    in_use::{self, Report},
     state::{INITIAL_RETRY_DELAY, MAX_RETRY_DELAY, State},
 };
 use crate::runtime::Role;
@@ -84,7 +84,7 @@ pub(super) async fn report_volumes_in_use(context: &Context) {
     let mut sender = Sender::new("volumesInUse");
     loop {
         let snapshot = changes.start_pass();
-        let mut listed = None;
+        let mut report = None;
         let mut recheck_at = None;
         if let Some(node) = snapshot.find(&NODES, None, &context.node) {
             let mut entries = in_use::needed_entries(&context.state.borrow(), &node.object);
@@ -93,16 +93,14 @@ pub(super) async fn report_volumes_in_use(context: &Context) {
                 recheck_at = Some(context.clock.now() + CONTAINER_CHECK_INTERVAL);
             }
             entries.extend(kept);
-            if in_use::needs_report(&context.state.borrow(), &node.object, &entries) {
-                listed = Some(entries);
-            }
+            report = in_use::next_report(&context.state.borrow(), &node.object, entries);
         }
-        if let Some(listed) = listed {
-            // A merge patch removes a field with null.
-            let patch = json!({"volumesInUse": if listed.is_empty() { Value::Null } else { json!(listed) }});
-            let update = StatusUpdate::Node { status: Document(Bytes::from(patch.to_string())) };
-            if sender.send(context, update).await {
-                context.state.send_modify(|state| in_use::acknowledge(state, &listed));
+        if let Some(report) = report {
+            let update = StatusUpdate::Node { status: Document(Bytes::from(report.to_patch().to_string())) };
+            if sender.send(context, update).await
+                && let Report::Add(listed) = &report
+            {
+                context.state.send_modify(|state| in_use::acknowledge(state, listed));
             }
         } else {
             sender.settle(context);

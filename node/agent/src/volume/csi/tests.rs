@@ -149,6 +149,20 @@ async fn restart_needs_neither_the_driver_nor_the_grant_and_writes_nothing() {
 }
 
 #[tokio::test]
+async fn delayed_withdrawal_leaves_the_entry_of_the_next_pod() {
+    let node = TestNode::start(&STAGING).await;
+    let first = node.pod("first", None);
+    node.mount(&first).await;
+    node.release(&first).await;
+    node.until_clean().await;
+    let withdrawal = node.updates().into_iter().rfind(|update| matches!(update, StatusUpdate::Node { .. })).unwrap();
+
+    node.mount(&node.pod("second", None)).await;
+    node.deliver(withdrawal).await;
+    assert!(node.is_in_use());
+}
+
+#[tokio::test]
 async fn after_a_reboot_only_a_shared_volume_is_mounted_without_the_cluster() {
     for (mode, is_shared) in [("ReadWriteOnce", false), ("ReadWriteMany", true)] {
         let mut node = TestNode::start(&STAGING).await;

@@ -10,6 +10,7 @@ use quorate_objects::{
     csi,
     meta::{quantity::Quantity, resource_list::ResourceList},
     object::Object,
+    single_writer::{self, OBSERVED_GENERATION},
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -44,6 +45,7 @@ pub(super) fn move_volumes_in_use(patch: &mut Value, node: &mut Object, refusals
     if fields.remove("volumesAttached").is_some() {
         refusals.push(Refusal::new(INVALID_STATUS, "only the leader writes `status.volumesAttached`".to_owned()));
     }
+    let observed = fields.remove(OBSERVED_GENERATION).and_then(|generation| generation.as_u64());
     let Some(reported) = fields.remove("volumesInUse") else { return };
     let Ok(reported) = serde_json::from_value::<Option<Vec<String>>>(reported) else {
         refusals.push(Refusal::new(INVALID_STATUS, "`status.volumesInUse` must be a list of strings".to_owned()));
@@ -58,11 +60,7 @@ pub(super) fn move_volumes_in_use(patch: &mut Value, node: &mut Object, refusals
         let because = format!("volume `{}` is not in `status.volumesAttached`", truncate(name));
         refusals.push(Refusal::new(FOREIGN_VOLUME, because));
     }
-    if accepted.is_empty() {
-        node.unset(&IN_USE);
-    } else {
-        node.set(&IN_USE, Value::from_iter(accepted));
-    }
+    single_writer::apply_in_use_report(node, accepted, observed);
 }
 
 /// Returns the volumes that a report lists as in use.

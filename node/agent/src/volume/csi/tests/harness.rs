@@ -13,6 +13,7 @@ use quorate_objects::{
     csi::{attachment_name, is_in_use, unique_name},
     kinds::{Kind, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS},
     object::Object,
+    single_writer::{OBSERVED_GENERATION, apply_in_use_report},
 };
 use quorate_plugins::{
     grpc,
@@ -63,7 +64,10 @@ impl Reporter for Cluster {
             match update {
                 StatusUpdate::Node { status } => {
                     let status: Value = serde_json::from_slice(&status.0).unwrap();
-                    patch(&self.0, &NODES, None, "n1", &json!({"status": status}));
+                    let listed = serde_json::from_value(status["volumesInUse"].clone()).unwrap();
+                    let mut node = find(&self.0, &NODES, None, "n1").unwrap();
+                    apply_in_use_report(&mut node, listed, status[OBSERVED_GENERATION].as_u64());
+                    self.0.put(node.into_value());
                 }
                 StatusUpdate::CsiDrivers { drivers } => {
                     let mut listed = Vec::new();
@@ -230,6 +234,11 @@ impl TestNode {
 
     pub(super) fn updates(&self) -> Vec<StatusUpdate> {
         self.store.updates.lock().unwrap().clone()
+    }
+
+    /// Delivers an update to the cluster, as if it had been delayed.
+    pub(super) async fn deliver(&self, update: StatusUpdate) {
+        Cluster(Arc::clone(&self.store)).report(vec![update]).await.unwrap();
     }
 
     pub(super) fn patch_volume(&self, spec: &Value) {

@@ -1,6 +1,6 @@
 //! The reports of the node `n1` about CSI drivers and volumes.
 
-use quorate_objects::csi;
+use quorate_objects::{csi, single_writer::OBSERVED_GENERATION};
 use quorate_proto::rpc::storage::{CsiDriverReport, ExpansionStep};
 
 use super::*;
@@ -94,8 +94,34 @@ fn node_lists_only_granted_volumes_and_grants_none() {
     let error = confirm_volumes(&reported, &caller(1), &world.snapshot, CLUSTER).unwrap_err();
     assert_eq!(error.because, "volume `foreign` is not granted to the node");
 
-    apply_report(&mut world, &[StatusUpdate::Node { status: document(&json!({"volumesInUse": []})) }]);
+    apply_report(&mut world, &[in_use(&[], Some(1))]);
     assert_eq!(world.get("node", "n1").unwrap().at(&["status", "volumesInUse"]), None);
+}
+
+fn in_use(names: &[&str], observed: Option<u64>) -> StatusUpdate {
+    StatusUpdate::Node { status: document(&json!({"volumesInUse": names, OBSERVED_GENERATION: observed})) }
+}
+
+#[test]
+fn late_report_removes_no_volume_that_was_confirmed_since() {
+    let mut world = TestCluster::new();
+    let stored = |world: &TestCluster| world.get("node", "n1").unwrap().at(&["status", "volumesInUse"]).cloned();
+    let granted = json!([{"name": "a", "devicePath": ""}, {"name": "b", "devicePath": ""}]);
+    patch_node(&mut world, &json!({"status": {"volumesAttached": granted}}));
+    apply_report(&mut world, &[in_use(&["a", "b"], None)]);
+
+    // The withdrawal of `b` is delayed, and the node confirms the entry for a new pod. That is a write,
+    // so it also fails the compare of a withdrawal that is already planned.
+    let withdrawal = [in_use(&["a"], Some(1))];
+    assert_eq!(apply_report(&mut world, &[in_use(&["a", "b"], None)]), 1);
+    assert_eq!(apply_report(&mut world, &withdrawal), 0);
+    // A delayed addition lacks the later entries too.
+    apply_report(&mut world, &[in_use(&["a"], None)]);
+    assert_eq!(stored(&world), Some(json!(["a", "b"])));
+
+    apply_report(&mut world, &[in_use(&["a"], Some(3))]);
+    assert_eq!(stored(&world), Some(json!(["a"])));
+    assert_eq!(world.get("node", "n1").unwrap().at(&["status", OBSERVED_GENERATION]), None);
 }
 
 /// Returns a cluster with a claim of 1Gi in a state of its expansion. Its volume has 2Gi.
