@@ -18,6 +18,9 @@ use crate::{
 /// The annotation that keeps a PersistentVolume from being attached or detached. Its value is the cause.
 pub const ATTACH_HOLD: &str = "quorate.dev/attach-hold";
 
+/// The finalizer that keeps a deleted Node until the leader has put all of its volumes on hold.
+pub const HOLD_FINALIZER: &str = "quorate.dev/hold-volumes";
+
 /// The annotation of a Node that counts its reports which added or confirmed entries in `volumesInUse`.
 pub const IN_USE_GENERATION: &str = "quorate.dev/volumes-in-use-generation";
 
@@ -76,6 +79,26 @@ pub fn volumes_in_use(node: &Object) -> Vec<&str> {
         return Vec::new();
     }
     node.items(&IN_USE).iter().filter_map(Value::as_str).collect()
+}
+
+/// Returns the oldest PersistentVolume of each single-node volume to which a node may be writing.
+#[must_use]
+pub fn exclusive_volumes<'a>(snapshot: &'a Snapshot, node: &Object) -> Vec<&'a Stored> {
+    let mut volumes = Vec::new();
+    for unique_name in volumes_in_use(node) {
+        let objects = volume_objects(snapshot, unique_name);
+        if is_single_node(&objects) {
+            volumes.extend(objects.first().copied());
+        }
+    }
+    volumes
+}
+
+/// Returns the transactions that put the volumes of a deleted node on hold, one for each that is not yet.
+#[must_use]
+pub fn holds_for_deletion(volumes: &[&Stored], node: &str) -> Vec<Txn> {
+    let cause = format!("node {node} was deleted while it used the volume");
+    volumes.iter().map(|volume| hold(volume, &cause)).filter(|txn| !txn.writes.is_empty()).collect()
 }
 
 /// Returns the value of a Node's [`IN_USE_GENERATION`].

@@ -23,6 +23,7 @@ use quorate_objects::{
     meta::finalizers,
     object::Object,
     pod::FORCED,
+    single_writer::HOLD_FINALIZER,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
@@ -49,7 +50,7 @@ pub(crate) fn plan(
     context: &RequestContext<'_>,
 ) -> Result<WritePlan, StatusError> {
     let deletion = plan_object(reference, options, snapshot, context)?;
-    Ok(node_volumes::protect(deletion, snapshot))
+    Ok(node_volumes::protect(deletion, snapshot, context.wall))
 }
 
 /// Plans the change to the deleted object itself.
@@ -108,7 +109,7 @@ fn plan_object(
 /// Plans the deletion of a node without waiting for its finalizers. Anyone who may edit Nodes can add
 /// one, and releases 0.1 and 0.2 admit a node for as long as its object exists.
 fn force_node_deletion(stored: &Stored, propagation: Propagation, snapshot: &Snapshot, wall: Timestamp) -> WritePlan {
-    let own = [node_leave::FINALIZER, finalizers::FOREGROUND, finalizers::ORPHAN];
+    let own = [node_leave::FINALIZER, HOLD_FINALIZER, finalizers::FOREGROUND, finalizers::ORPHAN];
     let mut skipped = stored.object.finalizers();
     skipped.retain(|finalizer| !own.contains(finalizer));
     let mut warnings = Vec::new();

@@ -126,6 +126,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The resources that clients added to the node's capacity, which the node keeps.",
     },
     Entry {
+        key: "quorate.dev/hold-volumes",
+        kinds: &[&NODES],
+        location: Location::Finalizer,
+        writer: Writer::Cluster,
+        effect: "Keeps a deleted node's object until all of its single-node CSI volumes are on hold.",
+    },
+    Entry {
         key: "quorate.dev/volumes-in-use-generation",
         kinds: &[&NODES],
         location: Location::Annotation,

@@ -5,7 +5,7 @@ use quorate_objects::{
     csi,
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
-    single_writer,
+    single_writer::{self, HOLD_FINALIZER},
     snapshot::Stored,
 };
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
@@ -14,7 +14,7 @@ use super::{COMPONENT, grants};
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
-        edit::delete,
+        edit::{delete, update},
         event::{self, Event},
     },
     state::ClusterState,
@@ -27,6 +27,10 @@ pub(crate) fn reconcile_node(
     node: &Stored,
     decision: &mut Decision,
 ) {
+    if node.object.is_terminating() && node.object.finalizers().contains(&HOLD_FINALIZER) {
+        hold_volumes(state, node, decision);
+        return;
+    }
     if grants::listed(&node.object).next().is_none() {
         return;
     }
@@ -40,6 +44,24 @@ pub(crate) fn reconcile_node(
         !csi::is_in_use(&node.object, name) && single_writer::volume_objects(state.objects, name).is_empty()
     };
     decision.propose(grants::revoke(node, is_abandoned));
+}
+
+/// Puts the volumes of a deleted node on hold, and then lets its deletion continue. Until then, its
+/// entries in `volumesInUse` keep the volumes from other nodes.
+fn hold_volumes(state: &ClusterState<'_>, node: &Stored, decision: &mut Decision) {
+    let volumes = single_writer::exclusive_volumes(state.objects, &node.object);
+    let holds = single_writer::holds_for_deletion(&volumes, node.object.name());
+    if !holds.is_empty() {
+        decision.propose_each(holds);
+        return;
+    }
+    let mut next = node.object.clone();
+    next.remove_finalizer(HOLD_FINALIZER);
+    if next.finalizers().is_empty() {
+        decision.propose(Txn::new().remove(node.key.clone(), node.modified));
+    } else {
+        decision.propose(update(Txn::new(), node, &next));
+    }
 }
 
 /// Deletes a VolumeAttachment whose PersistentVolume is gone, once its node no longer has the volume.

@@ -2,9 +2,9 @@
 
 use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES, PODS},
-    single_writer::ATTACH_HOLD,
+    single_writer::{ATTACH_HOLD, HOLD_FINALIZER},
 };
-use quorate_proto::kv::key::Key;
+use quorate_proto::kv::{key::Key, txn::MAX_OPERATIONS};
 use serde_json::Value;
 
 use super::*;
@@ -286,6 +286,30 @@ fn attachment_of_a_deleted_node_does_not_serve_its_namesake() {
     assert_eq!(granted(&cluster), NOWHERE);
     run_with_attacher(&mut cluster);
     assert_eq!(granted(&cluster), ["n1"]);
+}
+
+#[test]
+fn deleted_node_stays_until_all_of_its_volumes_are_on_hold() {
+    let (mut cluster, _) = with_writer(false);
+    let mut in_use = vec![unique_name()];
+    for index in 0..MAX_OPERATIONS {
+        let name = format!("extra-{index}");
+        cluster.apply(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
+            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
+            "csi": {"driver": DRIVER, "volumeHandle": name},
+        }}));
+        in_use.push(csi::unique_name(DRIVER, &name));
+    }
+    add_pod(&mut cluster, "rival", "data", "n2");
+    let metadata = json!({"deletionTimestamp": rfc3339(cluster.context().wall), "finalizers": [HOLD_FINALIZER]});
+    cluster.patch(&node_key("n1"), &json!({"metadata": metadata, "status": {"volumesInUse": in_use}}));
+    cluster.run();
+
+    assert!(cluster.objects.get(&node_key("n1")).is_none());
+    let held =
+        cluster.objects.list(&PERSISTENTVOLUMES).filter(|volume| volume.object.annotation(ATTACH_HOLD).is_some());
+    assert_eq!(held.count(), in_use.len());
+    assert_eq!(granted(&cluster), NOWHERE);
 }
 
 #[test]
