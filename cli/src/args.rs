@@ -276,6 +276,17 @@ pub(crate) enum Verb {
     /// Run the Ingress proxy for the daemon that is connected to the standard input
     #[command(hide = true)]
     IngressProxy(IngressProxy),
+    /// Apply a pod's group to a volume for the daemon that is connected to the standard input
+    #[command(hide = true)]
+    FsGroup {
+        /// Change the files even if the root directory already has the group
+        #[arg(long)]
+        always: bool,
+        /// The group ID
+        group: u32,
+        /// The root directory of the volume
+        directory: PathBuf,
+    },
 }
 
 #[derive(Debug, Subcommand)]

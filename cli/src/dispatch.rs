@@ -77,6 +77,12 @@ fn execute(arguments: Arguments) -> Result<(), CliError> {
         Verb::Man { directory } => manual::man(&directory),
         Verb::DevInit(init) => Ok(dev::init::run(&init)?),
         Verb::IngressProxy(proxy) => ingress_proxy::run(proxy),
+        Verb::FsGroup { always, group, directory } => {
+            let Err(error) = quorate_node::apply_fs_group(&directory, group, always) else { return Ok(()) };
+            // The daemon puts this line into a message of its own.
+            writeln!(io::stderr(), "{error}")?;
+            Err(CliError::Exit(1))
+        }
         verb => block_on(client_verb(arguments.global, verb, console)),
     }
 }
@@ -228,6 +234,7 @@ pub(crate) async fn client_command(
         | Verb::Join(_)
         | Verb::DevInit(_)
         | Verb::IngressProxy(_)
+        | Verb::FsGroup { .. }
         | Verb::Check(_)
         | Verb::Kinds
         | Verb::Context(_)

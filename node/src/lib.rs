@@ -39,5 +39,6 @@ pub mod worker;
 mod worker_sync;
 
 pub use self::{problems::read_certificate, version::version};
+pub use quorate_agent::apply_fs_group;
 pub use quorate_apiserver::offline as check;
 pub use quorate_control::{node_rejected_for_pressure, rebalance};

@@ -46,5 +46,6 @@ pub use sync::endpoint_drain::EndpointDrain;
 pub use sync::network_gate::NetworkGate;
 pub use sync::node_shutdown::NodeShutdown;
 pub use sync::stop_all::stop_all_containers;
+pub use volume::csi::ownership::apply_fs_group;
 pub use volume::stats::MeasuredVolume;
 pub use volume::token::{IssuedToken, LocalTokenSigner, TokenSource};

@@ -15,6 +15,7 @@ mod expansion;
 mod in_use;
 mod layout;
 mod operation;
+pub(crate) mod ownership;
 mod plan;
 mod record;
 mod report;
@@ -48,6 +49,7 @@ use self::{
     driver::Driver,
     error::CsiError,
     layout::Layout,
+    ownership::ChildCommand,
     record::Target,
     state::{Consumer, InUseEntry, MAX_RETRY_DELAY, State, Task, VolumeState},
 };
@@ -88,6 +90,7 @@ pub(crate) struct CsiVolumes {
     cluster: Mutex<Option<ClusterHandles>>,
     stopped: CancellationToken,
     max_wait: Duration,
+    fs_group_command: ChildCommand,
 }
 
 struct ClusterHandles {
@@ -109,6 +112,7 @@ impl CsiVolumes {
             cluster: Mutex::new(Some(ClusterHandles { runtime, reporter, tokens })),
             stopped: CancellationToken::new(),
             max_wait: MAX_WAIT,
+            fs_group_command: ownership::own_command,
         })
     }
 
@@ -142,6 +146,7 @@ impl CsiVolumes {
                 runtime: cluster.runtime,
                 reporter: cluster.reporter,
                 tokens: cluster.tokens,
+                fs_group_command: self.fs_group_command,
                 task,
                 failing: Mutex::default(),
             };

@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{error::CsiError, layout::Layout, state::State};
+use super::{error::CsiError, layout::Layout, ownership::ChildCommand, state::State};
 use crate::{
     runtime::{PodRef, Runtime},
     status::{event::Event, reporter::Reporter},
@@ -41,6 +41,7 @@ pub(super) struct Context {
     pub(super) runtime: Arc<dyn Runtime>,
     pub(super) reporter: Arc<dyn Reporter>,
     pub(super) tokens: Arc<dyn TokenSource>,
+    pub(super) fs_group_command: ChildCommand,
     pub(super) task: TaskHandle,
     /// The activities whose last attempt has failed, and that have no pod to show it.
     pub(super) failing: Mutex<BTreeSet<String>>,

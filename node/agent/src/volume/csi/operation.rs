@@ -6,7 +6,6 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    thread,
     time::Duration,
 };
 
@@ -20,7 +19,6 @@ use quorate_plugins::{
     grpc::Code,
 };
 use quorate_proto::rpc::{StatusUpdate, storage::ExpansionStep};
-use tokio::sync::oneshot;
 
 use super::{
     arguments,
@@ -29,18 +27,12 @@ use super::{
     error::{CsiError, bounded},
     expansion::{ClaimPhase, Expansion},
     layout::{self, Layout},
+    ownership,
     plan::{self, Action, Inputs, Plan, Step},
     record::{Progress, Record, Target},
-    state::{Consumer, Task, Timer, VolumeState},
+    state::{Consumer, State, Task, Timer, VolumeState},
 };
-use crate::{
-    runtime::{
-        FsGroup,
-        docker::volume::fs_group::{self, GroupAccess},
-    },
-    status::event::Event,
-    volume::plugin::VolumeStats,
-};
+use crate::{runtime::FsGroup, status::event::Event, volume::plugin::VolumeStats};
 
 /// Timeout of a call that changes a volume, as in the kubelet.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -172,7 +164,7 @@ impl Operation<'_> {
             return Err(error);
         }
         if let Some(group) = group_to_apply(consumer, driver) {
-            apply_group(&path, group).await.map_err(|error| CsiError::io("apply fsGroup to", &path, &error))?;
+            self.apply_group(&target, group).await.map_err(|error| CsiError::io("apply fsGroup to", &path, &error))?;
         }
         // A pod is better off with the old size than not running. The expansion is retried on its own.
         if let Some(expansion) = expansion
@@ -183,6 +175,19 @@ impl Operation<'_> {
         let progress = self.progress_at(path).await?;
         self.record.set_progress(&target, progress);
         self.save().await
+    }
+
+    /// Applies `fsGroup`. Gives up when the pod is released, which a large or hung volume would delay.
+    async fn apply_group(&self, target: &Target, group: FsGroup) -> io::Result<()> {
+        let command = (self.context.fs_group_command)(&self.target_path(target), group);
+        let mut changes = self.context.state.subscribe();
+        let is_released =
+            |state: &State| state.volumes.get(&self.key).is_none_or(|volume| !volume.consumers.contains_key(target));
+        let released = async move { changes.wait_for(is_released).await.is_ok() };
+        tokio::select! {
+            applied = ownership::run_child(command) => applied,
+            true = released => Err(io::Error::other("the pod no longer needs the volume")),
+        }
     }
 
     /// Lets the driver refresh a mounted volume. A failure changes nothing for the pod.
@@ -428,18 +433,6 @@ fn group_to_apply(consumer: &Consumer, driver: &Driver) -> Option<FsGroup> {
         return None;
     }
     consumer.group.filter(|_| volume.policy.allows_fs_group)
-}
-
-/// Applies `fsGroup` on a thread of its own. If the volume hangs, this occupies no thread of the
-/// runtime, which other pods need and which the daemon waits for when it stops.
-async fn apply_group(path: &Path, group: FsGroup) -> io::Result<()> {
-    let (sender, receiver) = oneshot::channel();
-    let path = path.to_owned();
-    thread::Builder::new().name("csi-fs-group".to_owned()).spawn(move || {
-        // The receiver is gone only if the daemon is stopping.
-        let _ = sender.send(fs_group::apply(&path, group, GroupAccess::Write));
-    })?;
-    receiver.await.map_err(io::Error::other)?
 }
 
 fn to_stats(response: &NodeGetVolumeStatsResponse) -> VolumeStats {

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use self::{
     fake_driver::Fault,
-    harness::{DRIVER, HANDLE, TestNode, find, patch, read_json, until},
+    harness::{DRIVER, HANDLE, HANGING_GROUP, TestNode, act_as_fs_group_child, find, patch, read_json, until},
 };
 use super::driver::Capability;
 use crate::{
@@ -395,7 +395,21 @@ async fn volume_without_a_record_stays_in_use_while_its_container_runs() {
 }
 
 #[tokio::test]
+async fn pod_is_released_while_its_fs_group_change_hangs() {
+    let node = TestNode::start(&STAGING).await;
+    let pod = node.pod("db", Some(HANGING_GROUP));
+    node.until_mount_fails(&pod, "the fsGroup change").await;
+    until("the volume is published", async || node.driver.count(NODE_PUBLISH_VOLUME) == 1).await;
+    node.release(&pod).await;
+    node.until_clean().await;
+    assert_eq!(node.driver.count(NODE_UNPUBLISH_VOLUME), 1);
+}
+
+#[tokio::test]
 async fn root_mount_is_redone_if_it_vanishes_and_never_deleted_through() {
+    if act_as_fs_group_child() {
+        return;
+    }
     let node = TestNode::start(&[]).await;
     let pod = node.pod("db", Some(4321));
     let disk = node.dir.path().join("disk");

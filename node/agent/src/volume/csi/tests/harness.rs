@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -27,6 +27,7 @@ use quorate_proto::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
+    process::Command,
     task::JoinHandle,
     time::{Instant, sleep},
 };
@@ -42,13 +43,19 @@ use crate::{
     },
     testing::{CountingKey, FakeStore, TestClock},
     volume::{
-        csi::{CsiInputs, CsiVolumes, driver::Capability, layout::Layout, resolve},
+        csi::{CsiInputs, CsiVolumes, driver::Capability, layout::Layout, ownership, resolve},
         plugin::VolumePlugin as _,
     },
 };
 
 pub(super) const DRIVER: &str = "fake.example.com";
 pub(super) const HANDLE: &str = "abc";
+
+/// The `fsGroup` whose application never ends.
+pub(super) const HANGING_GROUP: u32 = 9999;
+
+/// The variable with the group and the path for a child process that applies `fsGroup`.
+const CHILD_VARIABLE: &str = "QUORATE_TEST_FS_GROUP";
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -342,6 +349,30 @@ fn create(dir: &Path, store: &Arc<FakeStore>, runtime: &Arc<dyn Runtime>) -> Arc
         tokens: Arc::new(tokens),
         clock: Arc::new(TestClock::new()),
     });
-    Arc::get_mut(&mut csi).unwrap().max_wait = Duration::from_millis(20);
+    let settings = Arc::get_mut(&mut csi).unwrap();
+    settings.max_wait = Duration::from_millis(20);
+    settings.fs_group_command = fs_group_command;
     csi
+}
+
+/// Returns a command that runs the test which calls [`act_as_fs_group_child`], because the test binary
+/// has no `fs-group` command.
+fn fs_group_command(path: &Path, group: FsGroup) -> Command {
+    if group.id == HANGING_GROUP {
+        let mut command = Command::new("sleep");
+        command.arg("3600");
+        return command;
+    }
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--exact", "volume::csi::tests::root_mount_is_redone_if_it_vanishes_and_never_deleted_through"]);
+    command.env(CHILD_VARIABLE, format!("{} {}", group.id, path.display()));
+    command
+}
+
+/// Applies `fsGroup` if this process was started for that. Returns whether it was.
+pub(super) fn act_as_fs_group_child() -> bool {
+    let Ok(arguments) = env::var(CHILD_VARIABLE) else { return false };
+    let (id, path) = arguments.split_once(' ').unwrap();
+    ownership::apply_fs_group(Path::new(path), id.parse().unwrap(), true).unwrap();
+    true
 }
