@@ -481,6 +481,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The node for which the volume is provisioned. It is removed if it names no node that runs pods.",
     },
     Entry {
+        key: "volume.kubernetes.io/node-expansion-not-required",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Set by a CSI resizer. The nodes that share the expanded volume do not call the driver.",
+    },
+    Entry {
         key: "volume.kubernetes.io/storage-provisioner",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,

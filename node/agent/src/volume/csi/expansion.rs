@@ -8,30 +8,16 @@ use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     meta::quantity::Quantity,
     object::Object,
-    snapshot::Snapshot,
+    snapshot::{Snapshot, Stored},
 };
 
 use super::{
     driver::{Capability, Driver},
-    state::{Consumer, VolumeState},
+    state::{ClaimPhase, Consumer, Expansion, VolumeState},
 };
 
-/// The node's step of an expansion.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Expansion {
-    /// The new size in bytes.
-    pub(super) capacity: u64,
-    pub(super) claim_phase: ClaimPhase,
-}
-
-/// How far the claim's status has advanced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ClaimPhase {
-    Pending,
-    InProgress,
-    /// Another node has finished the expansion of a shared volume.
-    Finished,
-}
+/// The annotation by which a resizer says that it has finished a claim's expansion without any node.
+const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 
 /// Returns the expansion that is due for a consumer's volume.
 pub(super) fn due(
@@ -45,31 +31,36 @@ pub(super) fn due(
         return None;
     }
     let record = volume.record.as_ref()?;
-    let claim = find_claim(snapshot, consumer)?;
+    let Stored { object: claim, modified: claim_revision, .. } = find_claim(snapshot, consumer)?;
     let persistent_volume = &snapshot.find(&PERSISTENTVOLUMES, None, &consumer.volume.name)?.object;
     let capacity = bytes(persistent_volume, &["spec", "capacity", "storage"])?;
-    if capacity <= volume.settled_capacity {
-        return None;
-    }
     let claim_phase = phase(claim, capacity)?;
+    if let Some(settled) = volume.settled_expansion.filter(|settled| capacity <= settled.capacity) {
+        // A resizer that repeats its step marks the claim again, and then waits for the node.
+        let is_marked_again = claim_phase == ClaimPhase::Pending && *claim_revision > settled.claim_revision;
+        if !is_marked_again {
+            return None;
+        }
+    }
     let is_due = if claim_phase == ClaimPhase::Finished {
-        record.allows_several_nodes && record.capacity < capacity && driver.has(Capability::ExpandVolume)
+        let is_required = driver.has(Capability::ExpandVolume) && claim.annotation(NOT_REQUIRED).is_none();
+        is_required && record.allows_several_nodes && record.capacity < capacity
     } else {
         // An older member could not decode the reports.
         member_before_0_3(snapshot).is_none()
     };
-    is_due.then_some(Expansion { capacity, claim_phase })
+    is_due.then_some(Expansion { capacity, claim_phase, claim_revision: *claim_revision })
 }
 
 /// Returns the size in the status of a consumer's claim, or 0.
 pub(super) fn claimed_capacity(snapshot: &Snapshot, consumer: &Consumer) -> u64 {
-    find_claim(snapshot, consumer).and_then(status_capacity).unwrap_or(0)
+    find_claim(snapshot, consumer).and_then(|claim| status_capacity(&claim.object)).unwrap_or(0)
 }
 
-fn find_claim<'a>(snapshot: &'a Snapshot, consumer: &Consumer) -> Option<&'a Object> {
+fn find_claim<'a>(snapshot: &'a Snapshot, consumer: &Consumer) -> Option<&'a Stored> {
     let claim = consumer.volume.claim.as_ref()?;
-    let stored = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(&consumer.pod.namespace), &claim.name)?;
-    Some(&stored.object).filter(|object| object.uid() == claim.uid)
+    let stored: &Stored = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(&consumer.pod.namespace), &claim.name)?;
+    (stored.object.uid() == claim.uid).then_some(stored)
 }
 
 /// Returns `None` while the controller is at work, and after the expansion proved infeasible.

@@ -25,12 +25,11 @@ use super::{
     context::{Changes, Context},
     driver::{Capability, Driver},
     error::{CsiError, bounded},
-    expansion::{ClaimPhase, Expansion},
     layout::{self, Layout},
     ownership,
     plan::{self, Action, Inputs, Plan, Step},
     record::{Progress, Record, Target},
-    state::{Consumer, State, Task, Timer, VolumeState},
+    state::{ClaimPhase, Consumer, Expansion, State, Task, Timer, VolumeState},
 };
 use crate::{runtime::FsGroup, status::event::Event, volume::plugin::VolumeStats};
 
@@ -230,7 +229,7 @@ impl Operation<'_> {
             self.report_expansion(consumer, expansion, step).await?;
             // With this code, the driver says that it cannot expand a volume that is in use.
             if error.code() == Some(Code::FailedPrecondition) {
-                self.update(|volume| volume.settled_capacity = capacity);
+                self.update(|volume| volume.settled_expansion = Some(expansion));
             }
             return Err(error);
         }
@@ -239,7 +238,7 @@ impl Operation<'_> {
         self.report_expansion(consumer, expansion, ExpansionStep::Finished).await?;
         self.update(|volume| {
             // The snapshot shows the claim as waiting for a little longer.
-            volume.settled_capacity = capacity;
+            volume.settled_expansion = Some(expansion);
             volume.timers.retain(|task, _| !matches!(task, Task::Measure(_)));
         });
         let name = &consumer.volume.name;
@@ -348,7 +347,7 @@ impl Operation<'_> {
         self.on_disk(move |layout, _| layout.remove_record(&key)).await?;
         self.update(|volume| {
             volume.record = None;
-            volume.settled_capacity = 0;
+            volume.settled_expansion = None;
         });
         Ok(())
     }

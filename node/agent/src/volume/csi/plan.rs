@@ -12,12 +12,11 @@ use super::{
     arguments,
     driver::{Capability, Driver},
     error::CsiError,
-    expansion::{self, Expansion},
-    in_use,
+    expansion, in_use,
     layout::Layout,
     record::{Progress, Record, Target},
     resolve::lifecycle_mode,
-    state::{Consumer, State, Task, VolumeState},
+    state::{Consumer, Expansion, State, Task, VolumeState},
 };
 use crate::runtime::CsiAccessMode;
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate_objects::csi::unique_name;
-use quorate_proto::{clock::Instant, limits::backoff::Backoff};
+use quorate_proto::{clock::Instant, kv::txn::Revision, limits::backoff::Backoff};
 
 use super::{
     driver::{Capability, Driver},
@@ -107,8 +107,8 @@ pub(super) struct VolumeState {
     pub(super) running: Option<Task>,
     /// The tasks that have failed or that repeat.
     pub(super) timers: BTreeMap<Task, Timer>,
-    /// The size in bytes up to which expansion is finished, or must wait for the next mount.
-    pub(super) settled_capacity: u64,
+    /// The last expansion that is finished, or must wait for the next mount.
+    pub(super) settled_expansion: Option<Expansion>,
     /// The result of each target's last successful measurement.
     pub(super) measurements: BTreeMap<Target, VolumeStats>,
 }
@@ -121,6 +121,25 @@ pub(super) enum InUseEntry {
     Unknown,
     /// The cluster has confirmed the entry, and no report has omitted it since.
     Reported,
+}
+
+/// The node's step of an expansion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Expansion {
+    /// The new size in bytes.
+    pub(super) capacity: u64,
+    pub(super) claim_phase: ClaimPhase,
+    /// The revision of the claim that shows this phase.
+    pub(super) claim_revision: Revision,
+}
+
+/// How far the claim's status has advanced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClaimPhase {
+    Pending,
+    InProgress,
+    /// Another node has finished the expansion of a shared volume.
+    Finished,
 }
 
 /// A kind of work on a volume.

@@ -320,6 +320,36 @@ async fn volume_is_expanded_before_its_pod_starts_and_while_it_runs() {
 }
 
 #[tokio::test]
+async fn claim_that_the_resizer_marks_again_is_finished_again() {
+    let node = TestNode::start(&[Capability::ExpandVolume]).await;
+    request_expansion(&node, "2Ki");
+    node.mount(&node.pod("db", None)).await;
+    for (state, steps) in [("ControllerResizeInProgress", 2), ("NodeResizePending", 4)] {
+        let status = json!({"status": {"allocatedResourceStatuses": {"storage": state}}});
+        patch(&node.store, &PERSISTENTVOLUMECLAIMS, Some("shop"), "data", &status);
+        until(state, async || expansion_steps(&node).len() == steps).await;
+    }
+    assert_eq!(expansion_steps(&node)[3], ExpansionStep::Finished);
+}
+
+#[tokio::test]
+async fn shared_volume_is_expanded_on_each_node_unless_the_resizer_exempts_it() {
+    for (annotations, calls) in
+        [(json!({}), 1), (json!({"volume.kubernetes.io/node-expansion-not-required": "true"}), 0)]
+    {
+        let node = TestNode::start(&[Capability::ExpandVolume]).await;
+        node.patch_volume(&json!({"accessModes": ["ReadWriteMany"]}));
+        node.mount(&node.pod("first", None)).await;
+        node.patch_volume(&json!({"capacity": {"storage": "2Ki"}}));
+        let finished = json!({"metadata": {"annotations": annotations}, "status": {"capacity": {"storage": "2Ki"}}});
+        patch(&node.store, &PERSISTENTVOLUMECLAIMS, Some("shop"), "data", &finished);
+        // An expansion that is due precedes the start of a pod.
+        node.mount(&node.pod("second", None)).await;
+        assert_eq!(node.driver.count(NODE_EXPAND_VOLUME), calls, "{annotations}");
+    }
+}
+
+#[tokio::test]
 async fn statistics_and_faults_of_a_volume_are_reported() {
     let node = TestNode::start(&[Capability::GetVolumeStats, Capability::VolumeCondition]).await;
     let pod = node.pod("db", None);
