@@ -22,8 +22,8 @@ use crate::runtime::{
     docker::volume::fs_group::{self, GroupAccess},
 };
 
-/// Timeout of one attempt. Millions of files take hours, and the next attempt starts over.
-const WALK_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
+/// Timeout of one attempt. A large volume can take days, and the next attempt starts over.
+const WALK_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Builds the command of a process that calls [`apply_fs_group`].
 pub(super) type ChildCommand = fn(&Path, FsGroup) -> Command;
