@@ -223,15 +223,20 @@ fn replicas_for_total(total: i64, target: i64, readings: &Readings<'_>) -> Resul
 
 /// Divides one value among as many replicas as bring each share to the target.
 fn replicas_for_share(total: i64, target: i64, scale: &Scale) -> RequiredReplicas {
-    let count = scale.observed_replicas.max(1);
-    let share = total / count + i64::from(total % count > 0);
-    let measurement = Measurement::absolute(share, target);
-    let replicas = if measurement.is_within_tolerance() {
-        count
-    } else {
-        Measurement::absolute(total, target).required_replicas(1)
-    };
+    let measurement = Measurement::absolute(divide_up(total, scale.observed_replicas), target);
+    let required = Measurement::absolute(total, target).required_replicas(1);
+    let current = scale.replicas;
+    // The observed count lags behind a change, and includes a rollout's extra pods. Only the desired
+    // count tells whether the load asks for another one.
+    let desired_share = Measurement::absolute(divide_up(total, current), target);
+    let replicas = if desired_share.is_within_tolerance() { current } else { required };
     RequiredReplicas { replicas, measurement }
+}
+
+/// Returns the share of each of `count` replicas, rounded up. A count of 0 is treated as 1.
+fn divide_up(total: i64, count: i64) -> i64 {
+    let count = count.max(1);
+    total / count + i64::from(total % count > 0)
 }
 
 /// Brings the average of a value per pod to the target. `current` is the current desired count.

@@ -129,3 +129,29 @@ fn custom_target_is_scaled_by_the_sample_and_reported_once() {
     assert_eq!(run(&mut cluster, 0, None), None);
     assert_eq!(conditions(&cluster, &key), "SucceededGetScale ScalingDisabled DesiredWithinRange");
 }
+
+#[test]
+fn rollout_does_not_change_the_count_for_an_average_value() {
+    // The target has 20 desired replicas, each of which should have a share of 10.
+    for (observed_replicas, total, expected) in [
+        (25, 200, None),
+        (22, 215, None),
+        (18, 185, None),
+        (25, 185, None),
+        (0, 200, None),
+        (25, 240, Some(24)),
+        (16, 150, Some(15)),
+    ] {
+        for kind in ["External", "Object"] {
+            let mut spec = spec_with(&[metric(kind, "AverageValue", "10")]);
+            spec["scaleTargetRef"] = json!({"apiVersion": "argoproj.io/v1alpha1", "kind": "Rollout", "name": WEB});
+            spec["maxReplicas"] = json!(50);
+            let (cluster, _) = setup(1, &spec);
+            let answer = values(&cluster, &[total]);
+            let scale = Scale { replicas: 20, observed_replicas, selector: Selector::parse("app=web").ok() };
+            let evaluation = evaluate(&cluster, Some(scale), Vec::new(), |_| Ok(answer.clone()));
+            let count = evaluation.rescale().map(|rescale| rescale.to);
+            assert_eq!(count, expected, "{kind}: {total} on {observed_replicas} pods");
+        }
+    }
+}
