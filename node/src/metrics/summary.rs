@@ -57,6 +57,8 @@ pub(super) fn build(
             "volume": summarize(volumes, &pod.uid, &time),
         })
     };
+    // A pod whose containers crash still has its volumes, and a full volume may be the cause.
+    let is_live = |pod: &&PodStats| pod.started.is_some() || !pod.containers.is_empty();
     let booted = i64::try_from(machine.booted).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
     let available = machine.memory_total.saturating_sub(machine.memory);
     json!({
@@ -65,6 +67,33 @@ pub(super) fn build(
             "memory": {"time": time, "availableBytes": available, "usageBytes": machine.memory, "workingSetBytes": machine.memory},
             "network": network(machine.network),
         },
-        "pods": pods.iter().filter(|pod| !pod.containers.is_empty()).map(pod).collect::<Value>(),
+        "pods": pods.iter().filter(is_live).map(pod).collect::<Value>(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use quorate_agent::{VolumeStats, runtime::PodRef};
+
+    use super::*;
+
+    #[test]
+    fn pod_between_restarts_keeps_its_volumes_and_finished_pod_is_left_out() {
+        let now = Timestamp::from_second(60).unwrap();
+        let pod = |name: &str, started: Option<Timestamp>| PodStats {
+            pod: PodRef { namespace: "shop".to_owned(), name: name.to_owned(), uid: name.to_owned() },
+            started,
+            network: None,
+            restarts: BTreeMap::new(),
+            containers: Vec::new(),
+        };
+        let pods = [pod("crashing", Some(now)), pod("finished", None)];
+        let stats = VolumeStats { used: Some(7), ..VolumeStats::default() };
+        let volumes = [MeasuredVolume { pod: pods[0].pod.clone(), name: "data".to_owned(), claim: None, stats }];
+        let summary = build("n1", &MachineStats::default(), &pods, &volumes, &History::default(), now);
+        assert_eq!(summary["pods"].as_array().unwrap().len(), 1, "{summary}");
+        assert_eq!(summary["pods"][0]["volume"][0]["usedBytes"], 7, "{summary}");
+    }
 }
