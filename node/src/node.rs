@@ -282,8 +282,11 @@ impl Node {
         let (overlay, route_progress) = if is_witness {
             spawner.spawn("node_status", |task| {
                 status_reporter::sync_witness_status(
-                    deps.local,
-                    deps.faults.clone(),
+                    status_reporter::WitnessSources {
+                        own: deps.local,
+                        faults: deps.faults.clone(),
+                        kubelet_port: deps.kubelet_port.subscribe(),
+                    },
                     snapshots.clone(),
                     reporter,
                     Arc::clone(&clock),

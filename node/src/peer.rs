@@ -90,7 +90,7 @@ pub enum StreamHeader {
     Clock,
     /// A request for the state or a package of an upgrade. Release 0.2 cannot decode it.
     Upgrade,
-    /// A client's TLS connection to a worker's port of the kubelet API. Release 0.2 cannot decode it.
+    /// A client's TLS connection to the kubelet API of a worker or witness. Release 0.2 cannot decode it.
     KubeletClient,
 }
 

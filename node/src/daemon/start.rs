@@ -229,16 +229,16 @@ pub(super) async fn start(
             agent,
             snapshots: snapshots.clone(),
         }));
-        spawner.spawn("usage_history", |task| reports.record_history(task, stop.clone()));
-        let keeper = KubeletPortKeeper {
-            address: mesh.local_address().ip(),
-            listen: kubelet::listen(&clients, record, handles),
-            snapshots: snapshots.clone(),
-            faults,
-            served: kubelet_port,
-        };
-        spawner.spawn_until("kubelet_port", stop, |task| keeper.run(task));
     }
+    spawner.spawn("usage_history", |task| reports.record_history(task, stop.clone()));
+    let keeper = KubeletPortKeeper {
+        address: mesh.local_address().ip(),
+        listen: kubelet::listen(&clients, record, handles),
+        snapshots: snapshots.clone(),
+        faults,
+        served: kubelet_port,
+    };
+    spawner.spawn_until("kubelet_port", stop, |task| keeper.run(task));
     if runs_pods {
         let arguments = daemon.settings.ingress_arguments.clone();
         let instance = Instance {

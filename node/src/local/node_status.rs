@@ -79,11 +79,7 @@ pub(crate) struct LocalStatus<'a> {
 #[must_use]
 pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Option<Value> {
     let mut desired = json!({ "conditions": conditions(node, own, wall) });
-    registration::set_addresses(&mut desired, own.addresses);
-    // The same patch has the condition from which peers then take the API's port.
-    if let Some(port) = own.kubelet_port.filter(|port| port.is_published && !own.addresses.is_empty()) {
-        desired["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port.number}});
-    }
+    set_endpoints(&mut desired, own.addresses, own.kubelet_port);
     if let Some(Value::Array(addresses)) = desired.get_mut("addresses") {
         addresses.push(json!({"type": "Hostname", "address": own.hostname}));
     }
@@ -158,14 +154,36 @@ pub(crate) fn witness_patch(
     node: &Object,
     own: &super::LocalNode,
     faults: &FaultMessages,
+    kubelet_port: Option<KubeletPort>,
     wall: Timestamp,
 ) -> Option<Value> {
     let ready = condition(node, ["Ready", "True", "WitnessReady", "node votes, and runs no pods"], wall);
     let mut conditions = fault_conditions(node, faults, wall);
+    conditions.extend(serving_condition(node, &own.addresses, kubelet_port, wall));
     conditions.push(ready);
     let mut desired = json!({"conditions": conditions, "nodeInfo": node_info(own.version, None)});
-    registration::set_addresses(&mut desired, &own.addresses);
+    set_endpoints(&mut desired, &own.addresses, kubelet_port);
     unless_current(node, desired)
+}
+
+/// Sets the addresses and the published port of a status.
+fn set_endpoints(status: &mut Value, addresses: &[SocketAddr], kubelet_port: Option<KubeletPort>) {
+    registration::set_addresses(status, addresses);
+    // The same patch has the `serving_condition`, from which peers then take the API's port.
+    if let Some(port) = kubelet_port.filter(|port| port.is_published && !addresses.is_empty()) {
+        status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port.number}});
+    }
+}
+
+/// Returns the condition that names both ports of a node that serves the kubelet API.
+fn serving_condition(
+    node: &Object,
+    addresses: &[SocketAddr],
+    kubelet_port: Option<KubeletPort>,
+    wall: Timestamp,
+) -> Option<Value> {
+    let ports = DaemonPorts { kubelet: kubelet_port?.number, api: addresses.first()?.port() };
+    Some(condition(node, [daemon_ports::CONDITION, "True", "Listening", &ports.encode()], wall))
 }
 
 /// Returns `status.nodeInfo`. The empty fields are unknown. Clients that validate types reject a Node
@@ -218,10 +236,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
     let relayed = own.network.map(describe_mode);
     let relayed =
         relayed.map(|mode| condition(node, [POD_NETWORK_RELAYED, mode.status, mode.reason, &mode.message], wall));
-    let serving = own.kubelet_port.zip(own.addresses.first()).map(|(kubelet, address)| {
-        let ports = DaemonPorts { kubelet: kubelet.number, api: address.port() };
-        condition(node, [daemon_ports::CONDITION, "True", "Listening", &ports.encode()], wall)
-    });
+    let serving = serving_condition(node, own.addresses, own.kubelet_port, wall);
     let pressures = own.pressure.into_iter().flat_map(|pressure| {
         let memory = match pressure.memory.as_deref() {
             Some(why) => [MEMORY_PRESSURE, "True", "KubeletHasInsufficientMemory", why],

@@ -190,10 +190,16 @@ async fn send_status(
     }
 }
 
-/// Like [`sync_node_status`] for a witness, which has only addresses, a version and faults to report.
+/// What a witness has to report.
+pub(crate) struct WitnessSources {
+    pub own: LocalNode,
+    pub faults: NodeFaults,
+    pub kubelet_port: watch::Receiver<Option<KubeletPort>>,
+}
+
+/// Like [`sync_node_status`] for a witness.
 pub(crate) async fn sync_witness_status(
-    own: LocalNode,
-    faults: NodeFaults,
+    WitnessSources { own, faults, mut kubelet_port }: WitnessSources,
     mut snapshots: Snapshots,
     reporter: Arc<dyn Reporter>,
     clock: Arc<dyn Clock>,
@@ -203,11 +209,12 @@ pub(crate) async fn sync_witness_status(
     let (mut retry, mut resends) = (None, ResendBackoff::default());
     let mut passes = OnChange::new(&shutdown);
     let mut faults_seen = faults.subscribe();
-    while passes.next_pass(changed_or_due(&mut snapshots, &mut faults_seen, retry.take())).await {
+    while passes.next_pass(changed_or_due(&mut snapshots, &mut faults_seen, &mut kubelet_port, retry.take())).await {
+        let port = *kubelet_port.borrow_and_update();
         let current = faults_seen.borrow_and_update().clone();
         let node = snapshots.borrow_and_update().node_by_id(own.node).cloned();
         let status =
-            node.as_ref().and_then(|node| node_status::witness_patch(&node.object, &own, &current, clock.wall()));
+            node.as_ref().and_then(|node| node_status::witness_patch(&node.object, &own, &current, port, clock.wall()));
         let Some((node, status)) = node.zip(status) else {
             task.succeeded();
             continue;
@@ -216,15 +223,18 @@ pub(crate) async fn sync_witness_status(
     }
 }
 
-/// Waits for a new snapshot or a change of the faults, or until `delay` has passed.
+/// Waits for a new snapshot or a change of the faults or the port, or until `delay` has passed.
 async fn changed_or_due(
     snapshots: &mut Snapshots,
     faults: &mut watch::Receiver<FaultMessages>,
+    kubelet_port: &mut watch::Receiver<Option<KubeletPort>>,
     delay: Option<Duration>,
 ) -> Result<(), RecvError> {
     tokio::select! {
         changed = snapshots.changed() => changed,
         changed = faults.changed() => changed,
+        // The sender is dropped where nothing serves the port, as in the simulator.
+        Ok(()) = kubelet_port.changed() => Ok(()),
         () = sleep_or_pend(delay) => Ok(()),
     }
 }

@@ -158,7 +158,16 @@ impl NodeReports {
     }
 
     async fn pods(&self) -> Result<Vec<PodStats>, Failure> {
-        Ok(self.reader.agent.get().ok_or("the node is still starting")?.pod_stats().await?)
+        match self.reader.agent.get() {
+            Some(agent) => Ok(agent.pod_stats().await?),
+            None if self.is_witness() => Ok(Vec::new()),
+            None => Err("the node is still starting".into()),
+        }
+    }
+
+    fn is_witness(&self) -> bool {
+        let snapshot = Arc::clone(&self.reader.snapshots.borrow());
+        snapshot.node_by_id(self.reader.local.node).is_some_and(|node| node_role::is_witness(&node.object))
     }
 
     /// Returns the current space of the disks that hold volumes, containers and images.

@@ -1,8 +1,8 @@
 //! Passes the clients of a worker or witness through to a member.
 //!
 //! The client's TLS session ends at the member: over TCP as it is, and over QUIC as a connection
-//! inside a stream. The member sees the gateway's address as the client's. That includes the clients of a
-//! worker's kubelet API, so a worker never sees the token of a scraper.
+//! inside a stream. The member sees the gateway's address as the client's. That includes the clients of its
+//! kubelet API, so a gateway never sees the token of a scraper.
 //!
 //! Invariant: a gateway has no certificate that a client accepts as an API server's, so it can
 //! neither read nor forge requests.
@@ -86,7 +86,7 @@ impl Gateway {
         Self { own, links, snapshots, upstream, connections, tcp_header: StreamHeader::HttpsClient }
     }
 
-    /// Leads TCP connections to this worker's kubelet API instead of the cluster's API.
+    /// Leads TCP connections to this node's kubelet API instead of the cluster's API.
     pub(crate) fn for_kubelet(self) -> Self {
         Self { tcp_header: StreamHeader::KubeletClient, ..self }
     }
@@ -181,16 +181,16 @@ impl TunnelServer {
         }
     }
 
-    /// Serves the kubelet API of `worker` to a client that it passes through.
-    pub(super) async fn serve_kubelet(&self, worker: NodeId, snapshots: &Snapshots, writer: Writer, reader: Reader) {
+    /// Serves the kubelet API of a worker or witness to a client that it passes through.
+    pub(super) async fn serve_kubelet(&self, gateway: NodeId, snapshots: &Snapshots, writer: Writer, reader: Reader) {
         let snapshot = Arc::clone(&snapshots.borrow());
         let is_enabled = NetworkSettings::read(&snapshot).kubelet_port.is_some();
-        let Some(node) = snapshot.node_by_id(worker).filter(|_| is_enabled) else { return };
+        let Some(node) = snapshot.node_by_id(gateway).filter(|_| is_enabled) else { return };
         let name = node.object.name();
         let server = match self.certificates.acceptor(&node.object, &snapshot) {
             Ok(acceptor) => self.https.clone().with_acceptor(acceptor).for_kubelet(name),
             Err(error) => {
-                tracing::warn!(node = name, error = %chain(&error), "failed to serve the kubelet API of a worker");
+                tracing::warn!(node = name, error = %chain(&error), "failed to serve the kubelet API of a node");
                 return;
             }
         };

@@ -21,7 +21,8 @@ pub(super) fn may_open(role: NodeRole, header: StreamHeader) -> bool {
         | StreamHeader::Upgrade => true,
         StreamHeader::RaftCall | StreamHeader::RaftPipe => role != NodeRole::Worker,
         StreamHeader::Tunnel | StreamHeader::Withdrawal | StreamHeader::Image => role != NodeRole::Witness,
-        StreamHeader::WorkerSync | StreamHeader::PodToken | StreamHeader::KubeletClient => role == NodeRole::Worker,
+        StreamHeader::WorkerSync | StreamHeader::PodToken => role == NodeRole::Worker,
+        StreamHeader::KubeletClient => role != NodeRole::Member,
         StreamHeader::Report | StreamHeader::WorkerHeartbeats => role == NodeRole::Member,
     }
 }

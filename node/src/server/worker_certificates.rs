@@ -1,6 +1,6 @@
-//! The certificates with which a member serves the kubelet API of workers.
+//! The certificates with which a member serves the kubelet API of workers and witnesses.
 //!
-//! Each names one worker and its addresses, and is issued when a client connects.
+//! Each names one node and its addresses, and is issued when a client connects.
 //!
 //! Invariant: the keys stay in this member's memory. A worker that had one could pose as an API server.
 

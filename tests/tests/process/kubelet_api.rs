@@ -1,4 +1,4 @@
-//! The kubelet API of a member and of a worker, with real daemons on loopback.
+//! The kubelet API of a member, a worker and a witness, with real daemons on loopback.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
@@ -123,4 +123,29 @@ fn member_and_worker_serve_the_kubelet_api_while_it_is_turned_on() {
     wait_for_listener(port, false);
     let api_port = machines.address("w1").rsplit(':').next().unwrap().parse().unwrap();
     wait_for_published_port(&machines, "w1", api_port);
+}
+
+#[test]
+fn witness_serves_the_kubelet_api_through_a_member() {
+    let mut machines = start();
+    let [port] = free_ports().unwrap();
+    set_port(&machines, &port.to_string());
+    wait_for_published_port(&machines, "n1", port);
+
+    // The nodes share an address, so the witness gets the port only while the member is down.
+    machines.join_witness("n1", "witness");
+    machines.wait_for_output("n1", "get node witness -o json", |node| node.contains("KubeletPortUnavailable"));
+    machines.stop("n1");
+    wait_for_listener(port, true);
+    machines.start("n1", None);
+    wait_for_published_port(&machines, "witness", port);
+
+    let certificate = ["--key", "admin.key", "--cert", "admin.crt"];
+    let administrator = Scraper { machines: &machines, port, credentials: &certificate };
+    administrator.check("witness", "/metrics", 200, r#"kubelet_node_name{node="witness"}"#);
+    administrator.check("witness", "/metrics/cadvisor", 200, "machine_cpu_cores");
+    administrator.check("witness", "/metrics/probes", 200, "");
+    administrator.check("witness", "/metrics/resource", 200, "node_cpu_usage_seconds_total");
+    administrator.check("witness", "/stats/summary", 200, r#""pods":[]"#);
+    Scraper { credentials: &[], ..administrator }.check("witness", "/metrics", 401, "Unauthorized");
 }

@@ -1,4 +1,4 @@
-//! The server behind the port of the kubelet API: a member's own, or a worker's gateway to a member.
+//! The server behind the port of the kubelet API: a member's own, or another node's gateway to a member.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ use crate::{
 /// Each has a connection pool of its own, so that clients of this port evict none of the API's.
 enum KubeletServer {
     Member(Box<HttpsServer>),
-    Worker(Box<Gateway>),
+    Gateway(Box<Gateway>),
 }
 
 /// Returns the function that starts to serve the kubelet API on an address.
@@ -26,7 +26,7 @@ pub(super) fn listen(clients: &Clients, record: &NodeRecord, handles: &ShutdownH
         Clients::Api(_, https_server) => KubeletServer::Member(Box::new(https_server().for_kubelet(&record.name))),
         Clients::Gateway(api) => {
             let LimitedApi { local, links, snapshots, upstream, .. } = LimitedApi::clone(api);
-            KubeletServer::Worker(Box::new(Gateway::new(local.node, links, snapshots, upstream).for_kubelet()))
+            KubeletServer::Gateway(Box::new(Gateway::new(local.node, links, snapshots, upstream).for_kubelet()))
         }
     };
     let (spawner, shutdown, services) = (handles.spawner(), handles.stop.clone(), record.cluster.service_range);
@@ -39,7 +39,7 @@ pub(super) fn listen(clients: &Clients, record: &NodeRecord, handles: &ShutdownH
                     HttpsServer::clone(server).serve(listener, tasks, task, stop.clone())
                 });
             }
-            KubeletServer::Worker(gateway) => {
+            KubeletServer::Gateway(gateway) => {
                 spawner.spawn("kubelet_gateway", |task| {
                     Gateway::clone(gateway).serve(listener, services, tasks, task, stop.clone())
                 });
