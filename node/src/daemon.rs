@@ -96,6 +96,10 @@ const DEFAULT_MTU: u16 = 1500;
 /// Memory capacity that a simulated node reports, in bytes.
 const SIMULATED_MEMORY: u64 = 16 << 30;
 
+/// Minimum number of cores that a simulated node reports. Its pods use none, so a small machine must
+/// not keep them pending.
+const SIMULATED_MIN_CPUS: u32 = 8;
+
 /// The container runtime of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Engine {
@@ -407,7 +411,7 @@ impl Daemon {
             }
             Engine::Simulated => {
                 let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-                let cpus = u32::try_from(cpus).unwrap_or(u32::MAX);
+                let cpus = u32::try_from(cpus).unwrap_or(u32::MAX).max(SIMULATED_MIN_CPUS);
                 let config = simulated::Config { node, pod_range, cpus, memory: SIMULATED_MEMORY };
                 let runtime = Simulated::new(config, Arc::clone(&self.clock));
                 runtime.assume_well_behaved_images();

@@ -186,6 +186,15 @@ impl BoundPod {
         init.chain(self.spec.containers.iter().map(|container| (container, Stage::Main))).chain(ephemeral)
     }
 
+    /// Returns whether a container is expected to exit. A restart policy alone does not say so, because
+    /// servers use `Never` and `OnFailure` too.
+    pub(crate) fn runs_to_completion(&self, container: &str) -> bool {
+        let mut owners = self.metadata.owner_references.iter().flatten();
+        let is_of_job = owners.any(|owner| owner.api_version == "batch/v1" && owner.kind == "Job");
+        let completes = |stage: Stage| stage == Stage::Init || (stage == Stage::Main && is_of_job);
+        self.containers().any(|(of, stage)| of.name == container && completes(stage))
+    }
+
     /// Returns the container whose process namespace an ephemeral container joins.
     pub(crate) fn target_of(&self, container: &str) -> Option<&str> {
         self.ephemeral.iter().find(|(ephemeral, _)| ephemeral.name == container)?.1.as_deref()

@@ -521,8 +521,8 @@ pub struct ContainerSpec {
     pub options: ContainerOptions,
     /// The limits for huge pages, in bytes by page size.
     pub huge_pages: BTreeMap<u64, u64>,
-    /// Whether this is an init container that runs to completion.
-    pub is_init: bool,
+    /// Whether it is expected to exit: an init container, or a regular container of a Job.
+    pub runs_to_completion: bool,
     /// Whether all of `/proc` is visible and writable (`procMount: Unmasked`).
     pub unmasked_proc: bool,
     /// Whether the root file system is read-only.

@@ -60,6 +60,27 @@ fn simulated_dev_cluster_is_created_repaired_and_removed() {
     assert_eq!(home.run("dev down --simulated").stderr, "There is no cluster to remove.\n");
 }
 
+/// A Job with an init container and a sidecar, which requests more cores than a small machine has.
+const MIGRATION: &str = "apiVersion: batch/v1
+kind: Job
+metadata: {name: migrate}
+spec:
+  template:
+    spec:
+      restartPolicy: OnFailure
+      initContainers: [{name: wait, image: web}, {name: proxy, image: web, restartPolicy: Always}]
+      containers: [{name: migrate, image: web, resources: {requests: {cpu: '6'}}}]
+";
+
+/// Charts wait for the Jobs of their hooks.
+#[test]
+fn simulated_job_is_scheduled_and_completes() {
+    let mut cluster = LoopbackCluster::new();
+    cluster.start("n1", None);
+    cluster.apply("n1", "migration", MIGRATION);
+    cluster.wait_for_output("n1", "get job migrate -o yaml", |job| job.contains("type: Complete"));
+}
+
 /// A slow exit makes a restart outlast the heartbeat timeout, and the node loses its pods.
 #[test]
 fn daemon_exits_without_waiting_for_draining_connections() {

@@ -107,10 +107,10 @@ struct SimState {
 
 impl SimState {
     /// Returns the behaviour of an image's containers.
-    fn behaviour(&self, image: &str, is_init: bool) -> Behaviour {
+    fn behaviour(&self, image: &str, completes: bool) -> Behaviour {
         match self.behaviours.get(image) {
             Some(configured) => configured.clone(),
-            None if self.assumes_well_behaved => Behaviour::well_behaved(is_init),
+            None if self.assumes_well_behaved => Behaviour::well_behaved(completes),
             None => Behaviour::default(),
         }
     }
@@ -195,7 +195,7 @@ impl Simulated {
         rows: &mut SimState,
         name: String,
         mut observed: Container,
-        is_init: bool,
+        completes: bool,
     ) -> Result<String, RuntimeError> {
         let now = self.clock.now();
         let same =
@@ -208,7 +208,7 @@ impl Simulated {
         rows.created += 1;
         let id = format!("{:064x}", rows.created);
         observed.id.clone_from(&id);
-        let behaviour = rows.behaviour(&observed.image, is_init);
+        let behaviour = rows.behaviour(&observed.image, completes);
         let (started, ends, cpu_baseline, files) = (None, None, (now, Duration::ZERO), SimFiles::default());
         let row = SimContainer {
             name,
@@ -498,7 +498,8 @@ impl Runtime for Arc<Simulated> {
         rows.container(&container.sandbox)?;
         #[cfg(test)]
         rows.specs.push(container.clone());
-        self.add(&mut rows, super::name(&container.name, &container.pod_ref(), attempt), observed, container.is_init)
+        let name = super::name(&container.name, &container.pod_ref(), attempt);
+        self.add(&mut rows, name, observed, container.runs_to_completion)
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {

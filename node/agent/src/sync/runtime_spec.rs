@@ -202,7 +202,6 @@ pub(crate) fn container_spec(
     let Capabilities { add, drop } = own.capabilities.unwrap_or_default();
     let seccomp = own.seccomp_profile.or(pod.seccomp_profile);
     let apparmor = apparmor_profile(bound, &container.name, own.app_armor_profile, pod.app_armor_profile);
-    let is_init = bound.containers().any(|(of, stage)| of.name == container.name && stage == Stage::Init);
     Ok(ContainerSpec {
         name: container.name.clone(),
         namespace: bound.reference.namespace.clone(),
@@ -229,7 +228,7 @@ pub(crate) fn container_spec(
         devices: context.devices,
         options,
         huge_pages: huge_pages::limits(container),
-        is_init,
+        runs_to_completion: bound.runs_to_completion(&container.name),
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         read_only_root: own.read_only_root_filesystem == Some(true),
         runtime_handler: runtime_handler(bound, snapshot)?,

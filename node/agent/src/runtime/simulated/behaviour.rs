@@ -35,16 +35,16 @@ pub struct Behaviour {
     pub listens: Option<u16>,
 }
 
-/// The run time of a well-behaved init container.
-const INIT_RUN_TIME: Duration = Duration::from_millis(100);
+/// The run time of a well-behaved container that runs to completion.
+const RUN_TIME: Duration = Duration::from_millis(100);
 
 /// The user of a well-behaved image, which is `nonroot` in distroless images.
 const NON_ROOT_USER: &str = "65532";
 
 impl Behaviour {
     /// Returns the behaviour that a manifest expects of its image.
-    pub(super) fn well_behaved(is_init: bool) -> Self {
-        Self { exits: is_init.then_some((INIT_RUN_TIME, 0)), user: NON_ROOT_USER.to_owned(), ..Self::default() }
+    pub(super) fn well_behaved(completes: bool) -> Self {
+        Self { exits: completes.then_some((RUN_TIME, 0)), user: NON_ROOT_USER.to_owned(), ..Self::default() }
     }
 
     /// Returns the result of a probe while the container runs.

@@ -28,7 +28,7 @@ impl Simulated {
     }
 
     /// Makes images without a configured behaviour do what manifests expect: their user is not root, and
-    /// their init containers succeed.
+    /// their init containers and Jobs succeed.
     pub fn assume_well_behaved_images(&self) {
         self.rows().assumes_well_behaved = true;
     }
