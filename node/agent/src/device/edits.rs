@@ -109,6 +109,7 @@ impl Edits {
         }
         for BindMount { source, target, read_only } in self.mounts {
             if !container.mounts.iter().any(|own| own.target == target) {
+                container.plugin_devices.mount_sources.insert(source.clone());
                 container.mounts.push(Mount { source, target, read_only, ..Mount::default() });
             }
         }
@@ -187,6 +188,7 @@ mod tests {
         assert_eq!(container.args, ["use=card0"]);
         let (source, target) = ("/opt/driver".to_owned(), "/driver".to_owned());
         assert_eq!(container.mounts, [own, Mount { source, target, read_only: true, ..Mount::default() }]);
+        assert_eq!(container.plugin_devices.mount_sources, BTreeSet::from(["/opt/driver".to_owned()]));
         let device = &container.host_devices[0];
         assert_eq!([&*device.source, &*device.target, &*device.permissions], ["/dev/card0", "/dev/card0", "rwm"]);
         assert_eq!(container.plugin_devices.annotations, pairs(&[("a.b/mode", "fast")]));

@@ -10,6 +10,8 @@ pub struct PluginDevices {
     pub resources: BTreeSet<String>,
     /// The CDI devices to inject, as `kind=name`.
     pub cdi_devices: BTreeSet<String>,
+    /// The host paths of the plugins' mounts. A missing one is created as a directory.
+    pub mount_sources: BTreeSet<String>,
     /// Annotations for the OCI runtime.
     pub annotations: BTreeMap<String, String>,
 }

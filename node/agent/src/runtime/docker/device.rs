@@ -17,7 +17,10 @@ use std::{
 
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, Mount, MountType};
 
-use super::{Docker, blocking, lock, volume::if_exists};
+use super::{
+    Docker, blocking, lock,
+    volume::{check_host_path, if_exists},
+};
 use crate::runtime::{
     ContainerSpec, RuntimeError,
     cdi::{self, CdiError, CdiSpec, ContainerEdits, kind},
@@ -115,12 +118,28 @@ impl Docker {
             known.extend(blocking(move || resolve(wanted, &directories, by_engine)).await?);
             names.extend(of_plugins.cdi_devices.iter().cloned());
         }
+        if !of_plugins.mount_sources.is_empty() {
+            let sources = of_plugins.mount_sources.clone();
+            blocking(move || create_mount_sources(&sources)).await?;
+        }
         if !of_plugins.annotations.is_empty() {
             let annotations = of_plugins.annotations.clone().into_iter().collect();
             body.host_config.get_or_insert_default().annotations = Some(annotations);
         }
         inject(body, &names, &known)
     }
+}
+
+/// Creates the missing host paths of a plugin's mounts as directories. Plugins rely on that, because the
+/// kubelet's runtimes do it, but the engine refuses such a mount.
+fn create_mount_sources(sources: &BTreeSet<String>) -> Result<(), RuntimeError> {
+    for source in sources {
+        check_host_path(Path::new(source), "").map_err(|error| RuntimeError::Host {
+            what: format!("failed to create {source}, which a device plugin mounts"),
+            because: error.to_string(),
+        })?;
+    }
+    Ok(())
 }
 
 /// Finds the CDI devices that a plugin has named. The specs are read again, because the plugin may
@@ -268,6 +287,19 @@ mod tests {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         inject(&mut body, &names, known).unwrap();
         serde_json::to_value(body).unwrap()
+    }
+
+    #[test]
+    fn missing_mount_source_of_a_plugin_becomes_a_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let (missing, file) = (directory.path().join("a/b"), directory.path().join("library"));
+        fs::write(&file, "kept").unwrap();
+        create_mount_sources(&BTreeSet::from([missing.display().to_string(), file.display().to_string()])).unwrap();
+        assert!(missing.is_dir());
+        assert_eq!(fs::read_to_string(&file).unwrap(), "kept");
+
+        let error = create_mount_sources(&BTreeSet::from([file.join("below").display().to_string()])).unwrap_err();
+        assert!(error.to_string().contains("which a device plugin mounts"), "{error}");
     }
 
     #[test]

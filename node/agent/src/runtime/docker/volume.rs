@@ -336,7 +336,7 @@ fn fingerprint(files: &BTreeMap<String, File>) -> u32 {
 }
 
 /// Checks a host path against its Kubernetes `hostPath` type, and creates it if the type allows.
-fn check_host_path(path: &Path, kind: &str) -> io::Result<PathBuf> {
+pub(super) fn check_host_path(path: &Path, kind: &str) -> io::Result<PathBuf> {
     let found = if_exists(fs::metadata(path))?;
     let right = match kind {
         "" | "DirectoryOrCreate" if found.is_none() => {
