@@ -40,6 +40,7 @@ pub mod pod;
 pub mod pod_security;
 pub mod problems;
 pub mod release;
+pub mod resource_claim;
 pub mod schema;
 pub mod security_settings;
 pub mod single_writer;
