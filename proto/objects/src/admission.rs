@@ -21,10 +21,12 @@ use crate::{
     kinds::{Kind, LIMITRANGES, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS, RESOURCEQUOTAS},
     object::Object,
     pod_security::Violations,
+    resource_claim::ADMIN_ACCESS_LABEL,
     security_settings::SecuritySettings,
     snapshot::Snapshot,
 };
 
+mod admin_access;
 pub mod claims;
 mod limit_range;
 pub mod mountable_secrets;
@@ -52,6 +54,9 @@ pub enum AdmissionError {
     /// The pod violates the namespace's pod security level.
     #[error("violates {0}")]
     PodSecurity(Violations),
+    /// A claim or a template has `adminAccess` in a namespace that does not permit it.
+    #[error("admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace")]
+    AdminAccess,
     /// The pod's RuntimeClass does not exist or conflicts with the pod.
     #[error("pod rejected: {0}")]
     RuntimeClass(RuntimeClassError),
@@ -105,6 +110,7 @@ impl<'a> Admission<'a> {
             // A claim that a controller builds from a template has not been defaulted.
             csi::mirror_data_source(object);
         }
+        admin_access::check(self.namespace, kind, None, object)?;
         limit_range::check(&self.ranges, kind, object)?;
         resource_quota::charge(&mut self.quotas, kind, None, object).map_err(AdmissionError::Quota)
     }
@@ -114,6 +120,7 @@ impl<'a> Admission<'a> {
     /// # Errors
     /// Same as [`Self::admit_create`].
     pub fn admit_update(&mut self, kind: &Kind, before: &Object, after: &Object) -> Result<(), AdmissionError> {
+        admin_access::check(self.namespace, kind, Some(before), after)?;
         // A new image or container changes what the pod runs, so check it like a new pod.
         let images = |pod| {
             let spec = Object::as_pod(pod).spec();

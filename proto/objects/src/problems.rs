@@ -16,6 +16,7 @@ mod inspector;
 pub mod near_match;
 mod node;
 pub mod pod;
+pub mod resource_claim;
 pub mod service;
 mod settings;
 pub mod volume;

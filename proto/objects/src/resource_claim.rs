@@ -5,7 +5,7 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::{
-    kinds::RESOURCECLAIMS,
+    kinds::{NAMESPACES, RESOURCECLAIMS, RESOURCECLAIMTEMPLATES},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -13,8 +13,14 @@ use crate::{
 /// The finalizer of an allocated claim.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
+/// The namespace label that permits `adminAccess` if its value is `true`.
+pub const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
+
 /// The largest number of entries in `status.reservedFor`.
 pub const MAX_CONSUMERS: usize = 256;
+
+/// The largest number of devices in one allocation.
+pub const MAX_DEVICES: usize = 32;
 
 /// An entry of a pod's `spec.resourceClaims`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +71,12 @@ pub enum ClaimError {
         /// The name of the claim.
         claim: String,
     },
+    /// An unallocated claim requests administrative access, which its namespace does not permit.
+    #[error("the ResourceClaim {claim} has `adminAccess`, but its namespace lacks the label {ADMIN_ACCESS_LABEL}=true")]
+    AdminAccess {
+        /// The name of the claim.
+        claim: String,
+    },
 }
 
 /// A device in a claim's allocation.
@@ -108,7 +120,8 @@ fn template_source<'a>(pod: &'a Object, entry: &str, template: &'a str) -> Claim
 /// Finds the claim of a pod's entry. Returns `None` if the entry needs no claim.
 ///
 /// # Errors
-/// Fails if the claim does not exist, or if a generated claim does not belong to the pod.
+/// Fails if the claim does not exist, if a generated claim does not belong to the pod, or if the claim
+/// must not be allocated.
 pub fn resolve<'s>(
     snapshot: &'s Snapshot,
     pod: &Object,
@@ -128,7 +141,32 @@ pub fn resolve<'s>(
     if matches!(entry.source, ClaimSource::Generated(_)) && !claim.object.is_controlled_by(pod) {
         return Err(ClaimError::NotOwned { claim: name.to_owned() });
     }
+    // Release 0.2 stores such a claim without admission, and the label may have been removed.
+    if !is_allocated(&claim.object)
+        && requests_admin_access(&claim.object)
+        && let Some(namespace) = snapshot.find(&NAMESPACES, None, pod.namespace().unwrap_or_default())
+        && !permits_admin_access(&namespace.object)
+    {
+        return Err(ClaimError::AdminAccess { claim: name.to_owned() });
+    }
     Ok(Some(&**claim))
+}
+
+/// Returns whether a claim or a template has a request with `adminAccess`.
+#[must_use]
+pub fn requests_admin_access(object: &Object) -> bool {
+    let requests = if object.kind() == RESOURCECLAIMTEMPLATES.kind {
+        object.items(&["spec", "spec", "devices", "requests"])
+    } else {
+        object.items(&["spec", "devices", "requests"])
+    };
+    requests.iter().any(|request| request["exactly"]["adminAccess"] == true)
+}
+
+/// Returns whether a namespace permits `adminAccess`.
+#[must_use]
+pub fn permits_admin_access(namespace: &Object) -> bool {
+    namespace.label(ADMIN_ACCESS_LABEL) == Some("true")
 }
 
 /// Returns whether a claim has an allocation.
@@ -159,6 +197,75 @@ pub fn allocated_devices(claim: &Object) -> Vec<AllocatedDevice<'_>> {
     devices
 }
 
+/// Iterates over the ways to satisfy a request of a claim: its `exactly`, or its `firstAvailable` in order.
+pub fn alternatives(request: &Value) -> impl Iterator<Item = &Value> {
+    let exact = request.get("exactly").filter(|exact| exact.is_object());
+    exact.into_iter().chain(request["firstAvailable"].as_array().into_iter().flatten())
+}
+
 fn text<'a>(parent: &'a Value, field: &str) -> &'a str {
     parent[field].as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::kv::txn::Txn;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_generated_claim_must_belong_to_the_pod() {
+        let from_template = |name: &str| json!({"name": name, "resourceClaimTemplateName": "gpus"});
+        let entries = json!([
+            {"name": "named", "resourceClaimName": "other"},
+            {"name": "missing", "resourceClaimName": "none"},
+            from_template("forged"),
+            from_template("pending"),
+            from_template("unneeded"),
+        ]);
+        let pod = json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "train", "namespace": "shop", "uid": "u1"},
+            "spec": {"resourceClaims": entries},
+            "status": {"resourceClaimStatuses": [{"name": "forged", "resourceClaimName": "other"}, {"name": "unneeded"}]},
+        });
+        let pod = Object::from_value(pod).unwrap();
+        let metadata = json!({"name": "other", "namespace": "shop"});
+        let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": metadata});
+        let document = Object::from_value(claim).unwrap().to_document();
+        let mut snapshot = Snapshot::default();
+        snapshot.commit(&Txn::new().put(RESOURCECLAIMS.key(Some("shop"), "other").unwrap(), document)).unwrap();
+
+        let entries = pod_claims(&pod);
+        let found: Vec<_> =
+            entries.iter().map(|entry| resolve(&snapshot, &pod, entry).map(|claim| claim.is_some())).collect();
+        let expected = [
+            Ok(true),
+            Err(ClaimError::NotFound { claim: "none".to_owned() }),
+            Err(ClaimError::NotOwned { claim: "other".to_owned() }),
+            Err(ClaimError::NotCreated { entry: "pending".to_owned(), template: "gpus".to_owned() }),
+            Ok(false),
+        ];
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn stored_claim_with_admin_access_needs_the_label() {
+        let object = |kind: &str, metadata: Value, spec: Value| {
+            Object::from_value(json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec})).unwrap()
+        };
+        let entries = json!({"resourceClaims": [{"name": "all", "resourceClaimName": "x"}]});
+        let pod = object("Pod", json!({"name": "x", "namespace": "shop"}), entries);
+        let requests = json!({"devices": {"requests": [{"exactly": {"adminAccess": true}}]}});
+        let claim = object("ResourceClaim", json!({"name": "x", "namespace": "shop"}), requests);
+        for (label, is_usable) in [("true", true), ("false", false)] {
+            let metadata = json!({"name": "shop", "labels": {ADMIN_ACCESS_LABEL: label}});
+            let txn = Txn::new()
+                .put(RESOURCECLAIMS.key(Some("shop"), "x").unwrap(), claim.to_document())
+                .put(NAMESPACES.key(None, "shop").unwrap(), object("Namespace", metadata, json!({})).to_document());
+            let mut snapshot = Snapshot::default();
+            snapshot.commit(&txn).unwrap();
+            assert_eq!(resolve(&snapshot, &pod, &pod_claims(&pod)[0]).is_ok(), is_usable);
+        }
+    }
 }

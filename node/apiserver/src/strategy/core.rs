@@ -147,6 +147,7 @@ impl Strategy for PodStrategy {
             POD_IPS.validate(status, errors);
             HOST_IPS.validate(status, errors);
             validation::pod_status::fields(status, errors);
+            check(object, errors, validation::resource_claim::pod_status);
         }
         if object.at(&["spec", "ephemeralContainers"]).is_some() {
             check(object, errors, validation::pod::ephemeral_containers);

@@ -1,7 +1,9 @@
-//! Strategies of the `resource.k8s.io` group, for dynamic resource allocation. Its objects are
-//! stored, but have no effect.
+//! Strategies of the `resource.k8s.io` group, for dynamic resource allocation.
 
-use quorate_objects::object::Object;
+use quorate_objects::{
+    object::Object,
+    resource_claim::{AllocatedDevice, allocated_devices, is_allocated},
+};
 use serde_json::Value;
 
 use super::Strategy;
@@ -10,16 +12,12 @@ use crate::{
     errors::FieldError,
     printers::Column,
     validation::{
-        UnionReasons,
+        devices,
         field::{Field, check},
         immutable_field, names,
+        resource_claim::{self, MAX_ENTRIES},
     },
 };
-
-const NOT_IMPLEMENTED: &str = "dynamic resource allocation is not implemented";
-
-/// Maximum number of requests, selectors or configurations in one list, as in Kubernetes.
-const MAX_ENTRIES: usize = 32;
 
 pub(super) struct DeviceClassStrategy;
 
@@ -29,10 +27,6 @@ impl Strategy for DeviceClassStrategy {
             selectors(&class.get("spec"));
             configurations(&class.get("spec"));
         });
-    }
-
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
     }
 
     fn delete_returns_object(&self) -> bool {
@@ -69,28 +63,40 @@ impl Strategy for ResourceClaimStrategy {
     fn validate(&self, object: &Object, errors: &mut Vec<FieldError>) {
         check(object, errors, |claim| {
             let devices = claim.get(self.devices_path());
-            devices.get("requests").max_len(MAX_ENTRIES);
-            devices.unique("requests", "name");
+            resource_claim::spec(&devices);
             configurations(&devices);
             for request in devices.each("requests") {
-                request.get("name").syntax(names::label);
-                request.exactly_one(&["exactly", "firstAvailable"], UnionReasons::REQUIRED_OR_INVALID);
                 for alternative in request.each("firstAvailable").into_iter().chain([request.get("exactly")]) {
-                    alternative.get("deviceClassName").syntax(names::subdomain);
-                    alternative.get("allocationMode").one_of(&["ExactCount", "All"]);
-                    alternative.get("count").at_least(1);
                     selectors(&alternative);
                 }
+            }
+            if self.is_template {
+                template_metadata(&claim.get("spec.metadata"));
+            } else {
+                resource_claim::status(object, claim);
             }
         });
     }
 
-    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
-        immutable_field(stored, next, &["spec"], errors);
+    /// Removes the status of devices that are deallocated, because a scheduler does not know about it.
+    fn prepare_for_status_update(&self, stored: &Object, next: &mut Object) {
+        let path = ["status", "devices"];
+        if is_allocated(next) || next.items(&path).is_empty() {
+            return;
+        }
+        let released = allocated_devices(stored);
+        let mut statuses = next.items(&path).to_vec();
+        statuses.retain(|status| !released.iter().any(|device| describes(status, device)));
+        if statuses.is_empty() {
+            next.unset(&path);
+        } else {
+            next.set(&path, statuses);
+        }
     }
 
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        immutable_field(stored, next, &["spec"], errors);
+        resource_claim::status_update(stored, next, errors);
     }
 
     fn delete_returns_object(&self) -> bool {
@@ -98,10 +104,34 @@ impl Strategy for ResourceClaimStrategy {
     }
 
     fn columns(&self) -> Vec<Column> {
-        let state =
-            |claim: &Object| if claim.at(&["status", "allocation"]).is_some() { "allocated" } else { "pending" };
-        let state = (!self.is_template).then(|| Column::computed("STATE", state));
+        let state = (!self.is_template).then(|| Column::computed("STATE", claim_state));
         [Column::name()].into_iter().chain(state).chain([Column::age()]).collect()
+    }
+}
+
+fn describes(status: &Value, device: &AllocatedDevice<'_>) -> bool {
+    status["driver"] == device.driver && status["pool"] == device.pool && status["device"] == device.device
+}
+
+fn claim_state(claim: &Object) -> String {
+    let mut states = Vec::new();
+    if claim.is_terminating() {
+        states.push("deleted");
+    }
+    if is_allocated(claim) {
+        states.push("allocated");
+    }
+    if !claim.items(&["status", "reservedFor"]).is_empty() {
+        states.push("reserved");
+    }
+    if states.is_empty() { "pending".to_owned() } else { states.join(",") }
+}
+
+/// Validates the metadata of a template, from which claims get only labels and annotations.
+fn template_metadata(metadata: &Field<'_>) {
+    metadata.get("labels").labels();
+    for field in ["name", "generateName", "namespace", "finalizers", "ownerReferences"] {
+        metadata.get(field).forbidden("in a template");
     }
 }
 
@@ -109,30 +139,13 @@ pub(super) struct ResourceSliceStrategy;
 
 impl Strategy for ResourceSliceStrategy {
     fn validate(&self, object: &Object, errors: &mut Vec<FieldError>) {
-        check(object, errors, |slice| {
-            let spec = slice.get("spec");
-            spec.get("driver").required().syntax(names::driver);
-            spec.get("pool.name").required();
-            spec.get("pool.generation").at_least(0);
-            spec.get("pool.resourceSliceCount").at_least(1);
-            spec.exactly_one(
-                &["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"],
-                UnionReasons::REQUIRED_OR_INVALID,
-            );
-            spec.get("devices").max_len(128);
-            spec.unique("devices", "name");
-            spec.each("devices").iter().for_each(|device| device.get("name").syntax(names::label));
-        });
+        check(object, errors, |slice| devices::slice(&slice.get("spec")));
     }
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
         for path in [&["spec", "driver"][..], &["spec", "nodeName"], &["spec", "pool", "name"]] {
             immutable_field(stored, next, path, errors);
         }
-    }
-
-    fn warning(&self, _: &Object) -> Option<String> {
-        super::inert(NOT_IMPLEMENTED)
     }
 
     fn delete_returns_object(&self) -> bool {
@@ -161,5 +174,11 @@ fn selectors(parent: &Field<'_>) {
 
 fn configurations(parent: &Field<'_>) {
     parent.get("config").max_len(MAX_ENTRIES);
-    parent.each("config").iter().for_each(|entry| entry.get("opaque.driver").required().syntax(names::driver));
+    for entry in parent.each("config") {
+        entry.get("opaque.driver").required().syntax(names::driver);
+        devices::driver_data(&entry.get("opaque.parameters"));
+    }
 }
+
+#[cfg(test)]
+mod tests;

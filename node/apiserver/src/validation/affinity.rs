@@ -90,7 +90,7 @@ pub(super) fn spread(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates a node selector term.
-fn node_selector_term(path: &str, term: &NodeSelectorTerm, errors: &mut Vec<FieldError>) {
+pub(super) fn node_selector_term(path: &str, term: &NodeSelectorTerm, errors: &mut Vec<FieldError>) {
     for expression in term.match_expressions.iter().flatten() {
         let values = expression.values.as_deref().unwrap_or_default();
         if let Err(error) = Requirement::new(&expression.key, &expression.operator, values) {

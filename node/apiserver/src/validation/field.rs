@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{SyntaxError, UnionReasons, rules};
-use crate::errors::{FieldError, FieldReason};
+use crate::errors::{FieldError, FieldReason, truncate};
 
 /// A field of the object under validation, which may be absent.
 #[derive(Clone)]
@@ -56,6 +56,21 @@ impl<'a> Field<'a> {
         let list = self.get(path);
         let items = list.value.and_then(Value::as_array).into_iter().flatten().enumerate();
         items.map(|(index, item)| list.child(format!("{}[{index}]", list.path), Some(item))).collect()
+    }
+
+    /// Returns the keys and values of the map at a dotted path.
+    pub(crate) fn entries(&self, path: &str) -> Vec<(&'a str, Self)> {
+        let map = self.get(path);
+        let mut entries = Vec::new();
+        for (key, value) in map.children.into_iter().flatten() {
+            entries.push((key.as_str(), map.child(format!("{}[{}]", map.path, truncate(key)), Some(value))));
+        }
+        entries
+    }
+
+    /// Returns the field's value unless it is `null`.
+    pub(crate) fn json(&self) -> Option<&'a Value> {
+        self.value.filter(|value| !value.is_null())
     }
 
     /// Returns whether the field has a value other than `null`, `""` and `[]`.

@@ -11,7 +11,7 @@ use quorate_objects::meta::quantity::Quantity;
 use super::{
     UnionReasons, affinity, container,
     field::Field,
-    labels, names, pod_storage,
+    labels, names, pod_storage, resource_claim,
     rules::{exactly_one, not_negative, one_of, pod_field, profiles, relative_path, required_or_invalid},
 };
 use crate::errors::{FieldError, FieldReason, truncate};
@@ -102,6 +102,7 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
         }
     }
     super::security_context::validate(path, spec, errors);
+    resource_claim::pod_spec(path, spec, errors);
     dns_and_host_aliases(path, spec, errors);
     affinity::affinity(path, spec, errors);
     affinity::spread(path, spec, errors);
@@ -144,9 +145,8 @@ pub(crate) fn ephemeral_containers(pod: &Field<'_>) {
             .reported_as(FieldReason::NotFound)
             .one_of(&targets.iter().copied().collect::<Vec<_>>());
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"];
-        for field in
-            ["ports", "resources.requests", "resources.limits", "lifecycle", "restartPolicy"].iter().chain(&probes)
-        {
+        let resources = ["resources.requests", "resources.limits", "resources.claims"];
+        for field in ["ports"].iter().chain(&resources).chain(&["lifecycle", "restartPolicy"]).chain(&probes) {
             added.get(field).forbidden("for an ephemeral container");
         }
     }

@@ -143,6 +143,12 @@ impl<'a> Pod<'a> {
         self.0.cached().has_ephemeral_volume
     }
 
+    /// Returns whether the pod has `resourceClaims`.
+    #[must_use]
+    pub fn has_resource_claims(self) -> bool {
+        self.0.cached().has_resource_claims
+    }
+
     /// Returns whether the pod mounts a claim. The claim of a generic ephemeral volume must belong to
     /// the pod, because an unrelated claim, or that of a predecessor, can have the same name.
     #[must_use]

@@ -8,10 +8,11 @@ use thiserror::Error;
 
 use crate::{
     endpoints::has_node_ports,
-    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry, SERVICES, is_reserved_group},
+    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS, RESOURCECLAIMS, Registry, SERVICES, is_reserved_group},
     meta::resource_list::{ResourceList, format_amount},
     object::Object,
     pod::resources::is_best_effort,
+    resource_claim,
     snapshot::{Snapshot, Stored},
 };
 
@@ -190,8 +191,32 @@ fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceLi
             amounts.add(&format!("{class}{STORAGE_CLASS_INFIX}persistentvolumeclaims"), 1);
         }
     }
+    if kind == &RESOURCECLAIMS {
+        for request in object.items(&["spec", "devices", "requests"]) {
+            amounts.add_all(&device_usage(request));
+        }
+    }
     amounts.0.retain(|name, _| hard.0.contains_key(name));
     amounts
+}
+
+/// Suffix of the resource name that limits the devices of one DeviceClass.
+const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
+
+/// Returns the most devices of each class that a request of a claim can get.
+fn device_usage(request: &Value) -> ResourceList {
+    let mut most = ResourceList::default();
+    for alternative in resource_claim::alternatives(request) {
+        let count = if alternative["allocationMode"] == "All" {
+            i64::try_from(resource_claim::MAX_DEVICES).unwrap_or(i64::MAX)
+        } else {
+            alternative["count"].as_i64().unwrap_or(1)
+        };
+        let class = alternative["deviceClassName"].as_str().unwrap_or_default();
+        let amount = most.0.entry(format!("{class}{DEVICE_CLASS_SUFFIX}")).or_default();
+        *amount = count.max(*amount);
+    }
+    most
 }
 
 fn count_resource_name(kind: &Kind) -> String {
@@ -203,7 +228,8 @@ fn count_resource_name(kind: &Kind) -> String {
 fn applies_to(hard: &ResourceList, kind: &Kind) -> bool {
     let storage = kind == &PERSISTENTVOLUMECLAIMS && hard.0.keys().any(|name| is_storage(name));
     let own = |name: &String| *name == count_resource_name(kind) || name.split('.').next() == Some(&*kind.plural);
-    storage || hard.0.keys().any(|name| own(name) || kind == &PODS && is_compute(name))
+    let devices = kind == &RESOURCECLAIMS && hard.0.keys().any(|name| name.ends_with(DEVICE_CLASS_SUFFIX));
+    storage || devices || hard.0.keys().any(|name| own(name) || kind == &PODS && is_compute(name))
 }
 
 /// Infix of per-storage-class resource names.
@@ -217,7 +243,8 @@ fn is_storage(name: &str) -> bool {
 
 /// Returns whether `name` is a compute resource that pods request.
 fn is_compute(name: &str) -> bool {
-    let extended = name.contains('/') && !name.starts_with("count/") && !name.contains(STORAGE_CLASS_INFIX);
+    let is_of_class = name.contains(STORAGE_CLASS_INFIX) || name.ends_with(DEVICE_CLASS_SUFFIX);
+    let extended = name.contains('/') && !name.starts_with("count/") && !is_of_class;
     extended
         || base_resource(name).starts_with("hugepages-")
         || matches!(base_resource(name), "cpu" | "memory" | "ephemeral-storage")
@@ -234,6 +261,7 @@ pub fn is_quota_resource(name: &str) -> bool {
     is_compute(name)
         || name == "pods"
         || is_storage(name)
+        || name.ends_with(DEVICE_CLASS_SUFFIX)
         || LEGACY_COUNT_NAMES.contains(&name)
         || Registry::builtin().namespaced().any(|kind| count_resource_name(kind) == name)
         // A quota may be created before the CustomResourceDefinition whose objects it counts.

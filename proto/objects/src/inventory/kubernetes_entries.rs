@@ -341,6 +341,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The Pod Security level of the namespace.",
     },
     Entry {
+        key: "resource.kubernetes.io/admin-access",
+        kinds: &[&NAMESPACES],
+        location: Location::Label,
+        writer: Writer::Editors,
+        effect: "With `true`, the namespace's ResourceClaims may access devices that other claims are using.",
+    },
+    Entry {
         key: "kubernetes.io/service-account.name",
         kinds: &[&SECRETS],
         location: Location::Annotation,

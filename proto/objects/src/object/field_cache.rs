@@ -53,6 +53,8 @@ pub(crate) struct FieldCache {
     pub(crate) has_host_port: bool,
     /// Whether a pod has a generic ephemeral volume.
     pub(crate) has_ephemeral_volume: bool,
+    /// Whether a pod has `resourceClaims`.
+    pub(crate) has_resource_claims: bool,
     /// The names of a pod. `None` for the many objects that have none.
     pub(crate) names: Option<Box<PodNames>>,
     /// The times of an event.
@@ -114,6 +116,7 @@ impl FieldCache {
                 .flat_map(|container| container.ports())
                 .any(|port| port.host_port().is_some()),
             has_ephemeral_volume: spec.volumes().any(|volume| volume.is_ephemeral()),
+            has_resource_claims: !object.items(&["spec", "resourceClaims"]).is_empty(),
             names: if object.kind() == PODS.kind { pod_names(object).map(Box::new) } else { None },
             node_fields: (object.kind() == NODES.kind).then(|| Box::new(node_fields(object))),
             event: if object.kind() == EVENTS.kind { event_times(object).map(Box::new) } else { None },

@@ -73,6 +73,7 @@ const SPEC: Projection = Only(&[
     ("podCIDR", All),
     ("ports", All),
     ("providerID", All),
+    ("resourceClaims", Each(&Only(&[]))),
     ("rules", Each(&Only(&[("host", All)]))),
     ("source", Only(&[("persistentVolumeName", All)])),
     ("subdomain", All),

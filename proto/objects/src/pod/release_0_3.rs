@@ -20,6 +20,7 @@ struct Feature {
 const FEATURES: &[Feature] = &[
     Feature { name: "`readinessGates`", is_used: |pod| !items(&pod.spec["readinessGates"]).is_empty() },
     Feature { name: "`setHostnameAsFQDN`", is_used: |pod| pod.spec["setHostnameAsFQDN"] == true },
+    Feature { name: "`resourceClaims`", is_used: |pod| !items(&pod.spec["resourceClaims"]).is_empty() },
     Feature { name: "`os`", is_used: |pod| pod.spec["os"]["name"] == "windows" },
     Feature {
         name: "`supplementalGroupsPolicy`",
@@ -97,6 +98,7 @@ mod tests {
             (json!({"readinessGates": [], "setHostnameAsFQDN": false, "os": {"name": "linux"}}), "runtime/default", ""),
             (json!({}), "localhost/web", "the AppArmor annotation"),
             (json!({"readinessGates": [{"conditionType": "a"}]}), "", "`readinessGates`"),
+            (json!({"resourceClaims": [{"name": "gpu"}]}), "", "`resourceClaims`"),
             (json!({"setHostnameAsFQDN": true}), "", "`setHostnameAsFQDN`"),
             (json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}}), "", "`supplementalGroupsPolicy`"),
             (sysctl("net.ipv4.tcp_rmem"), "", ""),

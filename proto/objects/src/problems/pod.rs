@@ -10,7 +10,7 @@ use super::{
     Finding, Inspector, Warnings,
     finding::{SHORT_GRACE, START_GRACE, changed, created, enumerate, message, parse_time, seconds_between},
     inspector::Lookup,
-    volume,
+    resource_claim, volume,
 };
 use crate::{
     accessors::{Container, ContainerStateTerminated, ContainerStatus},
@@ -59,7 +59,9 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     if status.phase() == Some("Failed") {
         return Some(Finding::warning("PodFailed", failure(pod)).hint("delete the pod once you have read its logs"));
     }
-    let Some(node) = pod.as_pod().node_name() else { return check_scheduling(inspector, pod) };
+    let Some(node) = pod.as_pod().node_name() else {
+        return resource_claim::check_pod(inspector, pod).or_else(|| check_scheduling(inspector, pod));
+    };
     if let Lookup::Found(found) = inspector.lookup(&NODES, None, node)
         && !found.as_node().is_ready()
     {
@@ -70,7 +72,7 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     if pod.is_terminating() {
         return None;
     }
-    if let Some(finding) = volume::check_pod(inspector, pod) {
+    if let Some(finding) = volume::check_pod(inspector, pod).or_else(|| resource_claim::check_pod(inspector, pod)) {
         return Some(finding);
     }
     // An init container that fails keeps the others waiting.

@@ -11,6 +11,7 @@ use crate::{
     object::Object,
 };
 
+mod resource_claims;
 mod volumes;
 
 const NOW: i64 = 1_800_000_000;
