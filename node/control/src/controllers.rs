@@ -28,6 +28,7 @@ pub(crate) mod persistent_volume;
 pub(crate) mod pod_gc;
 pub(crate) mod replaced_image;
 pub(crate) mod replicaset;
+pub(crate) mod resource_claim;
 pub(crate) mod resource_quota;
 pub(crate) mod standard_objects;
 pub(crate) mod statefulset;
@@ -38,8 +39,8 @@ use quorate_objects::{
     kinds::{
         CLAIMRECORDS, CLUSTERROLES, CONTROLLERREVISIONS, CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS,
         DISRUPTIONBUDGETS, EVENTS, INGRESSES, JOBS, JOINTOKENS, Kind, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS,
-        PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS, RESOURCEQUOTAS, SERVICES, STATEFULSETS,
-        VOLUMEATTACHMENTS,
+        PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS, RESOURCECLAIMS, RESOURCEQUOTAS, RESOURCESLICES,
+        SERVICES, STATEFULSETS, VOLUMEATTACHMENTS,
     },
     snapshot::Stored,
 };
@@ -115,6 +116,9 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&JOBS), job::reconcile),
     Controller::Each(Scope::Matching(job::is_tracked_pod), job::release_abandoned_pod),
     Controller::Each(Scope::Matching(ephemeral_volume::needs_claims), ephemeral_volume::reconcile),
+    Controller::Each(Scope::Matching(resource_claim::has_claims), resource_claim::reconcile_pod),
+    Controller::Each(Scope::Kind(&RESOURCECLAIMS), resource_claim::reconcile_claim),
+    Controller::Each(Scope::Kind(&RESOURCESLICES), resource_claim::reconcile_slice),
     Controller::Each(Scope::Kind(&RESOURCEQUOTAS), resource_quota::reconcile),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), persistent_volume::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),

@@ -51,18 +51,25 @@ impl NodeAffinity {
     pub(crate) fn from_pod(pod: &Object) -> Result<Self, SpecError> {
         let spec = pod.as_pod().spec();
         let selector = Selector::from_labels(spec.node_selector());
-        let terms = if spec.required_node_affinity().is_none_or(Value::is_null) {
-            None
-        } else {
-            let required: NodeSelector =
-                decode(spec.required_node_affinity()).map_err(SpecError::malformed("node affinity"))?;
-            Some(required.node_selector_terms.into_iter().map(Term::parse).collect::<Result<_, SpecError>>()?)
-        };
+        let terms = Self::from_node_selector(spec.required_node_affinity())?.terms;
         let preferred: Option<Vec<PreferredSchedulingTerm>> =
             decode(spec.preferred_node_affinity()).map_err(SpecError::malformed("node affinity"))?;
         let preferred = preferred.into_iter().flatten();
         let preferred = preferred.map(|rule| Ok((i64::from(rule.weight), Term::parse(rule.preference)?)));
         Ok(Self { selector, terms, preferred: preferred.collect::<Result<_, SpecError>>()? })
+    }
+
+    /// Parses a `NodeSelector` as a required affinity. Without one, every node is allowed.
+    ///
+    /// # Errors
+    /// Fails if the selector is malformed or invalid.
+    pub(crate) fn from_node_selector(selector: Option<&Value>) -> Result<Self, SpecError> {
+        if selector.is_none_or(Value::is_null) {
+            return Ok(Self::default());
+        }
+        let required: NodeSelector = decode(selector).map_err(SpecError::malformed("node affinity"))?;
+        let terms = required.node_selector_terms.into_iter().map(Term::parse).collect::<Result<_, SpecError>>()?;
+        Ok(Self { terms: Some(terms), ..Self::default() })
     }
 
     /// Returns whether a node matches `nodeSelector`.
@@ -115,8 +122,13 @@ impl Term {
 /// Pins a pod to a node by replacing its required affinity
 /// (`ReplaceDaemonSetPodNodeNameNodeAffinity` in Kubernetes).
 pub(crate) fn pin(pod: &mut Object, node: &str) {
+    pod.set(&REQUIRED, only_node(node));
+}
+
+/// Returns a `NodeSelector` that matches one node.
+pub(crate) fn only_node(node: &str) -> Value {
     let term = json!({"matchFields": [{"key": NAME, "operator": "In", "values": [node]}]});
-    pod.set(&REQUIRED, json!({"nodeSelectorTerms": [term]}));
+    json!({"nodeSelectorTerms": [term]})
 }
 
 /// Returns the node that a pod is pinned to.
