@@ -6,9 +6,9 @@ use quorate_objects::{
     csi,
     ingress::{Issuer, Options, annotation_config_maps, annotation_secrets, tls_entries},
     kinds::{
-        CONFIGMAPS, CSINODES, CUSTOMRESOURCEDEFINITIONS, EVENTS, INGRESSCLASSES, INGRESSES, Kind, NAMESPACES,
-        NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, SECRETS, SERVICES, STORAGECLASSES,
-        VOLUMEATTACHMENTS,
+        CONFIGMAPS, CSINODES, CUSTOMRESOURCEDEFINITIONS, DEVICECLASSES, EVENTS, INGRESSCLASSES, INGRESSES, Kind,
+        NAMESPACES, NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, RESOURCECLAIMS,
+        RESOURCECLAIMTEMPLATES, SECRETS, SERVICES, STORAGECLASSES, VOLUMEATTACHMENTS,
     },
     meta::finalizers::{FOREGROUND, ORPHAN},
     object::Object,
@@ -92,11 +92,13 @@ impl Fetcher<'_, '_> {
         let mut has_unscheduled_pod = false;
         let mut has_pending_pod = false;
         let mut may_wait_for_volume = false;
+        let mut may_wait_for_devices = false;
         for stored in self.context.objects.list(&PODS) {
             let pod = stored.object.as_pod();
             has_unscheduled_pod |= pod.is_active() && pod.node_name().is_none();
             let is_pending = pod.status().phase() == Some("Pending");
             has_pending_pod |= is_pending;
+            may_wait_for_devices |= is_pending && pod.has_resource_claims();
             if is_pending && pod.node_name().is_some() {
                 may_wait_for_volume |= pod.claims().next().is_some();
                 may_wait_for_volume |= csi::inline_drivers(&stored.object).next().is_some();
@@ -113,6 +115,11 @@ impl Fetcher<'_, '_> {
             for kind in [&PERSISTENTVOLUMES, &CSINODES, &VOLUMEATTACHMENTS] {
                 self.list(kind, None).await?;
             }
+        }
+        if may_wait_for_devices {
+            self.list(&RESOURCECLAIMS, namespace).await?;
+            self.list(&RESOURCECLAIMTEMPLATES, namespace).await?;
+            self.list(&DEVICECLASSES, None).await?;
         }
         if has_pending_pod {
             self.list_names(&CONFIGMAPS).await?;

@@ -6,7 +6,7 @@ use quorate_objects::{
     accessors::{ContainerStateTerminated, ContainerStatus},
     kinds::NODES,
     object::Object,
-    problems::{pod as checks, volume},
+    problems::{pod as checks, resource_claim, volume},
 };
 
 use super::{
@@ -81,6 +81,9 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
         _ => {}
     }
     if let Some(finding) = volume::check_pod(context.inspector(), pod) {
+        explanation.finding(depth + 1, &finding);
+    }
+    if let Some(finding) = resource_claim::check_pod(context.inspector(), pod) {
         explanation.finding(depth + 1, &finding);
     }
     let mut restarted = false;

@@ -5,7 +5,7 @@ use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMECLAIMS},
     meta::{quantity::Quantity, resource_list::ResourceList},
     object::Object,
-    problems::{claim, near_match, pod::misspelt_reference},
+    problems::{claim, near_match, pod::misspelt_reference, resource_claim},
 };
 
 use super::context::{ExplainContext, Explanation, condition_message};
@@ -15,6 +15,12 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
     let scheduled = pod.as_pod().status().condition("PodScheduled");
     let pending = scheduled.map_or("the scheduler has not processed it yet", condition_message);
     explanation.line(depth, &format!("{} is waiting for a node: {pending}", object_name(pod)));
+    if let Some(finding) = resource_claim::check_pod(context.inspector(), pod) {
+        explanation.finding(depth + 1, &finding);
+    } else if pod.as_pod().has_resource_claims() {
+        // Only an event says why a claim cannot be created, for example because of a quota.
+        context.append_warnings(pod, depth + 1, explanation);
+    }
     if scheduled.is_none_or(|condition| condition.reason() != Some("Unschedulable")) {
         return;
     }
