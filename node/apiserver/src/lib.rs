@@ -13,7 +13,6 @@ mod authorization;
 mod autoscaler_client;
 mod backend;
 mod budgets;
-mod cel;
 mod custom_resources;
 mod defaults;
 mod dynamic_admission;
@@ -27,7 +26,6 @@ pub mod notification_client;
 pub mod notification_settings;
 pub mod offline;
 pub mod oidc;
-mod pattern;
 pub mod pipeline;
 mod printers;
 mod registry;
@@ -39,6 +37,8 @@ mod testing;
 mod validation;
 mod webhook;
 mod zero_values;
+
+use quorate_cel::{self as cel, pattern};
 
 pub use self::{
     access::{AccessControl, AuditSink},

@@ -26,14 +26,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("raft", &["proto"]),
     ("node/mesh", &["proto", "node/fs"]),
     ("dns", &["proto", "proto/objects"]),
-    ("node/control", &["proto", "proto/objects"]),
+    ("node/cel", &["proto/objects"]),
+    ("node/control", &["proto", "proto/objects", "node/cel"]),
     ("node/offload", &[]),
     ("node/fs", &[]),
     ("node/plugins", &[]),
     ("node/agent", &["proto", "proto/objects", "node/offload", "node/fs", "node/plugins"]),
     ("node/network", &["proto", "proto/objects", "node/fs"]),
     ("node/ingress", &["proto", "proto/objects"]),
-    ("node/apiserver", &["proto", "proto/objects", "node/offload"]),
+    ("node/apiserver", &["proto", "proto/objects", "node/cel", "node/offload"]),
     (
         "node",
         &[
@@ -62,7 +63,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const FEATURES_CRATE: &str = "tests/features";
 
 /// Crates that perform no I/O.
-const PURE_CRATES: &[&str] = &["proto", "proto/objects", "node/control"];
+const PURE_CRATES: &[&str] = &["proto", "proto/objects", "node/cel", "node/control"];
 
 /// Crates that a pure crate must not depend on, even transitively: runtimes, networking, storage
 /// and system randomness.

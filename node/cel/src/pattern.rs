@@ -31,26 +31,30 @@ static CACHE: Mutex<(BTreeMap<String, Pattern>, usize)> = Mutex::new((BTreeMap::
 
 /// A compiled regular expression.
 #[derive(Debug, Clone)]
-pub(crate) struct Pattern {
-    pub(crate) regex: Arc<Regex>,
+pub struct Pattern {
+    /// The translated expression.
+    pub regex: Arc<Regex>,
     weight: usize,
     is_cached: bool,
 }
 
 /// The reason why an expression cannot be compiled.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub(crate) enum PatternError {
+pub enum PatternError {
+    /// The source is too long.
     #[error("the expression is longer than the limit of {MAX_LENGTH} bytes")]
     TooLong,
+    /// The compiled form is too large.
     #[error("the compiled expression is larger than the limit of 4 MiB")]
     TooLarge,
+    /// The source is malformed.
     #[error("{0}")]
     Syntax(String),
 }
 
 impl Pattern {
     /// Compiles an expression, or returns it from the cache.
-    pub(crate) fn compile(source: &str) -> Result<Self, PatternError> {
+    pub fn compile(source: &str) -> Result<Self, PatternError> {
         let lock = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(pattern) = lock().0.get(source) {
             return Ok(Self { is_cached: true, ..pattern.clone() });
@@ -81,7 +85,7 @@ impl Pattern {
     }
 
     /// Returns the cost of obtaining this pattern and matching it against `text`.
-    pub(crate) fn cost(&self, text: &str) -> usize {
+    pub fn cost(&self, text: &str) -> usize {
         let compiling = if self.is_cached { 0 } else { COMPILE_COST };
         (compiling + (1 + text.len() / 10) * (1 + self.regex.as_str().len() / 16)).saturating_mul(self.weight)
     }

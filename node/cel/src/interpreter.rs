@@ -10,9 +10,8 @@ use kube_cel::cel::objects::{Key, Map, OptionalValue};
 use super::{
     Budget, EvaluationError, Value, optional,
     parser::{Access, Expression, Macro, Operation},
-    unescape,
+    truncate, unescape,
 };
-use crate::errors::truncate;
 
 /// Maximum nesting of a value. It exceeds that of any JSON document that the server parses.
 const MAX_DEPTH: usize = 160;

@@ -11,14 +11,15 @@ mod interpreter;
 mod lexer;
 mod library;
 mod parser;
+pub mod pattern;
 
 use std::{collections::HashMap, sync::Arc};
 
-pub(crate) use kube_cel::cel::Value;
+pub use kube_cel::cel::Value;
 use kube_cel::cel::objects::{Key, OptionalValue};
 use thiserror::Error;
 
-pub(crate) use self::library::{duration, timestamp};
+pub use self::library::{duration, timestamp};
 use self::{
     interpreter::Interpreter,
     parser::{Access, Expression, Operation},
@@ -31,18 +32,21 @@ const MAX_EXPRESSION_COST: usize = 1_000_000;
 /// Maximum cost of all evaluations for one object, as in Kubernetes.
 const MAX_TOTAL_COST: usize = 10_000_000;
 
+/// Maximum number of characters of user input quoted in a message.
+const MAX_QUOTED_CHARS: usize = 128;
+
 /// The variables of the expressions in admission webhooks and policies.
-pub(crate) const ADMISSION_VARIABLES: &[&str] =
+pub const ADMISSION_VARIABLES: &[&str] =
     &["object", "oldObject", "request", "params", "namespaceObject", "variables"];
 
 /// A compiled expression.
 #[derive(Debug)]
-pub(crate) struct Program(Expression);
+pub struct Program(Expression);
 
 /// The reason why an expression does not compile.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{message} at offset {offset}")]
-pub(crate) struct CompileError {
+pub struct CompileError {
     message: String,
     /// The position in the source, in bytes.
     offset: usize,
@@ -50,16 +54,18 @@ pub(crate) struct CompileError {
 
 /// The reason why an expression has no value.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub(crate) enum EvaluationError {
+pub enum EvaluationError {
+    /// The evaluation was stopped because it is too expensive.
     #[error("the cost limit of {MAX_EXPRESSION_COST} per expression or {MAX_TOTAL_COST} per object was exceeded")]
     CostLimit,
+    /// An operation failed, for the given reason.
     #[error("{0}")]
     Failed(String),
 }
 
 /// The cost that evaluations may still incur.
 #[derive(Debug)]
-pub(crate) struct Budget(usize);
+pub struct Budget(usize);
 
 impl Default for Budget {
     /// Returns the budget for one object.
@@ -70,7 +76,7 @@ impl Default for Budget {
 
 impl Budget {
     /// Deducts a cost. Fails, and exhausts the budget, if less is left.
-    pub(crate) fn charge(&mut self, cost: usize) -> Result<(), EvaluationError> {
+    pub fn charge(&mut self, cost: usize) -> Result<(), EvaluationError> {
         let left = self.0.checked_sub(cost);
         self.0 = left.unwrap_or_default();
         left.map(drop).ok_or(EvaluationError::CostLimit)
@@ -79,12 +85,12 @@ impl Budget {
 
 impl Program {
     /// Compiles an expression that may use the given variables.
-    pub(crate) fn compile(source: &str, variables: &[&str]) -> Result<Self, CompileError> {
+    pub fn compile(source: &str, variables: &[&str]) -> Result<Self, CompileError> {
         parser::parse(source, variables).map(Self)
     }
 
     /// Evaluates the expression and deducts its cost from `budget`.
-    pub(crate) fn evaluate(&self, variables: &[(&str, Value)], budget: &mut Budget) -> Result<Value, EvaluationError> {
+    pub fn evaluate(&self, variables: &[(&str, Value)], budget: &mut Budget) -> Result<Value, EvaluationError> {
         let allowance = budget.0.min(MAX_EXPRESSION_COST);
         let mut interpreter = Interpreter { variables: variables.to_vec(), budget: Budget(allowance) };
         let result = interpreter.evaluate(&self.0);
@@ -94,7 +100,7 @@ impl Program {
 
     /// Returns the field names that follow each use of a variable: `["spec", "replicas"]` for
     /// `self.spec.replicas`. The result is empty if the variable is not used.
-    pub(crate) fn selections(&self, variable: &str) -> Vec<Vec<&str>> {
+    pub fn selections(&self, variable: &str) -> Vec<Vec<&str>> {
         let (mut found, mut pending) = (Vec::new(), vec![&self.0]);
         while let Some(mut expression) = pending.pop() {
             let mut fields = Vec::new();
@@ -118,7 +124,7 @@ impl Program {
 }
 
 /// Converts a JSON value. Whole numbers become `int`.
-pub(crate) fn from_json(value: &serde_json::Value) -> Value {
+pub fn from_json(value: &serde_json::Value) -> Value {
     use serde_json::Value as Json;
     match value {
         Json::Null => Value::Null,
@@ -133,23 +139,31 @@ pub(crate) fn from_json(value: &serde_json::Value) -> Value {
 }
 
 /// Builds a map with string keys.
-pub(crate) fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
+pub fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     entries.into_iter().map(|(name, value)| (Key::from(name), value)).collect::<HashMap<_, _>>().into()
 }
 
 /// Builds a value of CEL's optional type.
-pub(crate) fn optional(value: Option<Value>) -> Value {
+pub fn optional(value: Option<Value>) -> Value {
     Value::Opaque(Arc::new(value.map_or_else(OptionalValue::none, OptionalValue::of)))
 }
 
 /// Returns the property name that a CEL field name stands for. Kubernetes escapes reserved words as
 /// `__namespace__`, and the characters that an identifier cannot have as `__dash__` and so on.
-pub(crate) fn unescape(field: &str) -> String {
+pub fn unescape(field: &str) -> String {
     const ESCAPES: [(&str, &str); 4] =
         [("__dash__", "-"), ("__dot__", "."), ("__slash__", "/"), ("__underscores__", "__")];
     let unescaped = ESCAPES.iter().fold(field.to_owned(), |name, (escape, text)| name.replace(escape, text));
     let keyword = field.strip_prefix("__").and_then(|rest| rest.strip_suffix("__")).filter(|_| unescaped == field);
     keyword.map_or(unescaped, str::to_owned)
+}
+
+/// Truncates user input for quoting in a message.
+fn truncate(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 #[cfg(test)]

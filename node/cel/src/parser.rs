@@ -6,8 +6,8 @@ use super::{
     CompileError, Value,
     lexer::{Token, tokenize},
     library::{self, Function},
+    truncate,
 };
-use crate::errors::truncate;
 
 /// Maximum length of an expression in bytes, as in Kubernetes.
 const MAX_LENGTH: usize = 100_000;

@@ -24,8 +24,9 @@ use super::{
     Budget, EvaluationError, Value,
     interpreter::{Evaluated, arithmetic, as_optional, compare, failure, no_overload, traverse, type_name},
     optional,
+    pattern::Pattern,
+    truncate,
 };
-use crate::{errors::truncate, pattern::Pattern};
 
 /// The types that an expression can name.
 const TYPES: [&str; 11] =
@@ -124,7 +125,7 @@ fn type_value(name: &str) -> Value {
 }
 
 /// Parses a duration such as `1h30m`.
-pub(crate) fn duration(text: &str) -> Option<Value> {
+pub fn duration(text: &str) -> Option<Value> {
     // `kube-cel` ignores whatever follows the last unit.
     let is_complete = text == "0" || text.ends_with(['s', 'm', 'h']);
     let is_plain = text.chars().all(|letter| "0123456789.+-nuµsmh".contains(letter));
@@ -133,7 +134,7 @@ pub(crate) fn duration(text: &str) -> Option<Value> {
 }
 
 /// Parses an RFC 3339 timestamp.
-pub(crate) fn timestamp(text: &str) -> Option<Value> {
+pub fn timestamp(text: &str) -> Option<Value> {
     delegate("timestamp", Style::Global, &[text.into()]).ok()
 }
 
