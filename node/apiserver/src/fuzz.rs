@@ -47,6 +47,7 @@ pub fn run_expression(bytes: &[u8]) {
 pub fn expression_seeds() -> Vec<Vec<u8>> {
     let seeds = [
         r#"self.list.all(i, x, x.matches('^[\\w-]{1,3}$') || size(x + "\u00e9") > i) ? -self.a : 0x1u"#,
+        "cel.bind(items, self.list + self.list, cel.bind(first, items[0], first in items))",
         "self.?map.k.orValue(1e3) < double(quantity('1Ki').asInteger()) && duration('1m') > duration('1.5s')",
         "{'a': [?self.?b, b'\\x00']}.map(k, '%s'.format([k]).split('')).exists(l, cidr('::/0').containsIP(l[0]))",
     ];

@@ -5,100 +5,23 @@
 
 use std::{cmp::Ordering, collections::HashMap, sync::Arc};
 
-use kube_cel::cel::objects::{Key, Map, OptionalValue};
+use kube_cel::cel::objects::{Key, Map};
 
 use super::{
-    Budget, EvaluationError, Value, optional,
+    Budget, EvaluationError, Value,
+    operations::{Evaluated, arithmetic, as_optional, compare, entries, failure, no_overload, type_name},
+    optional,
     parser::{Access, Expression, Macro, Operation},
     truncate, unescape,
 };
-
-/// Maximum nesting of a value. It exceeds that of any JSON document that the server parses.
-const MAX_DEPTH: usize = 160;
-
-pub(super) type Evaluated = Result<Value, EvaluationError>;
 
 /// The state of one evaluation.
 pub(super) struct Interpreter<'a> {
     /// The variables in scope. A later one hides an earlier one with the same name.
     pub(super) variables: Vec<(&'a str, Value)>,
+    /// The maps, by identity, in which a missing key yields an empty map.
+    pub(super) open_maps: &'a [Value],
     pub(super) budget: Budget,
-}
-
-pub(super) fn failure(message: impl Into<String>) -> EvaluationError {
-    EvaluationError::Failed(message.into())
-}
-
-/// Returns the error for operands of the wrong types.
-pub(super) fn no_overload<'a>(operation: &str, operands: impl IntoIterator<Item = &'a Value>) -> EvaluationError {
-    let types: Vec<_> = operands.into_iter().map(type_name).collect();
-    failure(format!("no such overload: `{operation}` applied to ({})", types.join(", ")))
-}
-
-/// Returns the name of a value's type.
-pub(super) fn type_name(value: &Value) -> &str {
-    match value {
-        Value::List(_) => "list",
-        Value::Map(_) => "map",
-        // The library never returns a function, so this variant represents types.
-        Value::Function(..) => "type",
-        Value::Int(_) => "int",
-        Value::UInt(_) => "uint",
-        Value::Float(_) => "double",
-        Value::String(_) => "string",
-        Value::Bytes(_) => "bytes",
-        Value::Bool(_) => "bool",
-        Value::Duration(_) => "google.protobuf.Duration",
-        Value::Timestamp(_) => "google.protobuf.Timestamp",
-        Value::Opaque(opaque) => opaque.runtime_type_name(),
-        Value::Null => "null_type",
-    }
-}
-
-/// Returns the content of an optional, or `None` if the value has another type.
-pub(super) fn as_optional(value: &Value) -> Option<Option<&Value>> {
-    let Value::Opaque(opaque) = value else { return None };
-    opaque.downcast_ref::<OptionalValue>().map(OptionalValue::value)
-}
-
-/// Returns the entries of a map in key order, so that results do not depend on hashing.
-fn entries(map: &Map) -> Vec<(&Key, &Value)> {
-    let mut entries = Vec::from_iter(&*map.map);
-    entries.sort_unstable_by_key(|(key, _)| *key);
-    entries
-}
-
-/// Calls `visit` for a value and for everything in it. Fails if it is nested too deeply.
-pub(super) fn traverse(
-    value: &Value,
-    depth: usize,
-    visit: &mut impl FnMut(&Value) -> Result<(), EvaluationError>,
-) -> Result<(), EvaluationError> {
-    if depth > MAX_DEPTH {
-        return Err(failure(format!("a value is nested more than {MAX_DEPTH} levels deep")));
-    }
-    visit(value)?;
-    match value {
-        Value::List(items) => items.iter().try_for_each(|item| traverse(item, depth + 1, visit)),
-        Value::Map(map) => entries(map).into_iter().try_for_each(|(key, item)| {
-            visit(&key.into())?;
-            traverse(item, depth + 1, visit)
-        }),
-        _ => as_optional(value).flatten().map_or(Ok(()), |content| traverse(content, depth + 1, visit)),
-    }
-}
-
-impl Budget {
-    /// Charges the size of a value, and returns it.
-    pub(super) fn charge_size(&mut self, value: &Value) -> Result<usize, EvaluationError> {
-        let before = self.0;
-        traverse(value, 0, &mut |part| match part {
-            Value::String(text) => self.charge(1 + text.len() / 10),
-            Value::Bytes(bytes) => self.charge(1 + bytes.len() / 10),
-            _ => self.charge(1),
-        })?;
-        Ok(before - self.0)
-    }
 }
 
 impl<'a> Interpreter<'a> {
@@ -183,6 +106,7 @@ impl<'a> Interpreter<'a> {
     fn expand(&mut self, kind: Macro, names: &'a [String], range: &Value, arguments: &'a [Expression]) -> Evaluated {
         let Some((body, filter)) = arguments.split_last() else { return Err(failure("a macro has no body")) };
         let bindings: Vec<(Value, Value)> = match (kind, range) {
+            (Macro::Bind, _) => return self.bind(names, &(Value::Null, range.clone()), |inner| inner.evaluate(body)),
             (Macro::OptionalMap | Macro::OptionalFlatMap, _) => {
                 let content = as_optional(range).ok_or_else(|| no_overload("optMap", [range]))?;
                 let Some(content) = content else { return Ok(range.clone()) };
@@ -258,7 +182,12 @@ impl<'a> Interpreter<'a> {
     fn look_up(&mut self, operand: &Value, key: &Value, access: Access) -> Evaluated {
         self.budget.charge_size(key)?;
         let content = as_optional(operand);
+        let empty: Value;
         let found = match (content.unwrap_or(Some(operand)), key) {
+            (Some(Value::Map(map)), _) if self.is_open(map) => {
+                empty = super::map([]);
+                map.get(&to_key(key)?).or(Some(&empty))
+            }
             (Some(Value::Map(map)), _) => map.get(&to_key(key)?),
             (Some(Value::List(items)), Value::Int(index)) => usize::try_from(*index).ok().and_then(|at| items.get(at)),
             (Some(Value::List(items)), Value::UInt(index)) => usize::try_from(*index).ok().and_then(|at| items.get(at)),
@@ -274,6 +203,10 @@ impl<'a> Interpreter<'a> {
             }),
             _ => Ok(optional(found.cloned())),
         }
+    }
+
+    fn is_open(&self, map: &Map) -> bool {
+        self.open_maps.iter().any(|open| matches!(open, Value::Map(open) if Arc::ptr_eq(&open.map, &map.map)))
     }
 
     fn binary(&mut self, symbol: &str, left: &Value, right: &Value) -> Evaluated {
@@ -298,33 +231,6 @@ impl<'a> Interpreter<'a> {
         };
         Ok(Value::Bool(flag))
     }
-}
-
-/// Orders two values, or returns `None` if their types have no common order.
-pub(super) fn compare(left: &Value, right: &Value) -> Option<Ordering> {
-    match (left, right) {
-        (Value::Bytes(left), Value::Bytes(right)) => Some(left.cmp(right)),
-        (Value::Null, _) => None,
-        _ => left.partial_cmp(right),
-    }
-}
-
-/// Applies an arithmetic operator, with overflow checks.
-pub(super) fn arithmetic(symbol: &str, left: &Value, right: &Value) -> Evaluated {
-    let (one, other) = (left.clone(), right.clone());
-    let result = match (symbol, left, right) {
-        ("+", Value::Bytes(left), Value::Bytes(right)) => Ok(Value::Bytes([&left[..], &right[..]].concat().into())),
-        ("+", ..) => one + other,
-        ("-", ..) => one - other,
-        ("*", ..) => one * other,
-        ("/", ..) => one / other,
-        ("%", ..) => one % other,
-        _ => return Err(no_overload(symbol, [left, right])),
-    };
-    result.map_err(|error| match error {
-        kube_cel::cel::ExecutionError::UnsupportedBinaryOperator(..) => no_overload(symbol, [left, right]),
-        other => failure(truncate(&other.to_string())),
-    })
 }
 
 fn to_key(value: &Value) -> Result<Key, EvaluationError> {

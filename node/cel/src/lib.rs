@@ -7,9 +7,11 @@
 //! Invariant: compiling and evaluating never panic. The time and memory of an evaluation are
 //! proportional to its cost, which is charged before the work is done.
 
+pub mod device;
 mod interpreter;
 mod lexer;
 mod library;
+mod operations;
 mod parser;
 pub mod pattern;
 
@@ -36,8 +38,7 @@ const MAX_TOTAL_COST: usize = 10_000_000;
 const MAX_QUOTED_CHARS: usize = 128;
 
 /// The variables of the expressions in admission webhooks and policies.
-pub const ADMISSION_VARIABLES: &[&str] =
-    &["object", "oldObject", "request", "params", "namespaceObject", "variables"];
+pub const ADMISSION_VARIABLES: &[&str] = &["object", "oldObject", "request", "params", "namespaceObject", "variables"];
 
 /// A compiled expression.
 #[derive(Debug)]
@@ -91,8 +92,18 @@ impl Program {
 
     /// Evaluates the expression and deducts its cost from `budget`.
     pub fn evaluate(&self, variables: &[(&str, Value)], budget: &mut Budget) -> Result<Value, EvaluationError> {
+        self.evaluate_with(variables, &[], budget)
+    }
+
+    /// Like [`Self::evaluate`], but a missing key of one of `open_maps` yields an empty map.
+    fn evaluate_with(
+        &self,
+        variables: &[(&str, Value)],
+        open_maps: &[Value],
+        budget: &mut Budget,
+    ) -> Result<Value, EvaluationError> {
         let allowance = budget.0.min(MAX_EXPRESSION_COST);
-        let mut interpreter = Interpreter { variables: variables.to_vec(), budget: Budget(allowance) };
+        let mut interpreter = Interpreter { variables: variables.to_vec(), open_maps, budget: Budget(allowance) };
         let result = interpreter.evaluate(&self.0);
         budget.0 -= allowance - interpreter.budget.0;
         result

@@ -22,7 +22,7 @@ use quorate_objects::meta::quantity::Quantity;
 
 use super::{
     Budget, EvaluationError, Value,
-    interpreter::{Evaluated, arithmetic, as_optional, compare, failure, no_overload, traverse, type_name},
+    operations::{Evaluated, arithmetic, as_optional, compare, failure, no_overload, traverse, type_name},
     optional,
     pattern::Pattern,
     truncate,
@@ -138,6 +138,16 @@ pub fn timestamp(text: &str) -> Option<Value> {
     delegate("timestamp", Style::Global, &[text.into()]).ok()
 }
 
+/// Parses a semantic version.
+pub(super) fn semver(text: &str) -> Option<Value> {
+    delegate("semver", Style::Method, &[text.into()]).ok()
+}
+
+/// Parses a resource quantity.
+pub(super) fn quantity(text: &str) -> Option<Value> {
+    parse_amount(text).map(amount)
+}
+
 impl Function {
     /// Charges the cost of a call and executes it.
     pub(super) fn call(&self, arguments: &[Value], budget: &mut Budget) -> Evaluated {
@@ -192,7 +202,7 @@ impl Function {
             },
             ("sort", [Value::List(items)]) => sort(items),
             ("isQuantity", [Value::String(text)]) => Ok(Value::Bool(parse_amount(text).is_some())),
-            ("quantity", [Value::String(text)]) => parse_amount(text).map(amount).ok_or_else(|| invalid(text)),
+            ("quantity", [Value::String(text)]) => quantity(text).ok_or_else(|| invalid(text)),
             (_, [Value::Opaque(receiver), rest @ ..]) if let Some(Amount(own)) = receiver.downcast_ref() => {
                 quantity_method(self.name, *own, rest).ok_or_else(|| no_overload(self.name, arguments))
             }

@@ -92,6 +92,8 @@ pub(super) enum Macro {
     TransformMap,
     OptionalMap,
     OptionalFlatMap,
+    /// `cel.bind(name, value, body)`. The value takes the place of the range.
+    Bind,
 }
 
 type Parsed = Result<Expression, CompileError>;
@@ -274,6 +276,9 @@ impl<'a> Parser<'a> {
             (self.peek(0), self.peek(1), self.peek(2))
         {
             self.position += 3;
+            if (name, function) == ("cel", "bind") {
+                return self.binding();
+            }
             let arguments = self.arguments(Vec::new())?;
             return self.call(&format!("{name}.{function}"), arguments);
         }
@@ -281,6 +286,19 @@ impl<'a> Parser<'a> {
             Some(type_) => self.node(Operation::Literal(type_), Vec::new()),
             None => Err(self.error(format!("undeclared reference to `{}`", truncate(name)))),
         }
+    }
+
+    /// Parses the arguments of `cel.bind`. The variable is in scope only in the last one.
+    fn binding(&mut self) -> Parsed {
+        let variable = self.identifier()?;
+        self.require(",")?;
+        let value = self.expression()?;
+        self.require(",")?;
+        self.scope.push(variable);
+        let body = self.expression()?;
+        self.scope.pop();
+        self.require(")")?;
+        self.node(Operation::Macro(Macro::Bind, vec![variable.to_owned()]), vec![value, body])
     }
 
     /// Parses the arguments after an opening parenthesis, and appends them to `operands`.
