@@ -26,17 +26,18 @@ use std::{
 };
 
 use quorate_objects::{
-    pod::priority::{self, PriorityError},
+    pod::priority,
     snapshot::{Snapshot, Stored},
     workload::disruption_budget,
 };
 use quorate_proto::kv::{
     key::Key,
-    txn::{MAX_TXN, Txn},
+    txn::{MAX_OPERATIONS, MAX_TXN, Txn},
 };
 
 use self::{
     cache::SchedulerCache,
+    device_allocation::{Allocation, PodDevices},
     equivalence_class::Presence,
     pod_info::PodInfo,
     preemption::{PreemptedPods, Preemption},
@@ -55,6 +56,8 @@ use crate::{
 };
 
 mod cache;
+mod device_allocation;
+mod device_index;
 pub(crate) mod diagnosis;
 mod equivalence_class;
 mod filter;
@@ -97,14 +100,14 @@ struct SchedulingPass<'a> {
     decision: Decision,
     /// Pods that this pass has assumed onto a node.
     assumed: Vec<AssumedPod>,
-    /// Claims that a binding in this pass writes. Other pods that mount them wait for the next
-    /// snapshot.
+    /// Claims and ResourceSlices that a binding in this pass writes. Other pods that need them wait
+    /// for the next snapshot.
     claimed: BTreeSet<Key>,
     /// The pods that this pass preempts.
     preempted: PreemptedPods,
     /// The latest unschedulable pod of each shape. Cleared whenever a pod is assumed.
     unschedulable: BTreeMap<PodShape, FailedAttempt>,
-    /// The number of bindings that this pass has proposed.
+    /// The number of bindings that this pass has proposed, or has put off until the next snapshot.
     bound: usize,
 }
 
@@ -142,6 +145,11 @@ impl Unschedulable {
     /// Creates the result for a cause that lies in the pod or in the objects that it references.
     fn on_every_node(cause: impl Display) -> Self {
         Self { reason: cause.to_string(), blocker: Blocker::Cluster }
+    }
+
+    /// Creates the result for a cause that lies in the pod's resource claims or their devices.
+    fn for_devices(cause: impl Display) -> Self {
+        Self { reason: cause.to_string(), blocker: Blocker::Devices }
     }
 }
 
@@ -182,6 +190,7 @@ impl Scheduler {
         for AssumedPod { pod, slot, presence } in assumed {
             self.cache.remove_from_node(&pod, slot, presence);
         }
+        self.cache.devices.assumed.clear();
         let queue = &mut self.cache.queue;
         retries.into_iter().for_each(|pod| queue.push(pod));
         for (pod, verdict) in queue.unreported().take(MAX_STATUS_UPDATES) {
@@ -210,16 +219,17 @@ impl SchedulingPass<'_> {
             return Err(Unschedulable::on_every_node(conflict));
         }
         let volumes = PodVolumes::from_pod(objects, &pod.stored.object).map_err(Unschedulable::on_every_node)?;
-        if volumes.keys().any(|claim| self.claimed.contains(claim)) {
+        let devices = PodDevices::from_pod(objects, &pod.stored.object).map_err(Unschedulable::for_devices)?;
+        if volumes.keys().chain(devices.keys()).any(|claim| self.claimed.contains(claim)) {
             // Another binding of this pass writes the claim, so this one would be stale.
             self.cache.queue.clear_verdict(pod);
             return Ok(());
         }
 
         // The replicas of a workload fail alike, so only the first is checked against the nodes. The
-        // result for a pod with claims also depends on their volumes, and is not shared.
+        // result for a pod with claims also depends on their volumes or devices, and is not shared.
         let shape = PodShape { class: pod.class, constraints: pod.constraints };
-        let shares_result = volumes.is_empty();
+        let shares_result = volumes.is_empty() && devices.is_empty();
         if shares_result
             && let Some(earlier) = self.unschedulable.get(&shape)
             && earlier.pod.has_same_spec(pod)
@@ -227,23 +237,30 @@ impl SchedulingPass<'_> {
             return Err(earlier.result.clone());
         }
 
-        let mut reason = match select_node::select_node(self.cache, pod, &volumes) {
-            Ok(slot) => return self.bind(pod, &volumes, slot).map_err(Unschedulable::on_every_node),
+        let mut reason = match select_node::select_node(self.cache, pod, &volumes, &devices) {
+            Ok(slot) => return self.bind(pod, &volumes, &devices, slot),
             Err(fit_errors) => fit_errors.to_string(),
         };
-        if let Some(preemption) = preemption::find_preemption(self.cache, pod, &volumes, &self.preempted) {
+        if let Some(preemption) = preemption::find_preemption(self.cache, pod, &volumes, &devices, &self.preempted) {
+            let allocation = self.allocation(&devices, preemption.slot)?;
+            devices.assume(&allocation, &mut self.cache.devices);
             self.preempt(pod, &reason, &preemption);
             return Ok(());
         }
-        if rollout_deadlock::is_deadlocked(self.cache, objects, pod, &volumes) {
+        if rollout_deadlock::is_deadlocked(self.cache, objects, pod, &volumes, &devices) {
             reason = format!("{reason}; {}", rollout_deadlock::ADVICE);
         }
 
         // If no node passes the pod's own constraints, only a change of a node can help. With claims
         // or host ports, other objects can change the reason too.
         let reads_other_objects = !volumes.is_empty() || !pod.host_ports.is_empty();
-        let needs_node = !reads_other_objects && self.cache.feasible_nodes(pod).is_empty();
-        let blocker = if needs_node { Blocker::Nodes } else { Blocker::Cluster };
+        let blocker = if !devices.is_empty() {
+            Blocker::Devices
+        } else if !reads_other_objects && self.cache.feasible_nodes(pod).is_empty() {
+            Blocker::Nodes
+        } else {
+            Blocker::Cluster
+        };
         let result = Unschedulable { reason, blocker };
         if shares_result {
             self.unschedulable.insert(shape, FailedAttempt { pod: Arc::clone(pod), result: result.clone() });
@@ -271,8 +288,21 @@ impl SchedulingPass<'_> {
         registered.map(|registered| Arc::clone(&registered.name)).unwrap_or_default()
     }
 
+    /// Returns the devices that the filter has found for a pod on a node.
+    fn allocation(&self, devices: &PodDevices<'_>, slot: usize) -> Result<Allocation, Unschedulable> {
+        let Some(node) = &self.cache.nodes[slot].registered else { return Ok(Allocation::default()) };
+        devices.allocate(&self.cache.devices, node.object()).map_err(Unschedulable::for_devices)
+    }
+
     /// Proposes the binding of a pod, or the requests for the external volumes that it needs first.
-    fn bind(&mut self, pod: &Arc<PodInfo>, volumes: &PodVolumes<'_>, slot: usize) -> Result<(), PriorityError> {
+    fn bind(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        volumes: &PodVolumes<'_>,
+        devices: &PodDevices<'_>,
+        slot: usize,
+    ) -> Result<(), Unschedulable> {
+        let allocation = self.allocation(devices, slot)?;
         let registered = self.cache.nodes[slot].registered.as_ref();
         if let Some(request) = registered.and_then(|node| volumes.request_provisioning(node.object())) {
             if !request.txn.writes.is_empty() {
@@ -281,15 +311,23 @@ impl SchedulingPass<'_> {
             }
             // A later pass binds the pod, once its volumes exist. They may be tied to this node, so
             // until then each pass holds the pod's place against the pods behind it.
+            devices.assume(&allocation, &mut self.cache.devices);
             self.assume(pod, slot, Presence::Active);
             let verdict = Verdict { reason: request.cause.to_string(), nominated: Some(self.node(slot)) };
             self.cache.queue.set_verdict(pod, verdict);
             return Ok(());
         }
+        let locks = devices.locks(&allocation, &self.cache.devices);
+        if locks.iter().any(|slice| self.claimed.contains(slice)) {
+            // Another binding of this pass locks the slice, so this one would be stale. The pod keeps
+            // its place and its devices against the pods behind it.
+            self.finish_placement(pod, devices, &allocation, slot);
+            return Ok(());
+        }
         let mut bound = pod.stored.object.clone();
         bound.set(&["spec", "nodeName"], &*self.node(slot));
         if bound.as_pod().spec().priority().is_none() {
-            priority::admit(&mut bound, &self.cache.objects)?;
+            priority::admit(&mut bound, &self.cache.objects).map_err(Unschedulable::on_every_node)?;
         }
         bound.unset(&["status", NOMINATED]);
         let scheduled = Condition { kind: "PodScheduled", status: "True", reason: "", message: "" };
@@ -300,17 +338,32 @@ impl SchedulingPass<'_> {
             // based on the old free capacity stale.
             txn = txn.expect(registered.stored.key.clone(), Some(registered.stored.modified));
             txn = volumes.bind(txn, &registered.stored.object, self.context);
-            self.claimed.extend(volumes.keys().cloned());
         }
+        if !devices.is_empty() {
+            txn = devices.bind(txn, &bound, &allocation, &locks, &self.cache.objects);
+            if txn.max_list_len() > MAX_OPERATIONS || txn.size() > MAX_TXN {
+                return Err(Unschedulable::for_devices(format!(
+                    "the pod, its claims and the ResourceSlices of their devices exceed the limit of \
+                     {MAX_OPERATIONS} objects or {MAX_TXN} bytes for one binding: request fewer devices"
+                )));
+            }
+        }
+        self.claimed.extend(volumes.keys().chain(devices.keys()).cloned().chain(locks));
         let namespace = bound.namespace().unwrap_or_default();
         let name = bound.name();
         let message = format!("Successfully assigned {namespace}/{name} to {}", self.node(slot));
         let event = Event { kind: "Normal", reason: "Scheduled", message: &message, component: COMPONENT };
         self.decision.propose(event::attach(txn, &pod.stored, event, self.context));
+        self.finish_placement(pod, devices, &allocation, slot);
+        Ok(())
+    }
+
+    /// Counts a pod that fits against its node, its devices and the pass's limit of bindings.
+    fn finish_placement(&mut self, pod: &Arc<PodInfo>, devices: &PodDevices<'_>, allocation: &Allocation, slot: usize) {
         self.bound += 1;
+        devices.assume(allocation, &mut self.cache.devices);
         self.assume(pod, slot, Presence::Active);
         self.cache.queue.clear_verdict(pod);
-        Ok(())
     }
 
     /// Evicts lower-priority pods so that a pod fits on their node.

@@ -16,8 +16,9 @@ use std::{
 
 use quorate_objects::{
     kinds::{
-        CSIDRIVERS, CSINODES, CSISTORAGECAPACITIES, DEPLOYMENTS, IMAGES, Kind, NAMESPACES, NODES,
-        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, REPLICASETS, SERVICES, STORAGECLASSES,
+        CSIDRIVERS, CSINODES, CSISTORAGECAPACITIES, DEPLOYMENTS, DEVICECLASSES, IMAGES, Kind, NAMESPACES, NODES,
+        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, REPLICASETS, RESOURCECLAIMS, RESOURCESLICES,
+        SERVICES, STORAGECLASSES,
     },
     node_role,
     object::ControllerId,
@@ -29,6 +30,7 @@ use serde_json::Value;
 
 use self::interner::Interner;
 use super::{
+    device_index::DeviceIndex,
     equivalence_class::{self, EquivalenceClass, NodeCounts, Presence},
     filter::{
         image_architecture::ImageArchitectures,
@@ -54,6 +56,9 @@ const SCHEDULING_INPUTS: [&Kind; 8] = [
     &STORAGECLASSES,
 ];
 
+/// The kinds that only the verdicts of pods with resource claims depend on.
+const DEVICE_INPUTS: [&Kind; 3] = [&DEVICECLASSES, &RESOURCECLAIMS, &RESOURCESLICES];
+
 /// The kinds whose metadata and spec determine whether a verdict mentions a deadlocked rollout.
 const ROLLOUT_INPUTS: [&Kind; 2] = [&DEPLOYMENTS, &REPLICASETS];
 
@@ -70,6 +75,8 @@ pub(super) struct SchedulerCache {
     pub(super) constraints: Interner<NodeConstraints>,
     /// The images on each node.
     pub(super) images: ImageIndex,
+    /// The devices of dynamic resource allocation.
+    pub(super) devices: DeviceIndex,
     /// Topologies by label, computed on demand. Cleared when nodes or their labels change.
     pub(super) topologies: BTreeMap<String, Arc<Topology>>,
     /// The pending pods.
@@ -87,8 +94,12 @@ impl SchedulerCache {
         for difference @ Difference { key, before, after } in objects.changes_since(&last) {
             if self.queue.waits_for_cluster() && can_change_verdicts(difference) {
                 self.queue.unpark(Blocker::Cluster);
+                self.queue.unpark(Blocker::Devices);
             }
             let is = |kind: &Kind| kind.matches_key(key);
+            if self.queue.waits_for_devices() && DEVICE_INPUTS.into_iter().any(is) {
+                self.queue.unpark(Blocker::Devices);
+            }
             if is(&PODS) {
                 self.update_pod(key, after);
             } else if is(&NODES) {
@@ -97,6 +108,10 @@ impl SchedulerCache {
                 self.images.update_imported(before.map(|image| &image.object), after.map(|image| &image.object));
             } else if is(&NAMESPACES) {
                 self.class_generation += 1;
+            } else if is(&RESOURCECLAIMS) {
+                self.devices.update_claim(difference);
+            } else if is(&RESOURCESLICES) {
+                self.devices.update_slice(difference);
             }
             are_pending_pods_outdated |= is(&PRIORITYCLASSES) || is(&IMAGES);
         }
@@ -110,8 +125,9 @@ impl SchedulerCache {
     /// Returns whether [`Self::apply_changes`] has more to do than to skip a few objects.
     pub(super) fn is_outdated(&self, objects: &Snapshot) -> bool {
         let is_input = |change: Difference<'_>| {
-            [&PODS, &NODES, &PRIORITYCLASSES, &IMAGES].iter().any(|kind| kind.matches_key(change.key))
+            [&PODS, &NODES, &PRIORITYCLASSES, &IMAGES, &RESOURCESLICES].iter().any(|kind| kind.matches_key(change.key))
                 || self.queue.waits_for_cluster() && can_change_verdicts(change)
+                || self.queue.waits_for_devices() && DEVICE_INPUTS.iter().any(|kind| kind.matches_key(change.key))
         };
         objects.differs_widely_from(&self.objects) || objects.changes_since(&self.objects).any(is_input)
     }

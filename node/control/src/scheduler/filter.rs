@@ -1,8 +1,9 @@
 //! Scheduler filters and their failure reasons.
 //!
 //! Filters run in three stages, starting with the most stable: node properties (`NodeConstraints`),
-//! free ports and resources (here), and inter-pod rules ([`AffinityState`]). To add a filter, add a
-//! variant with its message and a check in the matching stage.
+//! free ports and resources (here), and inter-pod rules ([`AffinityState`]). Devices are the most
+//! expensive, and are checked last. To add a filter, add a variant with its message and a check in the
+//! matching stage.
 //!
 //! Invariant: each infeasible node has exactly one reason, the first in declaration order, so the
 //! counts add up to the number of nodes.
@@ -45,6 +46,12 @@ pub(super) enum FitError {
     PodAffinity,
     PodAntiAffinity,
     ExistingAntiAffinity,
+    ClaimNodeConflict(String),
+    DeviceSelector { request: String, error: String },
+    DevicePoolIncomplete,
+    DevicePoolInvalid,
+    DevicesUnavailable,
+    DeviceSearchLimit,
 }
 
 /// Returns the first reason why a pod does not fit on a node that passes its node constraints.
@@ -105,6 +112,19 @@ impl fmt::Display for FitError {
                 write!(formatter, "node(s) were recently rejected by the provisioner of claim {claim}")
             }
             Self::VolumeLimit { driver } => write!(formatter, "node(s) exceed max volume count of driver {driver}"),
+            Self::ClaimNodeConflict(claim) => {
+                write!(formatter, "node(s) can't use the devices of resourceclaim {claim}")
+            }
+            Self::DeviceSelector { request, error } => {
+                write!(formatter, "node(s) had a device on which a selector of request {request} failed ({error})")
+            }
+            Self::DevicePoolIncomplete => {
+                formatter.write_str("node(s) had a device pool that is still being published")
+            }
+            Self::DevicePoolInvalid => formatter.write_str("node(s) had a device pool that lists a device twice"),
+            Self::DevicesUnavailable => formatter.write_str("node(s) cannot allocate all claims"),
+            Self::DeviceSearchLimit => formatter
+                .write_str("node(s) exceeded the step limit of the device search (use fewer or narrower requests)"),
         }
     }
 }

@@ -17,7 +17,10 @@ use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 use quorate_objects::{snapshot::Snapshot, workload::disruption_budget::Budgets};
 use quorate_proto::kv::key::Key;
 
-use super::{cache::SchedulerCache, node_info::NodeInfo, pod_info::PodInfo, volume_binding::PodVolumes};
+use super::{
+    cache::SchedulerCache, device_allocation::PodDevices, node_info::NodeInfo, pod_info::PodInfo,
+    volume_binding::PodVolumes,
+};
 
 /// A planned preemption.
 #[derive(Debug)]
@@ -71,6 +74,7 @@ pub(super) fn find_preemption(
     cache: &mut SchedulerCache,
     pod: &Arc<PodInfo>,
     volumes: &PodVolumes<'_>,
+    devices: &PodDevices<'_>,
     preempted: &PreemptedPods,
 ) -> Option<Preemption> {
     if pod.priority.never_preempts {
@@ -90,9 +94,13 @@ pub(super) fn find_preemption(
     candidates.sort();
     // The order is exact if only resources matter. With inter-pod rules, take the first node that
     // works.
-    candidates
-        .into_iter()
-        .find_map(|(.., slot)| Some(Preemption { slot, victims: victims(cache, pod, slot, preempted)? }))
+    candidates.into_iter().find_map(|(.., slot)| {
+        // As in Kubernetes, no pod is preempted for its devices, so the node must have them free.
+        if cache.device_conflict(devices, slot).is_some() {
+            return None;
+        }
+        Some(Preemption { slot, victims: victims(cache, pod, slot, preempted)? })
+    })
 }
 
 /// A pod with a lower priority than the preemptor.

@@ -19,6 +19,8 @@ pub(super) enum Blocker {
     Nodes,
     /// Other pods, volumes or Services are in the way.
     Cluster,
+    /// As for `Cluster`, but resource claims, slices and device classes matter too.
+    Devices,
 }
 
 /// The result of a failed scheduling attempt.
@@ -45,6 +47,7 @@ pub(super) struct SchedulingQueue {
     active: Pods,
     blocked_by_nodes: Pods,
     blocked_by_cluster: Pods,
+    blocked_by_devices: Pods,
     /// The verdicts that the pods' statuses do not show yet.
     unreported: BTreeMap<QueueKey, (Arc<PodInfo>, Verdict)>,
     /// The reason of every pod that has a verdict.
@@ -67,15 +70,22 @@ impl SchedulingQueue {
         self.active.is_empty() && self.unreported.is_empty()
     }
 
-    /// Returns whether any pod is parked as [`Blocker::Cluster`].
+    /// Returns whether any pod is parked as [`Blocker::Cluster`] or [`Blocker::Devices`].
     pub(super) fn waits_for_cluster(&self) -> bool {
-        !self.blocked_by_cluster.is_empty()
+        !self.blocked_by_cluster.is_empty() || self.waits_for_devices()
+    }
+
+    /// Returns whether any pod is parked as [`Blocker::Devices`].
+    pub(super) fn waits_for_devices(&self) -> bool {
+        !self.blocked_by_devices.is_empty()
     }
 
     /// Removes a pod that has changed or is no longer pending.
     pub(super) fn remove(&mut self, pod: &PodInfo) {
         let key = pod.queue_key();
-        for pods in [&mut self.active, &mut self.blocked_by_nodes, &mut self.blocked_by_cluster] {
+        for pods in
+            [&mut self.active, &mut self.blocked_by_nodes, &mut self.blocked_by_cluster, &mut self.blocked_by_devices]
+        {
             pods.remove(&key);
         }
         self.clear_verdict(pod);
@@ -83,7 +93,9 @@ impl SchedulingQueue {
 
     /// Iterates over all pending pods.
     pub(super) fn pods(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
-        self.active.values().chain(self.blocked_by_nodes.values()).chain(self.blocked_by_cluster.values())
+        [&self.active, &self.blocked_by_nodes, &self.blocked_by_cluster, &self.blocked_by_devices]
+            .into_iter()
+            .flat_map(Pods::values)
     }
 
     /// Parks an unschedulable pod.
@@ -100,12 +112,16 @@ impl SchedulingQueue {
     /// Queues the pods behind `pod` in scheduling order whose verdict its placement may change.
     pub(super) fn unpark_behind(&mut self, pod: &PodInfo) {
         self.active.append(&mut self.blocked_by_cluster.split_off(&pod.queue_key()));
+        if self.waits_for_devices() {
+            self.active.append(&mut self.blocked_by_devices.split_off(&pod.queue_key()));
+        }
     }
 
     const fn parked(&mut self, blocker: Blocker) -> &mut Pods {
         match blocker {
             Blocker::Nodes => &mut self.blocked_by_nodes,
             Blocker::Cluster => &mut self.blocked_by_cluster,
+            Blocker::Devices => &mut self.blocked_by_devices,
         }
     }
 

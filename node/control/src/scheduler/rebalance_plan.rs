@@ -14,14 +14,15 @@ use quorate_objects::{
     accessors::Volume,
     kinds::{DEPLOYMENTS, PODS, REPLICASETS},
     object::Object,
+    resource_claim::pod_claims,
     snapshot::{Snapshot, Stored},
     workload::disruption_budget::Budgets,
 };
 use quorate_proto::kv::key::Key;
 
 use super::{
-    cache::SchedulerCache, equivalence_class::Presence, image_locality::ImageIndex, pod_info::PodInfo,
-    select_node::select_node, volume_binding::PodVolumes,
+    cache::SchedulerCache, device_allocation::PodDevices, equivalence_class::Presence, image_locality::ImageIndex,
+    pod_info::PodInfo, select_node::select_node, volume_binding::PodVolumes,
 };
 use crate::object::edit::number;
 
@@ -128,6 +129,7 @@ fn is_movable(info: &PodInfo) -> bool {
     };
     is_safe
         && pod.as_pod().claims().next().is_none()
+        && pod_claims(pod).is_empty()
         && info.presence() == Presence::Active
         && pod.as_pod().is_ready()
         && !info.uses_bin_packing()
@@ -169,7 +171,9 @@ fn best_move(cache: &mut SchedulerCache, candidates: &Candidates) -> Option<(Arc
 /// Returns the node that the scheduler prefers for a pod, if moving there is an improvement. The
 /// cache must not count the pod. A pod on a cordoned or tainted node is left to `quorate drain`.
 fn better_node(cache: &mut SchedulerCache, pod: &Arc<PodInfo>, source: usize) -> Option<usize> {
-    let target = select_node(cache, pod, &PodVolumes::default()).ok().filter(|target| *target != source)?;
+    let target = select_node(cache, pod, &PodVolumes::default(), &PodDevices::default())
+        .ok()
+        .filter(|target| *target != source)?;
     let affinity = cache.affinity_state(pod);
     let [source_fit, target_fit] = [source, target].map(|slot| cache.constraints[pod.constraints].node_fit(slot));
     let (source_rank, target_rank) = (affinity.rank(source, source_fit), affinity.rank(target, target_fit));

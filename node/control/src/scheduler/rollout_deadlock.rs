@@ -13,7 +13,7 @@ use quorate_objects::{
     workload::rollout::revision,
 };
 
-use super::{cache::SchedulerCache, pod_info::PodInfo, volume_binding::PodVolumes};
+use super::{cache::SchedulerCache, device_allocation::PodDevices, pod_info::PodInfo, volume_binding::PodVolumes};
 use crate::{controllers::deployment, object::edit::number};
 
 /// The hint that is appended to the `Unschedulable` message.
@@ -30,6 +30,7 @@ pub(super) fn is_deadlocked(
     objects: &Snapshot,
     pod: &PodInfo,
     volumes: &PodVolumes<'_>,
+    devices: &PodDevices<'_>,
 ) -> bool {
     let Some(sets) = blocking_sets(objects, &pod.stored.object) else { return false };
     let mut old: Vec<(Arc<PodInfo>, usize)> = Vec::new();
@@ -47,7 +48,7 @@ pub(super) fn is_deadlocked(
             cache.remove_from_node(old, *slot, old.presence());
             let fits = cache.volume_conflict(volumes, *slot).is_none() && cache.fit_error(pod, *slot).is_none();
             cache.add_to_node(old, *slot, old.presence());
-            fits
+            fits && cache.device_conflict(devices, *slot).is_none()
         })
 }
 

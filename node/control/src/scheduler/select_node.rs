@@ -8,6 +8,7 @@
 
 use super::{
     cache::SchedulerCache,
+    device_allocation::PodDevices,
     filter::{
         FitError, FitErrors, check_fit,
         pod_affinity::{AffinityState, Rank},
@@ -24,13 +25,14 @@ pub(super) fn select_node(
     cache: &mut SchedulerCache,
     pod: &PodInfo,
     volumes: &PodVolumes<'_>,
+    devices: &PodDevices<'_>,
 ) -> Result<usize, FitErrors> {
     if let Some(name) = cache.constraints[pod.constraints].pinned.clone() {
-        return select_pinned(cache, pod, volumes, &name);
+        return select_pinned(cache, pod, volumes, devices, &name);
     }
     // As in Kubernetes, a nominated node is used if the pod fits there.
     let nominated = pod.stored.object.as_pod().status().nominated_node_name();
-    if let Some(slot) = nominated.and_then(|name| select_pinned(cache, pod, volumes, name).ok()) {
+    if let Some(slot) = nominated.and_then(|name| select_pinned(cache, pod, volumes, devices, name).ok()) {
         return Ok(slot);
     }
     cache.refresh_constraints(pod);
@@ -56,7 +58,8 @@ pub(super) fn select_node(
             continue;
         }
         let volume_conflict = cache.volume_conflict(volumes, slot);
-        if let Some(error) = volume_conflict.or_else(|| check_fit(pod, slot, &cache.nodes[slot], &affinity)) {
+        let error = volume_conflict.or_else(|| check_fit(pod, slot, &cache.nodes[slot], &affinity));
+        if let Some(error) = error.or_else(|| cache.device_conflict(devices, slot)) {
             fit_errors.add(error, 1);
             continue;
         }
@@ -77,6 +80,7 @@ fn select_pinned(
     cache: &mut SchedulerCache,
     pod: &PodInfo,
     volumes: &PodVolumes<'_>,
+    devices: &PodDevices<'_>,
     name: &str,
 ) -> Result<usize, FitErrors> {
     let mut fit_errors = FitErrors::default();
@@ -84,6 +88,7 @@ fn select_pinned(
     fit_errors.add(FitError::NodeAffinity, cache.node_count() - usize::from(slot.is_some()));
     let Some(slot) = slot else { return Err(fit_errors) };
     let error = cache.volume_conflict(volumes, slot).or_else(|| cache.fit_error(pod, slot));
+    let error = error.or_else(|| cache.device_conflict(devices, slot));
     let Some(error) = error else { return Ok(slot) };
     fit_errors.add(error, 1);
     Err(fit_errors)
@@ -93,6 +98,14 @@ impl SchedulerCache {
     /// Returns an error if a node cannot mount one of the pod's volumes.
     pub(super) fn volume_conflict(&self, volumes: &PodVolumes<'_>, slot: usize) -> Option<FitError> {
         volumes.fit_error(&self.objects, &self.nodes[slot])
+    }
+
+    /// Returns an error if a node cannot provide the devices of the pod's resource claims.
+    pub(super) fn device_conflict(&self, devices: &PodDevices<'_>, slot: usize) -> Option<FitError> {
+        if devices.is_empty() {
+            return None;
+        }
+        devices.allocate(&self.devices, self.nodes[slot].registered.as_ref()?.object()).err()
     }
 
     /// Refreshes the cached results of a pod's node constraints.
