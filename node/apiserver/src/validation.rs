@@ -17,6 +17,7 @@ pub(crate) mod batch;
 mod container;
 mod container_options;
 pub(crate) mod core;
+pub(crate) mod device_selector;
 pub(crate) mod devices;
 pub(crate) mod field;
 mod huge_pages;

@@ -12,7 +12,7 @@ use crate::{
     errors::FieldError,
     printers::Column,
     validation::{
-        devices,
+        device_selector, devices,
         field::{Field, check},
         immutable_field, names,
         resource_claim::{self, MAX_ENTRIES},
@@ -170,6 +170,7 @@ impl Strategy for ResourceSliceStrategy {
 fn selectors(parent: &Field<'_>) {
     parent.get("selectors").max_len(MAX_ENTRIES);
     parent.each("selectors").iter().for_each(|selector| selector.get("cel.expression").required().max_len(10 << 10));
+    parent.each("selectors").iter().for_each(|selector| device_selector::compiles(&selector.get("cel.expression")));
 }
 
 fn configurations(parent: &Field<'_>) {
