@@ -635,12 +635,12 @@ pub enum VolumeSource {
         /// The persistent volume's name.
         volume: String,
     },
-    /// An existing directory that is a `local` persistent volume.
+    /// A `local` persistent volume with a file system.
     Local {
-        /// The persistent volume's name.
-        volume: String,
-        /// The directory.
+        /// An existing directory, or a block device.
         path: String,
+        /// The volume of the same name that replaces this one if the path is a block device.
+        device: Box<CsiVolume>,
     },
     /// An NFS export.
     Nfs {

@@ -19,6 +19,7 @@ mod container_options;
 pub(crate) mod core;
 pub(crate) mod device_selector;
 pub(crate) mod devices;
+mod disk;
 pub(crate) mod field;
 mod huge_pages;
 pub(crate) mod job_status;

@@ -12,6 +12,7 @@ pub mod claims;
 pub mod compose;
 pub mod csi;
 pub mod daemon_ports;
+pub mod disk;
 pub mod dns_names;
 pub mod dual_stack;
 pub mod endpoints;

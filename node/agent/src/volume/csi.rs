@@ -9,6 +9,7 @@
 
 mod arguments;
 mod context;
+pub(crate) mod disk;
 mod driver;
 mod error;
 mod expansion;
@@ -20,6 +21,7 @@ mod plan;
 mod record;
 mod report;
 pub(crate) mod resolve;
+mod service;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -46,6 +48,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     context::Context,
+    disk::DiskDriver,
     driver::Driver,
     error::CsiError,
     layout::Layout,
@@ -102,10 +105,11 @@ struct ClusterHandles {
 impl CsiVolumes {
     pub(crate) fn new(inputs: CsiInputs) -> Arc<Self> {
         let CsiInputs { node, kubelet_dir, snapshots, runtime, reporter, tokens, clock } = inputs;
+        let drivers = Driver::built_in(DiskDriver);
         Arc::new(Self {
             node,
             layout: kubelet_dir.map(Layout),
-            state: watch::Sender::new(State::default()),
+            state: watch::Sender::new(State { drivers, ..State::default() }),
             snapshots,
             clock,
             boot: OnceCell::new(),

@@ -26,7 +26,8 @@ const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
 const LOCAL: &str = "kubernetes.io~local-volume";
 const NFS: &str = "kubernetes.io~nfs";
 
-/// The directories that this module owns. That of CSI volumes is beside them.
+/// The directories that this module owns. That of CSI volumes is beside them. The built-in driver of
+/// block devices also binds volumes in [`LOCAL`], and copes with finding them unbound.
 const TYPES: [&str; 3] = [EMPTY_DIR, LOCAL, NFS];
 
 /// The mode of the parent directories, as in the kubelet. Volumes are often writable by anyone who
@@ -99,9 +100,8 @@ fn pod_dir(kubelet_dir: &Path, uid: &str) -> io::Result<PathBuf> {
 fn type_and_name(volume: &Volume) -> Option<(&'static str, &str)> {
     match &volume.source {
         VolumeSource::Empty { .. } | VolumeSource::HugePages { .. } => Some((EMPTY_DIR, volume.name.as_str())),
-        VolumeSource::Persistent { volume: name } | VolumeSource::Local { volume: name, .. } => {
-            Some((LOCAL, name.as_str()))
-        }
+        VolumeSource::Persistent { volume: name } => Some((LOCAL, name.as_str())),
+        VolumeSource::Local { device, .. } => Some((LOCAL, device.name.as_str())),
         VolumeSource::Nfs { volume: name, .. } => Some((NFS, name.as_deref().unwrap_or(&volume.name))),
         VolumeSource::Files { .. }
         | VolumeSource::Host { .. }

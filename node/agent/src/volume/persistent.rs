@@ -107,7 +107,7 @@ fn static_source(volume: &Object) -> Result<VolumeSource, VolumeError> {
         return Ok(VolumeSource::HostPersistent { path, kind: text("hostPath", "type").unwrap_or_default() });
     }
     if let Some(path) = text("local", "path") {
-        return Ok(VolumeSource::Local { volume: name, path });
+        return Ok(VolumeSource::Local { path, device: Box::new(csi::disk::resolve::local(volume)) });
     }
     let Some((server, path)) = text("nfs", "server").zip(text("nfs", "path")) else {
         return Err(VolumeError::UnsupportedPersistentVolume { volume: name });

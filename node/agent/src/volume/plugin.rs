@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    os::unix::fs::FileTypeExt as _,
     path::PathBuf,
     sync::Arc,
 };
@@ -86,6 +87,7 @@ impl Volumes {
         volumes: &[Volume],
         step: &watch::Sender<String>,
     ) -> Result<Published, RuntimeError> {
+        let volumes = route_local_devices(volumes).await;
         let mut all = Published::default();
         let mut failed = None;
         for plugin in self.plugins() {
@@ -132,6 +134,20 @@ impl Volumes {
         }
         Ok(uids)
     }
+}
+
+/// Gives the `local` volumes whose path is a block device to the built-in driver. Only the node can
+/// tell them from directories.
+async fn route_local_devices(volumes: &[Volume]) -> Vec<Volume> {
+    let mut routed = volumes.to_vec();
+    for volume in &mut routed {
+        let VolumeSource::Local { path, device, .. } = &volume.source else { continue };
+        // The runtime reports a path that cannot be read.
+        if tokio::fs::metadata(path).await.is_ok_and(|found| found.file_type().is_block_device()) {
+            volume.source = VolumeSource::Csi(device.clone());
+        }
+    }
+    routed
 }
 
 async fn prepare_and_publish(

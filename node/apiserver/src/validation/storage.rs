@@ -8,7 +8,7 @@ use quorate_objects::{
     persistent_volume,
 };
 
-use super::{UnionReasons, field::Field, immutable_field, immutable_field_as, names, rules};
+use super::{UnionReasons, disk, field::Field, immutable_field, immutable_field_as, names, rules};
 use crate::errors::{FieldError, FieldReason};
 
 /// The access mode that cannot be combined with any other.
@@ -223,12 +223,15 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
     spec.get("hostPath.type").one_of(&types);
     if spec.get("local").is_set() {
         spec.get("nodeAffinity.required.nodeSelectorTerms").required();
+        disk::fs_type(&spec.get("local.fsType"));
     }
     if spec.get("nfs").is_set() {
         let host = |text: &str| names::ip_address(text).map(drop).or_else(|_| names::subdomain(&text.to_lowercase()));
         spec.get("nfs.server").required().syntax(host);
-    } else if !spec.get("csi").is_set() {
+    } else if spec.get("hostPath").is_set() {
         spec.get("mountOptions").forbidden("for a directory on the node");
+    } else if spec.get("volumeMode").text() == Some("Block") && !spec.get("csi").is_set() {
+        spec.get("mountOptions").forbidden("for a raw block device");
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) mod durable;
 pub(crate) mod fs_group;
 mod nfs;
 pub(crate) mod recursive_read_only;
-pub(super) mod stats;
+pub(crate) mod stats;
 pub(crate) mod subpath;
 
 use std::{
@@ -181,8 +181,11 @@ fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf
         VolumeSource::Host { path, kind } | VolumeSource::HostPersistent { path, kind } => {
             return check_host_path(Path::new(path), kind);
         }
-        VolumeSource::Local { path: directory, .. } => {
+        VolumeSource::Local { path: directory, device, .. } => {
             let directory = check_host_path(Path::new(directory), "Directory")?;
+            if !device.mount_options.is_empty() {
+                return Err(io::Error::other("`mountOptions` need a block device, not a directory; remove them"));
+            }
             return apply_fs_group_once(pod, volume, &directory).map(|()| directory);
         }
         VolumeSource::Nfs { export, options, .. } => nfs::mount(export, options, &path)?,

@@ -1,9 +1,14 @@
 //! A registered CSI driver: what it said about itself and this node when it registered.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use quorate_objects::{
-    inventory,
+    disk, inventory,
     kinds::CSIDRIVERS,
     meta::selector::{is_label_name, is_label_value},
     node_role::{self, NodeRole},
@@ -20,7 +25,7 @@ use quorate_plugins::{
 };
 use quorate_proto::rpc::storage::CsiDriverReport;
 
-use super::error::CsiError;
+use super::{disk::DiskDriver, error::CsiError, service::NodeService};
 
 /// Timeout of each call during registration.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +38,7 @@ pub(super) type Capability = rpc::Type;
 /// A driver whose Node service is registered.
 #[derive(Debug)]
 pub(super) struct Driver {
-    pub(super) client: NodeClient,
+    pub(super) client: NodeService,
     /// The registration socket, which tells this instance from its replacement.
     pub(super) socket: PathBuf,
     pub(super) report: CsiDriverReport,
@@ -41,9 +46,34 @@ pub(super) struct Driver {
 }
 
 impl Driver {
+    /// Returns the drivers that every node has, by name.
+    pub(super) fn built_in(service: DiskDriver) -> BTreeMap<String, Arc<Self>> {
+        let service = Arc::new(service);
+        let mut drivers = BTreeMap::new();
+        for name in disk::DRIVERS {
+            let report = CsiDriverReport {
+                name: name.to_owned(),
+                node_id: String::new(),
+                topology: BTreeMap::new(),
+                max_volumes: None,
+            };
+            let client = NodeService::BuiltIn(Arc::clone(&service));
+            let capabilities = BTreeSet::from([Capability::StageUnstageVolume, Capability::GetVolumeStats]);
+            drivers.insert(name.to_owned(), Arc::new(Self { client, socket: PathBuf::new(), report, capabilities }));
+        }
+        drivers
+    }
+
+    pub(super) const fn is_built_in(&self) -> bool {
+        matches!(self.client, NodeService::BuiltIn(_))
+    }
+
     /// Asks a plugin for its capabilities and for its view of this node.
     pub(super) async fn connect(plugin: &Plugin) -> Result<Self, Refusal> {
         let name = &plugin.name;
+        if disk::is_built_in(name) {
+            return Err(Refusal(format!("{name} is the name of a built-in driver")));
+        }
         if !plugin.versions.iter().any(|version| is_supported(version)) {
             let versions = &plugin.versions;
             return Err(Refusal(format!("driver {name} supports the CSI versions {versions:?}; the node needs 1.x")));
@@ -65,7 +95,7 @@ impl Driver {
             max_volumes: u32::try_from(limit).ok().filter(|limit| *limit > 0),
         };
         let capabilities = listed.capabilities.iter().filter_map(known_capability).collect();
-        Ok(Self { client, socket: plugin.socket.clone(), report, capabilities })
+        Ok(Self { client: NodeService::Plugin(client), socket: plugin.socket.clone(), report, capabilities })
     }
 
     /// Refuses a topology that the API server would refuse, because the driver learns of that only

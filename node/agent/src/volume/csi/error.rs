@@ -10,7 +10,9 @@ use crate::runtime::RuntimeError;
 /// A failed or blocked operation. Its text appears in events, and contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(super) enum CsiError {
-    #[error("this node has no kubelet directory, which CSI drivers need; run `quorate doctor` on it to see why")]
+    #[error(
+        "this node has no kubelet directory, which CSI drivers and disks need; run `quorate doctor` on it to see why"
+    )]
     NoKubeletDirectory,
     #[error(
         "driver name {driver} not found in the list of registered CSI drivers; check the driver's pod on this node"

@@ -86,10 +86,15 @@ impl Layout {
         if is_block {
             return self.device_publish_dir(target).join(&target.pod_uid);
         }
-        self.pod_volume_dir(target).join("mount")
+        let name = if target.built_in_driver.is_some() { target.name.as_str() } else { "mount" };
+        self.pod_volume_dir(target).join(name)
     }
 
+    /// Returns the directory that contains the mount point of a file system.
     fn pod_volume_dir(&self, target: &Target) -> PathBuf {
+        if let Some(driver) = &target.built_in_driver {
+            return self.pod_dir(target).join("volumes").join(driver);
+        }
         self.pod_dir(target).join("volumes/kubernetes.io~csi").join(&target.name)
     }
 
@@ -189,6 +194,9 @@ impl Layout {
             "attachmentID": volume.attachment,
         });
         if !volume.is_block {
+            if target.built_in_driver.is_some() {
+                return create_dirs(&self.pod_volume_dir(target));
+            }
             data["volumeLifecycleMode"] = json!(lifecycle_mode(volume));
             return write_data(&self.pod_volume_dir(target), &data);
         }

@@ -110,10 +110,13 @@ impl Operation<'_> {
     async fn stage(&mut self, driver: &Driver, consumer: &Consumer, is_new: bool) -> Result<(), CsiError> {
         let volume = &consumer.volume;
         self.record.boot.clone_from(&self.context.boot);
-        let Some(claim) = volume.claim.as_ref().filter(|_| driver.has(Capability::StageUnstageVolume)) else {
+        // CSI does not stage inline volumes, but a device must be mounted only once.
+        let is_stageable = volume.claim.is_some() || driver.is_built_in();
+        if !is_stageable || !driver.has(Capability::StageUnstageVolume) {
             self.record.staging = Progress::Done;
             return self.save().await;
-        };
+        }
+        let secret = volume.claim.as_ref().and_then(|claim| claim.stage_secret.as_ref());
         let snapshot = self.context.snapshot();
         let path = self.context.layout.staging_path(&self.record);
         let request = NodeStageVolumeRequest {
@@ -121,7 +124,7 @@ impl Operation<'_> {
             publish_context: arguments::publish_context(&snapshot, volume)?,
             staging_target_path: text(&path),
             volume_capability: Some(arguments::capability(consumer, driver)),
-            secrets: arguments::secrets(&snapshot, claim.stage_secret.as_ref())?,
+            secrets: arguments::secrets(&snapshot, secret)?,
             volume_context: volume.attributes.clone(),
         };
         self.record.uses_staging = true;

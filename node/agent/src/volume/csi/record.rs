@@ -32,6 +32,9 @@ pub(super) struct Target {
     pub(super) pod_uid: String,
     /// The name of the PersistentVolume, or of the inline volume.
     pub(super) name: String,
+    /// The volume's driver if it is built in, because it then has a directory of its own in the pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) built_in_driver: Option<String>,
 }
 
 /// A target at which the volume may be published.

@@ -190,7 +190,7 @@ fn next_drivers_report(
         drivers = stored.clone().unwrap_or_default();
         drivers.retain(|name, _| !state.deregistered.contains(name));
     }
-    for (name, driver) in &state.drivers {
+    for (name, driver) in state.drivers.iter().filter(|(_, driver)| !driver.is_built_in()) {
         drivers.insert(name.clone(), driver.report.clone());
     }
     if stored.as_ref() == Some(&drivers) || member_before_0_3(snapshot).is_some() {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::csi::unique_name;
+use quorate_objects::{csi::unique_name, disk};
 use quorate_proto::{clock::Instant, kv::txn::Revision, limits::backoff::Backoff};
 
 use super::{
@@ -88,7 +88,9 @@ impl Consumer {
     }
 
     pub(super) fn target(&self) -> Target {
-        Target { pod_uid: self.pod.uid.clone(), name: self.volume.name.clone() }
+        let driver = &self.volume.driver;
+        let built_in_driver = disk::is_built_in(driver).then(|| driver.clone());
+        Target { pod_uid: self.pod.uid.clone(), name: self.volume.name.clone(), built_in_driver }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of CSI volumes against a fake driver, with restarts, reboots and faults.
 
+mod disks;
 mod fake_driver;
 mod harness;
 

@@ -7,6 +7,7 @@
 
 use quorate_objects::{
     admission::mountable_secrets,
+    disk,
     endpoints::has_sctp_port,
     identity,
     kinds::{CRONJOBS, DAEMONSETS, HORIZONTALPODAUTOSCALERS, JOBS, NODES, PERSISTENTVOLUMES, SERVICES},
@@ -118,7 +119,7 @@ fn new_field(object: &Object) -> Option<&'static str> {
     } else if kind == SERVICES.kind {
         has_sctp_port(object).then_some("SCTP ports")
     } else if kind == PERSISTENTVOLUMES.kind {
-        is_block(object).then_some("`spec.volumeMode`")
+        is_block(object).then_some("`spec.volumeMode`").or_else(|| disk::driver_field(object))
     } else {
         None
     }

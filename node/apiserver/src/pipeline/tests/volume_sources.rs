@@ -1,6 +1,6 @@
-//! Tests for the validation of `nfs` volumes and of the medium of `emptyDir` volumes.
+//! Tests for the validation of `nfs` volumes, of volumes on disks, and of the medium of `emptyDir` volumes.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::testing::{TestCluster, pod};
 
@@ -26,5 +26,33 @@ fn nfs_export_and_empty_dir_medium_are_validated() {
         let field = problem.as_deref().and_then(|problem| problem.split('`').nth(1));
         let expected = invalid_field.map(|field| format!("spec.volumes[0].{field}"));
         assert_eq!(field, expected.as_deref(), "{problem:?}");
+    }
+}
+
+/// Applies a PersistentVolume with these fields in its spec. Returns the field that is refused, if any.
+fn refused_field(fields: &Value) -> Option<String> {
+    let terms = json!([{"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]);
+    let mut spec = json!({
+        "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
+        "nodeAffinity": {"required": {"nodeSelectorTerms": terms}},
+    });
+    spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    let manifest = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pv"}, "spec": spec});
+    let problem = TestCluster::new().apply(&manifest).err()?.because;
+    Some(problem.split('`').nth(1).unwrap_or(&problem).to_owned())
+}
+
+#[test]
+fn local_device_takes_a_file_system_and_mount_options() {
+    for (fields, expected) in [
+        (json!({"local": {"path": "/dev/sdb", "fsType": "xfs"}, "mountOptions": ["noatime"]}), None),
+        (json!({"local": {"path": "/dev/sdb", "fsType": "../sh"}}), Some("spec.local.fsType")),
+        (
+            json!({"local": {"path": "/dev/sdb"}, "volumeMode": "Block", "mountOptions": ["ro"]}),
+            Some("spec.mountOptions"),
+        ),
+        (json!({"hostPath": {"path": "/srv"}, "mountOptions": ["ro"]}), Some("spec.mountOptions")),
+    ] {
+        assert_eq!(refused_field(&fields).as_deref(), expected, "{fields}");
     }
 }

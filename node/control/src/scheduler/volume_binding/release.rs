@@ -2,6 +2,7 @@
 //! are among its node constraints.
 
 use quorate_objects::{
+    disk,
     kinds::{CSIDRIVERS, CSINODES},
     node_role,
     object::Object,
@@ -21,7 +22,8 @@ pub(super) fn is_before_0_3(node: &Object) -> bool {
 
 /// Returns whether a PersistentVolume has a newer type, or is a block device.
 pub(super) fn volume_needs_0_3(volume: &Object) -> bool {
-    is_block(volume) || !OLD_VOLUME_SOURCES.into_iter().any(|source| volume.at(&["spec", source]).is_some())
+    let has_old_source = OLD_VOLUME_SOURCES.into_iter().any(|source| volume.at(&["spec", source]).is_some());
+    is_block(volume) || !has_old_source || disk::driver_field(volume).is_some()
 }
 
 /// Returns whether a provisioner is known to create CSI volumes. A driver need not have a CSIDriver.

@@ -45,7 +45,8 @@ fn ephemeral_volume_uses_only_a_claim_of_its_pod() {
         let cluster = cluster(owner, json!({"local": {"path": "/srv"}}), &json!({}));
         resolve(json!({"ephemeral": {"volumeClaimTemplate": {"spec": {}}}}), &cluster)
     };
-    assert_eq!(owned_by("uid-web").unwrap(), VolumeSource::Local { volume: "pv-1".into(), path: "/srv".into() });
+    let VolumeSource::Local { path, device } = owned_by("uid-web").unwrap() else { panic!("not local") };
+    assert_eq!([device.name, path, device.handle], ["pv-1", "/srv", "/srv"]);
     assert!(matches!(owned_by("uid-predecessor"), Err(VolumeError::ClaimNotOwned { .. })));
 }
 

@@ -1,0 +1,40 @@
+//! The reasons why a block device cannot be set up or released.
+
+use std::{io, process::ExitStatus};
+
+use thiserror::Error;
+
+use crate::{runtime::RuntimeError, volume::csi::error::CsiError};
+
+/// A failed step on a block device. Its text appears in events, and contains no secret.
+#[derive(Debug, Error)]
+pub(in crate::volume::csi) enum DiskError {
+    #[error(transparent)]
+    File(#[from] CsiError),
+    #[error(transparent)]
+    Measure(#[from] RuntimeError),
+    #[error("the node has no program `{program}`; install it")]
+    ProgramMissing { program: String },
+    #[error("failed to run `{program}`: {error}")]
+    ProgramIo { program: String, error: io::Error },
+    #[error("`{program}` did not finish within {seconds} s")]
+    ProgramTimeout { program: String, seconds: u64 },
+    #[error("`{program}` failed ({status}): {output}")]
+    ProgramFailed { program: String, status: ExitStatus, output: String },
+    #[error("{device} is mounted elsewhere or held by another program; see `lsblk {device}` on the node")]
+    InUse { device: String },
+    #[error(
+        "{device} has no known file system, but is not blank; if it holds nothing of value, run `mkfs` on it yourself"
+    )]
+    NotBlank { device: String },
+    #[error("{device} has no file system, and a read-only volume is never formatted")]
+    ReadOnlyUnformatted { device: String },
+    #[error("{device} holds {contents}, not a file system; name another device, or use `volumeMode: Block`")]
+    NotFileSystem { device: String, contents: String },
+    #[error("{device} holds the file system {found}, but `fsType` is {wanted}; correct or omit `fsType`")]
+    WrongFileSystem { device: String, found: String, wanted: String },
+    #[error("{device} has errors that need a decision; run `e2fsck {device}` on the node: {output}")]
+    Damaged { device: String, output: String },
+    #[error("the device is no longer mounted at {path}")]
+    NotStaged { path: String },
+}
