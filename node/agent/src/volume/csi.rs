@@ -367,7 +367,8 @@ fn read_state(dir: &Layout, boot: &str) -> Result<State, CsiError> {
         }
         // While a record exists, its entry is not withdrawn. But a node that was down may have been
         // taken out of service, and a single-node volume may have a new writer.
-        let is_trusted = is_same_boot || record.allows_several_nodes;
+        // A report that lists a volume without a grant fails, and would hold up all other volumes.
+        let is_trusted = !record.is_ungranted && (is_same_boot || record.allows_several_nodes);
         let entry = if is_trusted { InUseEntry::Reported } else { InUseEntry::Unknown };
         let key = unique_name(&record.driver, &record.handle);
         state.volumes.insert(key, VolumeState { record: Some(record), entry, ..VolumeState::default() });

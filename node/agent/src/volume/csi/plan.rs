@@ -209,6 +209,7 @@ fn new_record(consumer: &Consumer, snapshot: &Snapshot) -> Record {
         name: volume.name.clone(),
         is_block: volume.is_block,
         allows_several_nodes: volume.claim.as_ref().is_some_and(|claim| claim.allows_several_nodes),
+        is_ungranted: volume.claim.is_none(),
         boot: String::new(),
         uses_staging: false,
         staging: Progress::Uncertain,

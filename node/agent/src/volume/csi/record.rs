@@ -15,6 +15,9 @@ pub(super) struct Record {
     pub(super) name: String,
     pub(super) is_block: bool,
     pub(super) allows_several_nodes: bool,
+    /// Whether the volume was first used without a claim, and so without an entry in `volumesInUse`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_ungranted: bool,
     /// The boot in which the node was last allowed to stage the volume.
     pub(super) boot: String,
     /// Whether the volume has a staging directory.

@@ -17,7 +17,7 @@ use super::harness::{TestNode, TestPod, until};
 use crate::{
     runtime::{CsiVolume, FsGroup, PodRef, Volume, VolumeSource},
     volume::{
-        csi::{CsiVolumes, disk::resolve},
+        csi::{CsiVolumes, disk::resolve, state::InUseEntry},
         plugin::{VolumePlugin as _, Volumes},
     },
 };
@@ -110,6 +110,7 @@ async fn root_blank_device_is_formatted_once_and_shared_by_pods() {
     // A new daemon cleans up from its records alone.
     node.restart().await;
     assert_eq!(node.csi.pods().await.unwrap(), ["uid-second"]);
+    assert!(node.csi.state.borrow().volumes.values().all(|volume| volume.entry == InUseEntry::Unknown));
     node.release(&second).await;
     node.until_clean().await;
 
