@@ -1,7 +1,7 @@
 //! The objects that a pod, a claim, a volume or an Ingress refers to by name (pure).
 
 use quorate_objects::{
-    csi,
+    csi, disk,
     identity::pod_service_account,
     ingress::{self, Issuer},
     kinds::{CONFIGMAPS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, SECRETS, SERVICEACCOUNTS, VOLUMEATTACHMENTS},
@@ -11,11 +11,12 @@ use quorate_proto::kv::key::Key;
 use serde_json::Value;
 
 /// The names in a pod's spec. A segment `*` stands for each item of a list.
-const POD_REFERENCES: [(&Kind, &str); 6] = [
+const POD_REFERENCES: [(&Kind, &str); 7] = [
     (&SECRETS, "imagePullSecrets.*.name"),
     (&SECRETS, "volumes.*.secret.secretName"),
     (&SECRETS, "volumes.*.projected.sources.*.secret.name"),
     (&SECRETS, "volumes.*.csi.nodePublishSecretRef.name"),
+    (&SECRETS, "volumes.*.iscsi.secretRef.name"),
     (&CONFIGMAPS, "volumes.*.configMap.name"),
     (&CONFIGMAPS, "volumes.*.projected.sources.*.configMap.name"),
 ];
@@ -77,7 +78,10 @@ pub(super) fn of_claim(claim: &Object) -> Option<Key> {
 /// controller are not among them.
 pub(super) fn of_csi_volume(volume: &Object, node: &str) -> Vec<Key> {
     let (Some(driver), Some(handle)) = (csi::driver_of(volume), csi::handle_of(volume)) else { return Vec::new() };
-    let mut keys = Vec::from_iter(VOLUMEATTACHMENTS.key(None, &csi::attachment_name(driver, handle, node)).ok());
+    let mut keys = Vec::from_iter(VOLUMEATTACHMENTS.key(None, &csi::attachment_name(driver, &handle, node)).ok());
+    if let Some((namespace, name)) = disk::chap_secret(volume) {
+        keys.extend(SECRETS.key(Some(namespace), name).ok());
+    }
     for field in ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"] {
         let part = |part: &str| volume.text(&["spec", "csi", field, part]);
         if let (Some(namespace), Some(name)) = (part("namespace"), part("name")) {

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 pub use crate::accessors::ephemeral_claim_name;
 use crate::{
+    disk::{self, SanDisk},
     kinds::{CSIDRIVERS, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume,
@@ -25,16 +26,18 @@ pub const ATTACHED_NODE: &str = "quorate.dev/attached-node";
 /// The annotation of a Node with its ID for each driver, as a JSON object.
 pub const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
-/// Returns the driver of a PersistentVolume, if it is a CSI volume.
+/// Returns the driver of a PersistentVolume, if it is a CSI volume. An `iscsi` or `fc` volume is one, with
+/// a [built-in driver](crate::disk).
 #[must_use]
 pub fn driver_of(volume: &Object) -> Option<&str> {
-    volume.text(&["spec", "csi", "driver"])
+    volume.text(&["spec", "csi", "driver"]).or_else(|| Some(SanDisk::of_volume(volume)?.driver()))
 }
 
 /// Returns the driver's ID of a PersistentVolume, if it is a CSI volume.
 #[must_use]
-pub fn handle_of(volume: &Object) -> Option<&str> {
-    volume.text(&["spec", "csi", "volumeHandle"])
+pub fn handle_of(volume: &Object) -> Option<String> {
+    let handle = volume.text(&["spec", "csi", "volumeHandle"]);
+    handle.map(str::to_owned).or_else(|| Some(SanDisk::of_volume(volume)?.handle()))
 }
 
 /// Returns the name of a volume in a Node's status.
@@ -46,7 +49,7 @@ pub fn unique_name(driver: &str, handle: &str) -> String {
 /// Returns the [`unique_name`] of a PersistentVolume, if it is a CSI volume.
 #[must_use]
 pub fn unique_name_of(volume: &Object) -> Option<String> {
-    Some(unique_name(driver_of(volume)?, handle_of(volume)?))
+    Some(unique_name(driver_of(volume)?, &handle_of(volume)?))
 }
 
 /// Returns the name of the VolumeAttachment of a volume on a node. Some drivers compute it too, so it
@@ -60,6 +63,9 @@ pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
 /// Returns whether the volumes of a driver need a VolumeAttachment. Without a CSIDriver, they do.
 #[must_use]
 pub fn is_attach_required(snapshot: &Snapshot, driver: &str) -> bool {
+    if disk::is_built_in(driver) {
+        return false;
+    }
     let stored = snapshot.find(&CSIDRIVERS, None, driver);
     let required = stored.and_then(|stored| stored.object.at(&["spec", "attachRequired"]));
     required.and_then(Value::as_bool).unwrap_or(true)

@@ -513,7 +513,7 @@ fn source(
     external_source(bound, snapshot, location.node, volume)
 }
 
-/// Returns the source of a claim, an inline CSI volume or an inline NFS volume.
+/// Returns the source of a claim, or of an inline CSI, `iscsi`, `fc` or `nfs` volume.
 fn external_source(
     bound: &BoundPod,
     snapshot: &Snapshot,
@@ -526,6 +526,9 @@ fn external_source(
     if let Some(inline) = &volume.csi {
         let resolved = csi::resolve::inline(snapshot, node, bound, &volume.name, inline)?;
         return Ok(VolumeSource::Csi(Box::new(resolved)));
+    }
+    if let Some(disk) = csi::disk::resolve::inline(&bound.reference.namespace, volume) {
+        return Ok(VolumeSource::Csi(Box::new(disk)));
     }
     if let Some(nfs) = &volume.nfs {
         let options = if nfs.read_only == Some(true) { vec!["ro".to_owned()] } else { Vec::new() };

@@ -48,7 +48,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     context::Context,
-    disk::DiskDriver,
+    disk::{DiskDriver, Host},
     driver::Driver,
     error::CsiError,
     layout::Layout,
@@ -105,7 +105,8 @@ struct ClusterHandles {
 impl CsiVolumes {
     pub(crate) fn new(inputs: CsiInputs) -> Arc<Self> {
         let CsiInputs { node, kubelet_dir, snapshots, runtime, reporter, tokens, clock } = inputs;
-        let drivers = Driver::built_in(DiskDriver);
+        let disks = kubelet_dir.as_deref().map(|dir| DiskDriver::new(dir, Host::default()));
+        let drivers = disks.map(Driver::built_in).unwrap_or_default();
         Arc::new(Self {
             node,
             layout: kubelet_dir.map(Layout),

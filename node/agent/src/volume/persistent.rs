@@ -90,7 +90,10 @@ pub(crate) fn resolve_claim(
     }
     if driver_of(volume).is_some() {
         let read_only = pod_volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
-        let resolved = csi::resolve::persistent(snapshot, node, bound, claim, volume, read_only)?;
+        let resolved = match csi::disk::resolve::persistent(claim, volume, read_only) {
+            Some(disk) => disk,
+            None => csi::resolve::persistent(snapshot, node, bound, claim, volume, read_only)?,
+        };
         return Ok(VolumeSource::Csi(Box::new(resolved)));
     }
     static_source(volume)
@@ -124,9 +127,10 @@ pub(crate) fn nfs_export(server: &str, path: &str) -> String {
     if needs_brackets { format!("[{server}]:{path}") } else { format!("{server}:{path}") }
 }
 
-/// Returns whether a pod's volume is an inline CSI volume, or a claim that is bound to a CSI volume.
+/// Returns whether a pod's volume is a CSI, `iscsi` or `fc` volume, inline or through a claim.
 pub(crate) fn is_csi(snapshot: &Snapshot, bound: &BoundPod, volume: &core::Volume) -> bool {
-    volume.csi.is_some() || find_volume(snapshot, bound, volume).and_then(driver_of).is_some()
+    let is_inline = volume.csi.is_some() || volume.iscsi.is_some() || volume.fc.is_some();
+    is_inline || find_volume(snapshot, bound, volume).and_then(driver_of).is_some()
 }
 
 /// Hashes what the mounts of a pod's CSI volumes wait for: the drivers that are registered on the

@@ -134,6 +134,8 @@ const fn has_usage(volume: &core::Volume) -> bool {
         || volume.ephemeral.is_some()
         || volume.csi.is_some()
         || volume.nfs.is_some()
+        || volume.iscsi.is_some()
+        || volume.fc.is_some()
         || volume.empty_dir.is_some()
 }
 

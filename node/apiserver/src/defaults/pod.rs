@@ -83,6 +83,9 @@ fn volume(volume: &mut Map<String, Value>) {
     if let Some(host) = inner(volume, "hostPath") {
         set_if_missing(host, "type", "");
     }
+    if let Some(iscsi) = inner(volume, "iscsi") {
+        set_if_missing(iscsi, "iscsiInterface", "default");
+    }
     if let Some(ephemeral) = inner(volume, "ephemeral")
         && let Some(template) = inner(ephemeral, "volumeClaimTemplate")
         && let Some(claim) = inner(template, "spec")

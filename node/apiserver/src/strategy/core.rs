@@ -517,6 +517,7 @@ impl Strategy for PersistentVolumeStrategy {
             defaults::set_at(object, "spec.persistentVolumeReclaimPolicy", "Retain");
             defaults::set_at(object, "spec.volumeMode", "Filesystem");
             defaults::set_at(object, "spec.hostPath.type", "");
+            defaults::set_at(object, "spec.iscsi.iscsiInterface", "default");
         }
     }
 

@@ -1,16 +1,123 @@
 //! Validation of volumes on block devices. Nodes pass these values to programs, and use them in paths.
+//!
+//! The sources of a pod and of a PersistentVolume differ only in `secretRef`, so both are read as JSON.
 
-use super::field::Field;
-use crate::errors::FieldReason;
+use quorate_objects::disk::{DEFAULT_INTERFACE, Portal};
+use serde_json::Value;
 
-const MAX_FS_TYPE_LENGTH: usize = 32;
+use super::{names, rules::required_or_invalid};
+use crate::errors::FieldError;
+
+/// Maximum length of an iSCSI name, from RFC 3720. It also bounds the other names.
+const MAX_NAME_LENGTH: usize = 223;
+/// Maximum number of portals, ports or identifiers of one disk.
+const MAX_ROUTES: usize = 32;
+const MAX_LUN: i64 = 255;
+
+pub(super) fn local(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
+    fs_type(path, source, errors);
+}
+
+pub(super) fn iscsi(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
+    let text = |field: &str| source[field].as_str().unwrap_or_default();
+    let is_portal = |text: &str| Portal::parse(text).is_some();
+    let portal = "must be a host name or an IP address, with an optional port";
+    if !is_portal(text("targetPortal")) {
+        errors.push(FieldError::new(
+            required_or_invalid(text("targetPortal")),
+            &format!("{path}.targetPortal"),
+            portal,
+        ));
+    }
+    routes(&format!("{path}.portals"), &source["portals"], is_portal, portal, errors);
+    let name = "must be an iSCSI name such as `iqn.2001-04.com.example:disks`";
+    if !is_iscsi_name(text("iqn")) {
+        errors.push(FieldError::new(required_or_invalid(text("iqn")), &format!("{path}.iqn"), name));
+    }
+    let interface = text("iscsiInterface");
+    if !interface.is_empty() && !is_name(interface, ".-_:") {
+        errors.push(FieldError::invalid(&format!("{path}.iscsiInterface"), "must be the name of an iSCSI interface"));
+    }
+    if let Some(initiator) = source["initiatorName"].as_str() {
+        let field = format!("{path}.initiatorName");
+        if !is_iscsi_name(initiator) {
+            errors.push(FieldError::invalid(&field, name));
+        } else if !interface.is_empty() && interface != DEFAULT_INTERFACE {
+            let problem = FieldError::forbidden(&field, "cannot be combined with an `iscsiInterface` of the node");
+            errors.push(problem.hint("set `iface.initiatorname` in that interface"));
+        }
+    }
+    let secret = &source["secretRef"];
+    if secret.is_object() {
+        let name = secret["name"].as_str().unwrap_or_default();
+        if let Err(error) = names::subdomain(name) {
+            errors.push(FieldError::new(required_or_invalid(name), &format!("{path}.secretRef.name"), error));
+        }
+        if let Some(Err(error)) = secret["namespace"].as_str().filter(|text| !text.is_empty()).map(names::label) {
+            errors.push(error.at(&format!("{path}.secretRef.namespace")));
+        }
+    } else if source["chapAuthSession"] == true || source["chapAuthDiscovery"] == true {
+        errors.push(FieldError::required(&format!("{path}.secretRef"), "is required for CHAP"));
+    }
+    lun(path, source, errors);
+    fs_type(path, source, errors);
+}
+
+pub(super) fn fc(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
+    let has = |field: &str| source[field].as_array().is_some_and(|items| !items.is_empty());
+    let wwns = format!("{path}.targetWWNs");
+    match (has("targetWWNs"), has("wwids")) {
+        (false, false) => errors.push(FieldError::required(&wwns, "is required without `wwids`")),
+        (true, true) => errors.push(FieldError::invalid(&wwns, "cannot be combined with `wwids`")),
+        (true, false) if source["lun"].is_null() => {
+            errors.push(FieldError::required(&format!("{path}.lun"), "is required with `targetWWNs`"));
+        }
+        _ => {}
+    }
+    let is_wwn = |text: &str| is_name(text, "") && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    routes(&wwns, &source["targetWWNs"], is_wwn, "must consist of hexadecimal digits", errors);
+    let is_wwid = |text: &str| is_name(text, " .-_:");
+    let problem = "must be what follows `scsi-` in the name of a link in `/dev/disk/by-id`";
+    routes(&format!("{path}.wwids"), &source["wwids"], is_wwid, problem, errors);
+    lun(path, source, errors);
+    fs_type(path, source, errors);
+}
+
+/// Validates a list of ways to reach a disk.
+fn routes(path: &str, list: &Value, is_valid: impl Fn(&str) -> bool, problem: &str, errors: &mut Vec<FieldError>) {
+    let Some(items) = list.as_array() else { return };
+    if items.len() > MAX_ROUTES {
+        errors.push(FieldError::invalid(path, format!("has {} items, at most {MAX_ROUTES} are allowed", items.len())));
+        return;
+    }
+    for (index, item) in items.iter().enumerate() {
+        if !is_valid(item.as_str().unwrap_or_default()) {
+            errors.push(FieldError::invalid(&format!("{path}[{index}]"), problem));
+        }
+    }
+}
+
+fn lun(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
+    if source["lun"].as_i64().is_some_and(|lun| !(0..=MAX_LUN).contains(&lun)) {
+        errors.push(FieldError::invalid(&format!("{path}.lun"), format!("must be between 0 and {MAX_LUN}")));
+    }
+}
 
 /// Validates an `fsType`, which becomes part of the name of a program.
-pub(super) fn fs_type(field: &Field<'_>) {
-    let is_name = |text: &str| {
-        text.len() <= MAX_FS_TYPE_LENGTH && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
-    };
-    if field.text().is_some_and(|text| !is_name(text)) {
-        field.error(FieldReason::Invalid, "must be the name of a file system, such as `ext4` or `xfs`");
+fn fs_type(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
+    if source["fsType"].as_str().is_some_and(|text| !text.is_empty() && !is_name(text, "")) {
+        let problem = "must be the name of a file system, such as `ext4` or `xfs`";
+        errors.push(FieldError::invalid(&format!("{path}.fsType"), problem));
     }
+}
+
+fn is_iscsi_name(text: &str) -> bool {
+    ["iqn.", "eui.", "naa."].iter().any(|prefix| text.starts_with(prefix)) && is_name(text, ".-_:")
+}
+
+/// Returns whether a text starts with a letter or a digit, and has only those and `punctuation`.
+fn is_name(text: &str, punctuation: &str) -> bool {
+    text.len() <= MAX_NAME_LENGTH
+        && text.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && text.chars().all(|character| character.is_ascii_alphanumeric() || punctuation.contains(character))
 }

@@ -88,6 +88,10 @@ impl<'a> Field<'a> {
         self.string().filter(|text| !text.is_empty())
     }
 
+    pub(crate) fn is_true(&self) -> bool {
+        self.value == Some(&Value::Bool(true))
+    }
+
     pub(crate) fn number(&self) -> Option<i64> {
         self.value?.as_i64()
     }

@@ -194,6 +194,8 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
             volume.config_map.is_some(),
             volume.secret.is_some(),
             volume.nfs.is_some(),
+            volume.iscsi.is_some(),
+            volume.fc.is_some(),
             volume.downward_api.is_some(),
             volume.projected.is_some(),
             volume.empty_dir.is_some(),

@@ -1,4 +1,4 @@
-//! Validation of a pod's inline CSI volumes, generic ephemeral volumes and raw block devices.
+//! Validation of a pod's inline CSI volumes, SAN disks, generic ephemeral volumes and raw block devices.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,9 @@ use quorate_objects::{
     csi,
     k8s::api::core::v1::{CSIVolumeSource, EphemeralVolumeSource, Pod, PodSpec, Volume, VolumeDevice, VolumeMount},
 };
+use serde_json::json;
 
-use super::{labels, names, rules::required_or_invalid, storage};
+use super::{disk, labels, names, rules::required_or_invalid, storage};
 use crate::errors::{FieldError, truncate};
 
 pub(super) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
@@ -15,6 +16,12 @@ pub(super) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     for (index, volume) in volumes.iter().enumerate() {
         if let Some(source) = &volume.csi {
             inline(&format!("{path}.volumes[{index}].csi"), source, errors);
+        }
+        if let Some(source) = &volume.iscsi {
+            disk::iscsi(&format!("{path}.volumes[{index}].iscsi"), &json!(source), errors);
+        }
+        if let Some(source) = &volume.fc {
+            disk::fc(&format!("{path}.volumes[{index}].fc"), &json!(source), errors);
         }
         if let Some(source) = &volume.ephemeral {
             ephemeral(&format!("{path}.volumes[{index}].ephemeral.volumeClaimTemplate"), source, errors);

@@ -30,7 +30,7 @@ const SECRET_REFERENCES: [&str; 5] = [
 ];
 
 /// The types of static volumes.
-const SOURCES: [&str; 4] = ["hostPath", "local", "nfs", "csi"];
+const SOURCES: [&str; 6] = ["hostPath", "local", "nfs", "iscsi", "fc", "csi"];
 
 pub(crate) fn claim(claim: &PersistentVolumeClaim, errors: &mut Vec<FieldError>) {
     claim_spec("spec", claim.spec.as_ref(), errors);
@@ -211,8 +211,9 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
         csi_source(&spec.get("csi"));
     } else {
         spec.get("volumeAttributesClassName").forbidden("without `csi`");
-        if spec.get("volumeMode").text() == Some("Block") && !spec.get("local").is_set() {
-            let because = "can be `Block` only for a `csi` or a `local` volume";
+        let is_directory = spec.get("hostPath").is_set() || spec.get("nfs").is_set();
+        if spec.get("volumeMode").text() == Some("Block") && is_directory {
+            let because = "can be `Block` only for a `csi`, `local`, `iscsi` or `fc` volume";
             spec.get("volumeMode").error(FieldReason::NotSupported, because);
         }
     }
@@ -223,7 +224,15 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
     spec.get("hostPath.type").one_of(&types);
     if spec.get("local").is_set() {
         spec.get("nodeAffinity.required.nodeSelectorTerms").required();
-        disk::fs_type(&spec.get("local.fsType"));
+        spec.get("local").typed(disk::local);
+    }
+    if spec.get("iscsi").is_set() {
+        spec.get("iscsi").typed(disk::iscsi);
+        san_access_modes(&spec, "iscsi");
+    }
+    if spec.get("fc").is_set() {
+        spec.get("fc").typed(disk::fc);
+        san_access_modes(&spec, "fc");
     }
     if spec.get("nfs").is_set() {
         let host = |text: &str| names::ip_address(text).map(drop).or_else(|_| names::subdomain(&text.to_lowercase()));
@@ -232,6 +241,20 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
         spec.get("mountOptions").forbidden("for a directory on the node");
     } else if spec.get("volumeMode").text() == Some("Block") && !spec.get("csi").is_set() {
         spec.get("mountOptions").forbidden("for a raw block device");
+    }
+}
+
+/// Keeps nodes from sharing a file system that one of them writes, which would destroy it.
+fn san_access_modes(spec: &Field<'_>, source: &str) {
+    let is_shared =
+        spec.each("accessModes").iter().any(|mode| matches!(mode.text(), Some("ReadWriteMany" | "ReadOnlyMany")));
+    let is_block = spec.get("volumeMode").text() == Some("Block");
+    if is_shared && !is_block && !spec.get(source).get("readOnly").is_true() {
+        let because = format!(
+            "must not allow several nodes, which would corrupt the file system: keep only `ReadWriteOnce`, or set \
+             `{source}.readOnly` or `volumeMode: Block`"
+        );
+        spec.get("accessModes").error(FieldReason::Forbidden, because);
     }
 }
 

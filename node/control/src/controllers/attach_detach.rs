@@ -120,7 +120,7 @@ fn with_reservation(volume: &Object, node: Option<&str>) -> Object {
 
 /// Returns the transaction that asks the driver's attacher to attach a volume to a node.
 fn attach(volume: &Volume<'_>, source: &Stored, node: &str, context: &ReconcileContext<'_>) -> Txn {
-    let name = csi::attachment_name(volume.driver, volume.handle, node);
+    let name = csi::attachment_name(volume.driver, &volume.handle, node);
     let attachment = Object::from_value(json!({
         "apiVersion": VOLUMEATTACHMENTS.api_version(),
         "kind": VOLUMEATTACHMENTS.kind,

@@ -410,3 +410,29 @@ fn worker_gets_only_the_node_secrets_of_volumes_that_are_bound_to_its_pods() {
         assert_eq!(views.each_ref().map(|view| view.contains(text)), expected, "{text}");
     }
 }
+
+#[test]
+fn worker_gets_only_the_chap_secrets_of_its_pods() {
+    let mut cluster = with_workers();
+    for name in ["claimed", "inline"] {
+        cluster.patch(&SECRETS, name, &json!({"data": {"k": format!("secret-{name}")}}));
+    }
+    let source = |secret: &str| {
+        let iqn = "iqn.2001-04.com.example:db";
+        json!({"targetPortal": "san", "iqn": iqn, "chapAuthSession": true, "secretRef": {"name": secret}})
+    };
+    let claim = json!({"namespace": "default", "uid": "uid-w1-data"});
+    cluster.patch(&PERSISTENTVOLUMES, "v", &json!({"spec": {"iscsi": source("claimed"), "claimRef": claim}}));
+    // Both claims name the volume, but it is bound to that of w1.
+    for node in ["w1", "w2"] {
+        cluster.patch(&PERSISTENTVOLUMECLAIMS, &format!("{node}-data"), &json!({"spec": {"volumeName": "v"}}));
+        let volumes = json!([{"name": "data", "ephemeral": {}}]);
+        cluster.patch(&PODS, node, &json!({"spec": {"nodeName": node, "volumes": volumes}}));
+    }
+    let inline = json!([{"name": "a", "iscsi": source("inline")}]);
+    cluster.patch(&PODS, "inline", &json!({"spec": {"nodeName": "w2", "volumes": inline}}));
+    let views = [1, 2].map(|worker| text_of(&view_of(&cluster, worker)));
+    for (text, expected) in [("secret-claimed", [true, false]), ("secret-inline", [false, true])] {
+        assert_eq!(views.each_ref().map(|view| view.contains(text)), expected, "{text}");
+    }
+}

@@ -42,6 +42,12 @@ const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        name: "`iscsi` and `fc` volumes",
+        is_used: |pod| {
+            items(&pod.spec["volumes"]).iter().any(|volume| volume["iscsi"].is_object() || volume["fc"].is_object())
+        },
+    },
+    Feature {
         name: "`volumeDevices`",
         is_used: |pod| pod.containers().any(|container| !items(&container["volumeDevices"]).is_empty()),
     },
@@ -106,6 +112,7 @@ mod tests {
             (proc_mount("Default"), "", ""),
             (proc_mount("Unmasked"), "", "`procMount`"),
             (huge, "", "huge pages"),
+            (json!({"volumes": [{"fc": {}}]}), "", "`iscsi` and `fc` volumes"),
             (json!({"containers": [{"volumeDevices": [{"name": "disk"}]}]}), "", "`volumeDevices`"),
         ] {
             let annotations = json!({"container.apparmor.security.beta.kubernetes.io/web": profile});

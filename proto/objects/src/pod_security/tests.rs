@@ -282,3 +282,14 @@ fn only_the_restricted_level_forbids_nfs_volumes() {
     let both = "(volumes \"share\", \"root\" use restricted volume types \"hostPath\", \"nfs\")";
     assert!(message.contains(both), "{message}");
 }
+
+#[test]
+fn only_the_restricted_level_forbids_san_disks() {
+    for source in ["iscsi", "fc"] {
+        let mut spec = hardened_spec(&json!({"name": "b"}));
+        spec["volumes"][0] = json!({"name": "disk", source: {"lun": 0}});
+        assert_eq!(violations(SecurityLevel::Baseline, &spec), "nothing");
+        let message = violations(SecurityLevel::Restricted, &spec);
+        assert!(message.contains(&format!("restricted volume type \"{source}\"")), "{message}");
+    }
+}

@@ -8,7 +8,7 @@ use super::{
     inspector::Lookup,
 };
 use crate::{
-    csi,
+    csi, disk,
     kinds::{CSINODES, NODES, PERSISTENTVOLUMES, VOLUMEATTACHMENTS},
     object::Object,
     single_writer::{self, ATTACH_HOLD},
@@ -105,6 +105,9 @@ fn check_holder(inspector: Inspector<'_>, volume: &Object, node: &str) -> Option
 }
 
 fn check_driver(inspector: Inspector<'_>, driver: &str, node: &str) -> Option<Finding> {
+    if disk::is_built_in(driver) {
+        return None;
+    }
     let registered: &[Value] = match inspector.lookup(&CSINODES, None, node) {
         Lookup::Found(csi_node) => csi_node.items(&["spec", "drivers"]),
         Lookup::Missing => &[],
@@ -119,7 +122,7 @@ fn check_driver(inspector: Inspector<'_>, driver: &str, node: &str) -> Option<Fi
 }
 
 fn check_attach(inspector: Inspector<'_>, volume: &Object, node: &str) -> Option<Finding> {
-    let name = csi::attachment_name(csi::driver_of(volume)?, csi::handle_of(volume)?, node);
+    let name = csi::attachment_name(csi::driver_of(volume)?, &csi::handle_of(volume)?, node);
     let Lookup::Found(attachment) = inspector.lookup(&VOLUMEATTACHMENTS, None, &name) else { return None };
     if attachment.at(&["status", "attached"]).and_then(Value::as_bool) == Some(true) {
         return None;

@@ -19,6 +19,7 @@ use serde_json::Value;
 use super::{Claimable, Snapshot, Stored, covering_wildcard, term::Term};
 use crate::{
     accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, POD_CIDR_PREFIX_LEN, SYSCTL_FORBIDDEN},
+    disk::SanDisk,
     kinds::{EVENTS, INGRESSES, Kind, NODES, PERSISTENTVOLUMES, PODS, SERVICES, VOLUMEATTACHMENTS},
     meta::selector::Selector,
     node_role::{self, NodeRole},
@@ -71,9 +72,13 @@ fn pod_range(node: &Object) -> Option<Ipv4Net> {
     node.as_node().spec().pod_cidr()?.parse().ok()
 }
 
-/// Returns the driver and the handle of a CSI PersistentVolume.
-fn volume_handle(volume: &Object) -> Option<(&str, &str)> {
-    volume.text(&["spec", "csi", "driver"]).zip(volume.text(&["spec", "csi", "volumeHandle"]))
+/// Returns the driver and the handle of a CSI, `iscsi` or `fc` PersistentVolume.
+fn volume_handle(volume: &Object) -> Option<(&str, String)> {
+    if let Some(driver) = volume.text(&["spec", "csi", "driver"]) {
+        return Some((driver, volume.text(&["spec", "csi", "volumeHandle"])?.to_owned()));
+    }
+    let disk = SanDisk::of_volume(volume)?;
+    Some((disk.driver(), disk.handle()))
 }
 
 /// Iterates over the unique names of the volumes that a Node is granted or lists in use.
@@ -128,7 +133,7 @@ pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
         terms.extend(pod_range(object).map(|range| Term::pod_range(range.network())));
         terms.extend(node_volumes(object).map(Term::node_volume));
     } else if PERSISTENTVOLUMES.matches_key(key) {
-        terms.extend(volume_handle(object).map(|(driver, handle)| Term::volume_handle(driver, handle)));
+        terms.extend(volume_handle(object).map(|(driver, handle)| Term::volume_handle(driver, &handle)));
     } else if VOLUMEATTACHMENTS.matches_key(key) {
         terms.extend(attachment_source(object).map(Term::attachment_source));
     } else {
@@ -235,7 +240,8 @@ impl Snapshot {
     pub fn volumes_with_handle(&self, driver: &str, handle: &str) -> Vec<&Stored> {
         let found = self.lookup(Term::volume_handle(driver, handle));
         let volumes = found.filter(|stored| PERSISTENTVOLUMES.matches_key(&stored.key));
-        volumes.filter(|volume| volume_handle(&volume.object) == Some((driver, handle))).map(AsRef::as_ref).collect()
+        let has_handle = |volume: &Object| volume_handle(volume).is_some_and(|own| own.0 == driver && own.1 == handle);
+        volumes.filter(|volume| has_handle(&volume.object)).map(AsRef::as_ref).collect()
     }
 
     /// Returns the Nodes that are granted a CSI volume or list it in use, by name.

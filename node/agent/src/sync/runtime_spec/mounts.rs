@@ -97,8 +97,10 @@ impl PodVolumes<'_> {
     /// enforces that itself.
     fn is_read_only(&self, volume: &core::Volume) -> bool {
         let stored = persistent::find_volume(self.snapshot, self.bound, volume);
-        let flag = stored.and_then(|stored| stored.at(&["spec", "csi", "readOnly"]));
-        is_declared_read_only(volume) || flag.is_some_and(|flag| *flag == true)
+        let is_set = |source: &str| {
+            stored.and_then(|stored| stored.at(&["spec", source, "readOnly"])).is_some_and(|flag| *flag == true)
+        };
+        is_declared_read_only(volume) || is_set("csi") || is_set("iscsi") || is_set("fc")
     }
 
     /// Decides how a volume is relabelled.
@@ -124,6 +126,8 @@ pub(super) fn is_declared_read_only(volume: &core::Volume) -> bool {
         volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only),
         volume.csi.as_ref().and_then(|csi| csi.read_only),
         volume.nfs.as_ref().and_then(|nfs| nfs.read_only),
+        volume.iscsi.as_ref().and_then(|iscsi| iscsi.read_only),
+        volume.fc.as_ref().and_then(|fc| fc.read_only),
     ];
     flags.contains(&Some(true))
 }

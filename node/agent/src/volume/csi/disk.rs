@@ -5,11 +5,21 @@
 
 mod error;
 mod file_system;
+mod host;
+mod iscsi;
 mod program;
 pub(crate) mod resolve;
+mod san;
+mod scsi;
 
-use std::{fs, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
 
+use quorate_objects::disk::SanDisk;
 use quorate_plugins::csi::{
     NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnstageVolumeRequest,
     VolumeCapability, VolumeUsage,
@@ -17,24 +27,36 @@ use quorate_plugins::csi::{
     volume_usage::Unit,
 };
 
-pub(super) use self::error::DiskError;
+pub(super) use self::{error::DiskError, host::Host};
+use self::{resolve::DISK_ATTRIBUTE, san::San};
 use super::{error::CsiError, layout};
 use crate::runtime::{VolumeExtent, docker::volume::stats};
 
 /// Stages and publishes the volumes of all built-in drivers. Every call is idempotent.
 #[derive(Debug)]
-pub(super) struct DiskDriver;
+pub(super) struct DiskDriver {
+    san: San,
+}
 
 impl DiskDriver {
+    pub(super) fn new(kubelet_dir: &Path, host: Host) -> Self {
+        Self { san: San::new(host, kubelet_dir.join("plugins/kubernetes.io/disks")) }
+    }
+
     pub(super) async fn stage(&self, request: &NodeStageVolumeRequest) -> Result<(), DiskError> {
         let staging = &request.staging_target_path;
         if file_system::is_mounted(staging).await? {
             return Ok(());
         }
         let settings = mount_settings(request.volume_capability.as_ref());
-        // The handle of a local volume is its path.
-        let device = request.volume_id.clone();
-        file_system::check_unused(&device).await?;
+        let device = if let Some(disk) = san_disk(&request.volume_context)? {
+            let is_read_only = settings.is_some_and(|settings| file_system::is_read_only(&settings.mount_flags));
+            self.san.connect(&disk, is_read_only, &request.secrets).await?
+        } else {
+            // The handle of a local volume is its path.
+            file_system::check_unused(&request.volume_id).await?;
+            request.volume_id.clone()
+        };
         match settings {
             Some(settings) => file_system::mount(&device, staging, settings).await,
             None => Ok(()),
@@ -46,12 +68,21 @@ impl DiskDriver {
         if file_system::is_mounted(target).await? {
             return Ok(());
         }
+        let path = PathBuf::from(target);
+        if let Some(disk) = san_disk(&request.volume_context)? {
+            let device = self.san.device_for(&disk, request.readonly).await?;
+            if mount_settings(request.volume_capability.as_ref()).is_none() {
+                layout::blocking(move || fs::write(&path, "").map_err(|error| CsiError::io("create", &path, &error)))
+                    .await?;
+                // A read-only mount does not restrict a device. The container's device rules do.
+                return file_system::bind(&device, target, false).await;
+            }
+        }
         let staging = &request.staging_target_path;
         // The pod would otherwise write to the node's own disk.
         if !file_system::is_mounted(staging).await? {
             return Err(DiskError::NotStaged { path: staging.clone() });
         }
-        let path = Path::new(target).to_owned();
         layout::blocking(move || fs::create_dir_all(&path).map_err(|error| CsiError::io("create", &path, &error)))
             .await?;
         file_system::bind(staging, target, request.readonly).await
@@ -62,7 +93,15 @@ impl DiskDriver {
     }
 
     pub(super) async fn unstage(&self, request: &NodeUnstageVolumeRequest) -> Result<(), DiskError> {
-        file_system::unmount(&request.staging_target_path).await
+        let staging = Path::new(&request.staging_target_path);
+        file_system::unmount(&request.staging_target_path).await?;
+        // Removing a mount point also detaches the copies of its mount in other mount namespaces.
+        if let Err(error) = tokio::fs::remove_dir(staging).await
+            && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty)
+        {
+            return Err(CsiError::io("remove", staging, &error).into());
+        }
+        self.san.disconnect(&request.volume_id).await
     }
 
     pub(super) async fn measure(&self, path: &str) -> Result<NodeGetVolumeStatsResponse, DiskError> {
@@ -90,4 +129,10 @@ fn mount_settings(capability: Option<&VolumeCapability>) -> Option<&MountVolume>
         AccessType::Mount(settings) => Some(settings),
         AccessType::Block(_) => None,
     }
+}
+
+/// Returns the disk in a volume's attributes, or `None` for a local volume.
+fn san_disk(attributes: &BTreeMap<String, String>) -> Result<Option<SanDisk>, DiskError> {
+    let disk = attributes.get(DISK_ATTRIBUTE).map(|disk| serde_json::from_str::<SanDisk>(disk));
+    disk.transpose().map_err(DiskError::Attribute)
 }

@@ -116,7 +116,9 @@ impl Operation<'_> {
             self.record.staging = Progress::Done;
             return self.save().await;
         }
-        let secret = volume.claim.as_ref().and_then(|claim| claim.stage_secret.as_ref());
+        let of_claim = volume.claim.as_ref().and_then(|claim| claim.stage_secret.as_ref());
+        // A disk has one Secret, with or without a claim.
+        let secret = if driver.is_built_in() { volume.publish_secret.as_ref() } else { of_claim };
         let snapshot = self.context.snapshot();
         let path = self.context.layout.staging_path(&self.record);
         let request = NodeStageVolumeRequest {

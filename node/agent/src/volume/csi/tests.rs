@@ -3,6 +3,7 @@
 mod disks;
 mod fake_driver;
 mod harness;
+mod san;
 
 use std::{fs, os::unix::fs::MetadataExt as _};
 

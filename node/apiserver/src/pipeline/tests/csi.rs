@@ -151,7 +151,7 @@ fn block_volume_can_be_local_but_not_a_host_path() {
 
     let error = cluster().apply(&volume("hostPath")).unwrap_err();
     assert_eq!(error.reason, Reason::Invalid);
-    assert!(error.because.contains("can be `Block` only for a `csi` or a `local` volume"), "{error}");
+    assert!(error.because.contains("can be `Block` only for a `csi`, `local`, `iscsi` or `fc` volume"), "{error}");
 }
 
 #[test]

@@ -56,3 +56,46 @@ fn local_device_takes_a_file_system_and_mount_options() {
         assert_eq!(refused_field(&fields).as_deref(), expected, "{fields}");
     }
 }
+
+#[test]
+fn san_disks_are_validated_in_volumes_and_in_pods() {
+    const IQN: &str = "iqn.2001-04.com.example:db";
+    let iscsi = |field: &str, value: Value| {
+        let mut source = json!({"iscsi": {"targetPortal": "san:3260", "iqn": IQN, "lun": 0}});
+        source["iscsi"][field] = value;
+        source
+    };
+    for (source, expected) in [
+        (iscsi("portals", json!(["[fd00::1]:860"])), None),
+        (iscsi("initiatorName", json!(IQN)), None),
+        (iscsi("targetPortal", json!("-o")), Some("iscsi.targetPortal")),
+        (iscsi("portals", json!(["a b"])), Some("iscsi.portals[0]")),
+        (iscsi("iqn", json!("iqn.2001-04.com.example:a/../b")), Some("iscsi.iqn")),
+        (iscsi("iscsiInterface", json!("../x")), Some("iscsi.iscsiInterface")),
+        (iscsi("lun", json!(256)), Some("iscsi.lun")),
+        (iscsi("chapAuthSession", json!(true)), Some("iscsi.secretRef")),
+        (json!({"fc": {"targetWWNs": ["500a0982991b8dc5"], "lun": 0}}), None),
+        (json!({"fc": {"wwids": ["3600508b400105e21"], "fsType": "xfs"}}), None),
+        (json!({"fc": {"targetWWNs": ["500a0982991b8dc5"]}}), Some("fc.lun")),
+        (json!({"fc": {"fsType": "xfs"}}), Some("fc.targetWWNs")),
+    ] {
+        assert_eq!(refused_field(&source), expected.map(|field| format!("spec.{field}")), "{source}");
+        let mut manifest = pod("web");
+        manifest["spec"]["volumes"] = json!([source]);
+        manifest["spec"]["volumes"][0]["name"] = json!("data");
+        let problem = TestCluster::new().apply(&manifest).err().map(|error| error.because);
+        let field = problem.as_deref().and_then(|problem| problem.split('`').nth(1));
+        assert_eq!(field, expected.map(|field| format!("spec.volumes[0].{field}")).as_deref(), "{problem:?}");
+    }
+}
+
+#[test]
+fn nodes_share_a_san_disk_only_if_it_is_read_only_or_raw() {
+    for (read_only, mode, expected) in
+        [(false, "Filesystem", Some("spec.accessModes")), (true, "Filesystem", None), (false, "Block", None)]
+    {
+        let source = json!({"wwids": ["36a"], "readOnly": read_only});
+        let fields = json!({"fc": source, "volumeMode": mode, "accessModes": ["ReadWriteOnce", "ReadOnlyMany"]});
+        assert_eq!(refused_field(&fields).as_deref(), expected, "{fields}");
+    }
+}

@@ -350,3 +350,30 @@ fn daemon_pod_of_a_leaving_node_stays_until_the_volumes_are_unstaged() {
     cluster.run();
     assert_eq!(cluster.objects.pods_on_node("n1").count(), 0);
 }
+
+#[test]
+fn iscsi_disk_has_one_writer_through_any_portal() {
+    let mut cluster = cluster(true);
+    add_claim(&mut cluster, "alias");
+    for (claim, portal) in [("data", "10.0.0.1"), ("alias", "10.0.0.2")] {
+        let source = json!({"targetPortal": portal, "iqn": "iqn.2001-04.com.example:db", "lun": 1});
+        cluster.patch(&volume_key(claim), &json!({"spec": {"csi": null, "iscsi": source}}));
+    }
+    let name = csi::unique_name_of(&cluster.get(&volume_key("data")).object).unwrap();
+    let is_granted = |cluster: &Cluster, node: &str| csi::is_granted(&cluster.get(&node_key(node)).object, &name);
+    let writer = add_pod(&mut cluster, "writer", "data", "n1");
+    cluster.run();
+    assert!(is_granted(&cluster, "n1"));
+    assert_eq!(attached(&cluster), NOWHERE);
+
+    cluster.patch(&node_key("n1"), &json!({"status": {"volumesInUse": [name]}}));
+    add_pod(&mut cluster, "next", "alias", "n2");
+    cluster.remove(&writer);
+    cluster.run();
+    assert!(!is_granted(&cluster, "n2"));
+    assert_failure(&cluster, "Multi-Attach error");
+
+    set_in_use(&mut cluster, "n1", false);
+    cluster.run();
+    assert!(is_granted(&cluster, "n2") && !is_granted(&cluster, "n1"));
+}

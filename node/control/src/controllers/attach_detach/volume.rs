@@ -15,7 +15,7 @@ use serde_json::Value;
 /// The storage that a driver and a handle identify.
 pub(super) struct Volume<'a> {
     pub(super) driver: &'a str,
-    pub(super) handle: &'a str,
+    pub(super) handle: String,
     pub(super) unique_name: String,
     /// Its PersistentVolumes, oldest first.
     pub(super) objects: Vec<&'a Stored>,
@@ -55,7 +55,7 @@ impl<'a> Volume<'a> {
     pub(super) fn observe(snapshot: &'a Snapshot, stored: &'a Stored) -> Option<Self> {
         let driver = csi::driver_of(&stored.object)?;
         let handle = csi::handle_of(&stored.object)?;
-        let unique_name = csi::unique_name(driver, handle);
+        let unique_name = csi::unique_name(driver, &handle);
         let objects = single_writer::volume_objects(snapshot, &unique_name);
         if objects.first()?.key != stored.key {
             return None;
@@ -76,7 +76,7 @@ impl<'a> Volume<'a> {
 
         let mut usages = Vec::new();
         for (node_name, mut usage) in by_node {
-            let attachment_name = csi::attachment_name(driver, handle, node_name);
+            let attachment_name = csi::attachment_name(driver, &handle, node_name);
             usage.node_name = node_name;
             usage.node = snapshot.find(&NODES, None, node_name).map(AsRef::as_ref);
             usage.attachment = snapshot.find(&VOLUMEATTACHMENTS, None, &attachment_name).map(AsRef::as_ref);

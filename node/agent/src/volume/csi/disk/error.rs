@@ -37,4 +37,20 @@ pub(in crate::volume::csi) enum DiskError {
     Damaged { device: String, output: String },
     #[error("the device is no longer mounted at {path}")]
     NotStaged { path: String },
+    #[error("the description of the disk is invalid: {0}")]
+    Attribute(#[source] serde_json::Error),
+    #[error(
+        "disk {disk} has not appeared in /dev/disk; check its number, and that the storage presents it to this node"
+    )]
+    NotFound { disk: String },
+    #[error("the node has no Fibre Channel adapter; restrict the volume or the pod with a node affinity")]
+    NoAdapter,
+    #[error("another pod on this node uses disk {disk} with other settings, such as `portals` or `readOnly`")]
+    OtherSettings { disk: String },
+    #[error("the Secret in `secretRef` has no key {key}; add it")]
+    CredentialMissing { key: &'static str },
+    #[error("the key {key} of the Secret in `secretRef` must be one line of at most 255 bytes, without outer spaces")]
+    CredentialInvalid { key: &'static str },
+    #[error("failed to set the CHAP credentials: the node record is in neither /etc/iscsi nor /var/lib/iscsi")]
+    RecordNotFound,
 }

@@ -1,10 +1,20 @@
 //! Translation of volumes on block devices to volumes of the built-in drivers (pure).
 
-use quorate_objects::{disk::LOCAL_DRIVER, object::Object};
-use serde_json::Value;
+use std::collections::BTreeMap;
+
+use quorate_objects::{
+    csi,
+    disk::{LOCAL_DRIVER, SanDisk, chap_secret},
+    k8s::api::core::v1 as core,
+    object::Object,
+};
+use serde_json::{Value, json};
 
 use super::file_system::is_read_only;
-use crate::runtime::{CsiPolicy, CsiVolume};
+use crate::runtime::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret, CsiVolume};
+
+/// The attribute that holds the [`SanDisk`] of a volume as JSON.
+pub(super) const DISK_ATTRIBUTE: &str = "disk";
 
 /// Returns how a `local` PersistentVolume is mounted if its path is a block device. No other node can
 /// reach that device, so the volume has no claim to be granted.
@@ -21,6 +31,56 @@ pub(crate) fn local(volume: &Object) -> CsiVolume {
         policy: policy(),
         ..CsiVolume::default()
     }
+}
+
+/// Resolves a claim, if it is bound to an `iscsi` or `fc` volume. `read_only` is the pod's setting.
+pub(crate) fn persistent(claim: &Object, volume: &Object, read_only: bool) -> Option<CsiVolume> {
+    let mut resolved = san(volume.name(), volume.at(&["spec"])?, mount_options(volume))?;
+    resolved.is_block = volume.text(&["spec", "volumeMode"]) == Some("Block");
+    resolved.read_only |= read_only;
+    if volume.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteOncePod") {
+        resolved.access_mode = CsiAccessMode::OnePod;
+    }
+    resolved.publish_secret = chap_secret(volume)
+        .map(|(namespace, name)| CsiSecret { namespace: namespace.to_owned(), name: name.to_owned() });
+    resolved.claim = Some(CsiClaim {
+        name: claim.name().to_owned(),
+        uid: claim.uid().to_owned(),
+        allows_several_nodes: csi::allows_several_nodes(volume),
+        stage_secret: None,
+        expand_secret: None,
+    });
+    Some(resolved)
+}
+
+/// Resolves a volume in the spec of a pod in `namespace`, if it is an `iscsi` or `fc` volume.
+pub(crate) fn inline(namespace: &str, volume: &core::Volume) -> Option<CsiVolume> {
+    let mut resolved = san(&volume.name, &json!({"iscsi": volume.iscsi, "fc": volume.fc}), Vec::new())?;
+    let with_chap = volume.iscsi.as_ref().filter(|iscsi| iscsi.chap_auth_session == Some(true));
+    let secret = with_chap.and_then(|iscsi| iscsi.secret_ref.as_ref());
+    resolved.publish_secret =
+        secret.map(|secret| CsiSecret { namespace: namespace.to_owned(), name: secret.name.clone() });
+    Some(resolved)
+}
+
+/// `source` has the field `iscsi` or `fc`.
+fn san(name: &str, source: &Value, mut mount_options: Vec<String>) -> Option<CsiVolume> {
+    let disk = SanDisk::find(source)?;
+    let fields = if matches!(disk, SanDisk::Iscsi(_)) { &source["iscsi"] } else { &source["fc"] };
+    if fields["readOnly"] == true {
+        mount_options.push("ro".to_owned());
+    }
+    Some(CsiVolume {
+        driver: disk.driver().to_owned(),
+        handle: disk.handle(),
+        name: name.to_owned(),
+        fs_type: fields["fsType"].as_str().unwrap_or_default().to_owned(),
+        attributes: BTreeMap::from([(DISK_ATTRIBUTE.to_owned(), json!(disk).to_string())]),
+        read_only: is_read_only(&mount_options),
+        mount_options,
+        policy: policy(),
+        ..CsiVolume::default()
+    })
 }
 
 fn mount_options(volume: &Object) -> Vec<String> {

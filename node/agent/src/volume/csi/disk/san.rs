@@ -1,0 +1,196 @@
+//! The connection of `iscsi` and `fc` disks to this node.
+//!
+//! Invariant: a disk has a record before anything is done with it, which holds all that is needed to
+//! disconnect it without the cluster. A record holds no secret.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
+
+use quorate_fs::atomic_file;
+use quorate_objects::disk::{IscsiLun, SanDisk};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex as AsyncMutex;
+
+use super::{
+    error::DiskError,
+    file_system,
+    host::{Host, names_in},
+    iscsi::{self, Session},
+    scsi,
+};
+use crate::volume::csi::{error::CsiError, layout};
+
+const RECORD_SUFFIX: &str = ".json";
+
+/// A disk that may be connected.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DiskRecord {
+    disk: SanDisk,
+    is_read_only: bool,
+    /// Whether the device was found unused, and so became the volume's. Until then it may be the host's.
+    is_claimed: bool,
+}
+
+/// The SAN disks of this node. Calls for one handle must not overlap.
+#[derive(Debug)]
+pub(super) struct San {
+    host: Host,
+    /// The directory of the records, and of the markers of sessions.
+    records: PathBuf,
+    /// A lock for each iSCSI target, whose units share sessions. A target that hangs delays no other.
+    locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+}
+
+impl San {
+    pub(super) fn new(host: Host, records: PathBuf) -> Self {
+        Self { host, records, locks: Mutex::default() }
+    }
+
+    /// Connects a disk that is not mounted. Returns the path of its device, which nothing else holds.
+    pub(super) async fn connect(
+        &self,
+        disk: &SanDisk,
+        is_read_only: bool,
+        secret: &BTreeMap<String, String>,
+    ) -> Result<String, DiskError> {
+        let handle = disk.handle();
+        let mut record = DiskRecord { disk: disk.clone(), is_read_only, is_claimed: false };
+        match self.load(&handle).await? {
+            Some(earlier) if earlier.disk == *disk => record.is_claimed = earlier.is_claimed,
+            Some(_) => self.disconnect(&handle).await?,
+            None => {}
+        }
+        self.save(&record).await?;
+        if let SanDisk::Iscsi(unit) = disk {
+            self.log_in(unit, secret).await?;
+        } else {
+            scsi::scan_fibre_channel(&self.host).await?;
+        }
+        let device = scsi::wait_for(&self.host, disk).await?;
+        file_system::check_unused(&device.path).await?;
+        record.is_claimed = true;
+        self.save(&record).await?;
+        Ok(device.path)
+    }
+
+    /// Checks that a connected disk is the one that a pod means, and returns the path of its device.
+    /// Anyone can give a server of their own the name of another's target.
+    pub(super) async fn device_for(&self, disk: &SanDisk, is_read_only: bool) -> Result<String, DiskError> {
+        let record = self.load(&disk.handle()).await?;
+        if !record.is_some_and(|record| record.disk == *disk && (is_read_only || !record.is_read_only)) {
+            return Err(DiskError::OtherSettings { disk: disk.handle() });
+        }
+        let device = scsi::find(&self.host, disk).await?;
+        Ok(device.ok_or_else(|| DiskError::NotFound { disk: disk.handle() })?.path)
+    }
+
+    /// Undoes [`Self::connect`]. Does nothing for a volume that is not a SAN disk.
+    pub(super) async fn disconnect(&self, handle: &str) -> Result<(), DiskError> {
+        let Some(record) = self.load(handle).await? else { return Ok(()) };
+        if record.is_claimed
+            && let Some(device) = scsi::find(&self.host, &record.disk).await?
+        {
+            // Another node gets the disk next, so no mount may be left in any namespace.
+            file_system::check_unused(&device.path).await?;
+            scsi::remove(&self.host, &device).await?;
+        }
+        let SanDisk::Iscsi(unit) = &record.disk else { return self.remove(handle).await };
+        // The record goes under the lock, or two units could each leave the logout to the other.
+        let lock = self.lock(&unit.iqn);
+        let _guard = lock.lock().await;
+        let (records, own) = (self.records.clone(), self.path(handle));
+        let needed = layout::blocking(move || sessions_of_others(&records, &own)).await?;
+        for session in Session::all(unit) {
+            if !needed.contains(&session) {
+                session.close(&self.host, &self.records).await?;
+            }
+        }
+        self.remove(handle).await
+    }
+
+    /// Logs in to all portals. One that answers is enough.
+    async fn log_in(&self, unit: &IscsiLun, secret: &BTreeMap<String, String>) -> Result<(), DiskError> {
+        let credentials = if unit.uses_chap { Some(iscsi::credentials(secret)?) } else { None };
+        let lock = self.lock(&unit.iqn);
+        let _guard = lock.lock().await;
+        let (mut is_connected, mut failure) = (false, None);
+        for session in Session::all(unit) {
+            match session.open(&self.host, &self.records, credentials.as_deref()).await {
+                Ok(()) => is_connected = true,
+                Err(error) => {
+                    tracing::warn!(?session, %error, "failed to log in to an iSCSI portal");
+                    failure = failure.or(Some(error));
+                }
+            }
+        }
+        failure.filter(|_| !is_connected).map_or(Ok(()), Err)
+    }
+
+    fn lock(&self, iqn: &str) -> Arc<AsyncMutex<()>> {
+        // Poisoning is harmless, because no update leaves the map inconsistent.
+        let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let lock = locks.get(iqn).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(iqn.to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+
+    fn path(&self, handle: &str) -> PathBuf {
+        self.records.join(format!("{}{RECORD_SUFFIX}", layout::sha256(handle)))
+    }
+
+    async fn load(&self, handle: &str) -> Result<Option<DiskRecord>, DiskError> {
+        let path = self.path(handle);
+        Ok(layout::blocking(move || read_record(&path)).await?)
+    }
+
+    async fn save(&self, record: &DiskRecord) -> Result<(), DiskError> {
+        let (directory, path, record) = (self.records.clone(), self.path(&record.disk.handle()), record.clone());
+        let saved = layout::blocking(move || {
+            let write = || -> io::Result<()> {
+                atomic_file::create_directory(&directory, 0o700)?;
+                atomic_file::write_durable(&path, &serde_json::to_vec(&record)?)
+            };
+            write().map_err(|error| CsiError::io("write", &path, &error))
+        });
+        Ok(saved.await?)
+    }
+
+    /// Removes a record durably. One that came back after a power cut would keep its sessions open.
+    async fn remove(&self, handle: &str) -> Result<(), DiskError> {
+        let path = self.path(handle);
+        let removed = layout::blocking(move || {
+            let removed = fs::remove_file(&path).and_then(|()| atomic_file::sync_parent(&path));
+            removed.map_err(|error| CsiError::io("remove", &path, &error))
+        });
+        Ok(removed.await?)
+    }
+}
+
+fn read_record(path: &Path) -> Result<Option<DiskRecord>, CsiError> {
+    let parsed = fs::read(path).and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other));
+    match parsed {
+        Ok(record) => Ok(Some(record)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(CsiError::io("read the disk record", path, &error)),
+    }
+}
+
+/// Returns the sessions of all records but `own`. Blocks on I/O.
+fn sessions_of_others(records: &Path, own: &Path) -> Result<Vec<Session>, CsiError> {
+    let mut sessions = Vec::new();
+    for name in names_in(records)?.iter().filter(|name| name.ends_with(RECORD_SUFFIX)) {
+        let path = records.join(name);
+        if path != own
+            && let Some(DiskRecord { disk: SanDisk::Iscsi(unit), .. }) = read_record(&path)?
+        {
+            sessions.extend(Session::all(&unit));
+        }
+    }
+    Ok(sessions)
+}
