@@ -408,7 +408,7 @@ fn field_list_stops_at_unsupported_fields() {
     assert_eq!(listed["spec.containers"].type_name, "[Container]");
     assert!(listed["spec.containers"].required);
     assert_eq!(listed["spec.os.name"].unless, ["linux", "windows"]);
-    assert_eq!(listed["spec.volumes[].gitRepo"].reason, "this volume type is not implemented");
+    assert_eq!(listed["spec.volumes[].rbd"].reason, "Kubernetes removed the type in 1.31");
     assert!(!listed.contains_key("spec.volumes[].gitRepo.repository"));
     assert_eq!(listed["metadata.labels[pod-security.kubernetes.io/enforce…]"].label, SupportLevel::Refused);
     for kind in kinds() {
