@@ -262,12 +262,22 @@ struct State {
     /// The state before the first change in `log`.
     initial: Snapshot,
     log: Vec<Change>,
+    /// The last revision whose changes cannot be watched.
+    compacted: Option<Revision>,
     outcomes: BTreeMap<RequestId, Outcome>,
     /// Transactions that another client commits just before the next proposal.
     racing: Vec<Txn>,
 }
 
 impl State {
+    /// Fails if the changes of `revision` are compacted.
+    fn check_retained(&self, revision: Revision) -> Result<(), ApiError> {
+        if self.compacted.is_some_and(|compacted| revision <= compacted) {
+            return Err(ApiError::new(Reason::Expired, "the watch expired", "the revision is compacted"));
+        }
+        Ok(())
+    }
+
     fn commit(&mut self, txn: &Txn) -> Outcome {
         match self.snapshot.commit(txn) {
             Err(key) => Outcome::Stale(key),
@@ -314,6 +324,12 @@ impl MemoryStore {
         outcome
     }
 
+    /// Compacts the changes of all revisions so far.
+    pub(crate) fn compact(&self) {
+        let mut state = self.state.lock().unwrap();
+        state.compacted = Some(state.snapshot.revision());
+    }
+
     /// Queues another client's transaction, which wins the race against the next proposal.
     pub(crate) fn inject_race(&self, txn: Txn) {
         self.state.lock().unwrap().racing.push(txn);
@@ -346,6 +362,10 @@ impl ObjectStore for MemoryStore {
     }
 
     fn changes(&self, _prefix: String, after: Revision, _read: ReadConsistency) -> ChangeStream {
+        let retained = self.state.lock().unwrap().check_retained(Revision(after.0.saturating_add(1)));
+        if let Err(error) = retained {
+            return stream::iter([Err(error)]).boxed();
+        }
         let (state, length) = (Arc::clone(&self.state), self.length.subscribe());
         stream::unfold((state, length, after), move |(state, mut length, after)| async move {
             loop {
@@ -366,6 +386,7 @@ impl ObjectStore for MemoryStore {
 
     async fn changed_keys(&self, revision: Revision) -> Result<Vec<Key>, ApiError> {
         let state = self.state.lock().unwrap();
+        state.check_retained(revision)?;
         Ok(state.log.iter().filter(|change| change.revision == revision).map(|change| change.key.clone()).collect())
     }
 

@@ -1,7 +1,7 @@
 //! Shared revisions: those in which one transaction changed several objects of a collection.
 //!
 //! Their events have the same `resourceVersion`, so it does not tell how many of them a client has
-//! read. A watch that resumes there gets them again. See `docs/decisions/0040-resumed-watches.md`.
+//! read. A watch that starts there gets them again. See `docs/decisions/0040-resumed-watches.md`.
 //!
 //! Invariant: a revision whose changes are unknown counts as shared.
 
@@ -11,9 +11,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use quorate_objects::{kinds::NAMESPACES, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::txn::{MAX_OPERATIONS, Revision},
+    kv::txn::{MAX_OPERATIONS, Revision, Txn},
     rpc::Selection,
 };
 
@@ -53,21 +54,7 @@ impl ReplayCounter {
 }
 
 impl Api {
-    /// Returns whether a revision that this node has reached may have several events for a selection.
-    pub(crate) async fn is_shared_revision(&self, selection: &Selection, revision: Revision) -> bool {
-        let prefix = ParsedSelection::parse(selection, &self.registry()).map(|selected| selected.prefix());
-        // The request itself reports an invalid selection.
-        let Ok(prefix) = prefix else { return true };
-        match self.shared.objects.changed_keys(revision).await {
-            Ok(keys) => keys.iter().filter(|key| key.as_str().starts_with(&prefix)).count() > 1,
-            Err(error) => {
-                tracing::debug!(%revision, %error, "failed to read the changes of a revision; treating it as shared");
-                true
-            }
-        }
-    }
-
-    /// Returns whether a watch that resumes from an event of `revision` must replay that revision.
+    /// Returns whether a watch from `revision` must replay that revision.
     ///
     /// # Errors
     /// Returns `Expired` if the caller has had too many replays of it.
@@ -77,11 +64,26 @@ impl Api {
         selection: &Selection,
         revision: Revision,
     ) -> Result<bool, ApiError> {
+        let snapshot = self.shared.objects.latest();
         // The watch waits for the revision. If that has only one event, the replay is empty.
-        if revision > self.shared.objects.latest().revision() {
+        if revision > snapshot.revision() {
             return Ok(true);
         }
-        if !self.is_shared_revision(selection, revision).await {
+        let prefix = ParsedSelection::parse(selection, &self.registry()).map(|selected| selected.prefix());
+        // The watch itself reports an invalid selection.
+        let Ok(prefix) = prefix else { return Ok(true) };
+        let keys = match self.shared.objects.changed_keys(revision).await {
+            Ok(keys) => keys,
+            Err(error) => {
+                tracing::debug!(%revision, %error, "failed to read the changes of a revision; treating it as shared");
+                if error.reason == Reason::Expired && revision == snapshot.revision() {
+                    self.advance_revision(&snapshot).await;
+                }
+                // The replay reads the same changes, and reports the error.
+                return Ok(true);
+            }
+        };
+        if keys.iter().filter(|key| key.as_str().starts_with(&prefix)).count() <= 1 {
             return Ok(false);
         }
         if !self.shared.replays.allows(&caller.user().username, selection, revision) {
@@ -90,5 +92,17 @@ impl Api {
                 .hint("list again, then watch from the resourceVersion of the list"));
         }
         Ok(true)
+    }
+
+    /// Moves the store past the revision of `snapshot`, which is compacted. No watch can start there,
+    /// so the clients of an idle cluster would otherwise list again and again.
+    async fn advance_revision(&self, snapshot: &Snapshot) {
+        // This namespace cannot be deleted, and every release accepts a write of it.
+        let Some(namespace) = snapshot.find(&NAMESPACES, None, "default") else { return };
+        let txn = Txn::new().update(namespace.key.clone(), namespace.modified, namespace.object.to_document());
+        // A failed compare means that another write has advanced the revision.
+        if let Err(error) = self.shared.objects.propose(self.shared.random.request_id(), txn).await {
+            tracing::warn!(%error, "failed to write past a compacted revision; watches expire until the next write");
+        }
     }
 }

@@ -98,15 +98,16 @@ impl ObjectWatch {
     /// Streams the responses for all changes, ending with an error. The first response is a
     /// bookmark, so that the client knows the watch is established even if nothing changes.
     fn follow(self, start: Revision, changes: ChangeStream) -> impl Stream<Item = Response> + Send + use<> {
-        let later = stream::unfold(Some((self, changes, start)), async |state| {
-            let (watch, mut changes, mut last_bookmark) = state?;
+        let first_due = Revision(start.0.saturating_add(BOOKMARK_INTERVAL));
+        let later = stream::unfold(Some((self, changes, first_due)), async |state| {
+            let (watch, mut changes, mut bookmark_due) = state?;
             let responses = match changes.next().await {
-                Some(Ok(changes)) => Box::pin(watch.on_revision(&mut last_bookmark, &changes)).await,
+                Some(Ok(changes)) => Box::pin(watch.on_revision(&mut bookmark_due, &changes)).await,
                 Some(Err(error)) => Err(error),
                 None => Err(node_unavailable()),
             };
             Some(match responses {
-                Ok(responses) => (responses, Some((watch, changes, last_bookmark))),
+                Ok(responses) => (responses, Some((watch, changes, bookmark_due))),
                 Err(error) => (vec![Response::Error(error)], None),
             })
         });
@@ -135,15 +136,21 @@ impl ObjectWatch {
         }
     }
 
-    /// Returns the responses for the changes of one revision.
-    async fn on_revision(&self, last_bookmark: &mut Revision, changes: &[Change]) -> Result<Vec<Response>, ApiError> {
+    /// Returns the responses for the changes of one revision. From `bookmark_due` on, a revision
+    /// without events gets a bookmark too.
+    async fn on_revision(&self, bookmark_due: &mut Revision, changes: &[Change]) -> Result<Vec<Response>, ApiError> {
+        let Some(revision) = changes.last().map(|change| change.revision) else { return Ok(Vec::new()) };
         let (mut responses, prefix) = (Vec::new(), self.prefix());
+        let mut event_count = 0_usize;
         for change in changes.iter().filter(|change| change.key.as_str().starts_with(&prefix)) {
-            responses.extend(self.on_change(change).await?);
+            let event = self.on_change(change).await?;
+            event_count += usize::from(!event.is_empty());
+            responses.extend(event);
         }
-        let revision = changes.last().map_or(*last_bookmark, |change| change.revision);
-        if !responses.is_empty() || revision.0 >= last_bookmark.0 + BOOKMARK_INTERVAL {
-            *last_bookmark = revision;
+        if event_count > 0 || revision >= *bookmark_due {
+            // An HTTP client gets a shared revision again at each reconnect, until it has a later version.
+            let interval = if event_count > 1 { 1 } else { BOOKMARK_INTERVAL };
+            *bookmark_due = Revision(revision.0.saturating_add(interval));
             responses.push(Response::Bookmark(revision));
         }
         Ok(responses)

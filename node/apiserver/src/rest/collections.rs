@@ -1,12 +1,11 @@
 //! Lists and watches over HTTP.
 //!
 //! Invariant: a watch that resumes from the version of a list, a bookmark or any change event misses
-//! no later event, or ends with status 410. Only a resume within a shared revision repeats events.
+//! no later event, or ends with status 410. Only a watch from a shared revision repeats events.
 
-use std::{future, io, sync::Arc};
+use std::future;
 
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use quorate_objects::kinds::Kind;
 use quorate_proto::{
     kv::txn::Revision,
@@ -18,46 +17,23 @@ use crate::rest::{
     handler::{RemainingResponses, RestHandler},
     negotiation::ResponseFormat,
     response::{self, JSON, Reply},
-    server::Backend,
     status::HttpError,
     verbs::{get::Watch, list::ListEncoder, watch::WatchEncoder},
 };
 
-/// A watch whose response is being sent.
-struct OpenWatch {
-    backend: Arc<dyn Backend>,
-    kind: Kind,
-    selection: Selection,
-    responses: RemainingResponses,
-    encoder: WatchEncoder,
-}
-
 impl RestHandler {
     /// Streams the responses to a list request.
-    pub(super) async fn stream_list(
+    pub(super) fn stream_list(
         &self,
         kind: &Kind,
         form: ResponseFormat,
-        selection: &Selection,
         first: Response,
-        mut rest: RemainingResponses,
+        rest: RemainingResponses,
     ) -> Reply {
-        // The first frame of objects has the list's revision.
-        let mut head = vec![first];
-        while matches!(head.last(), Some(Response::Continue { .. } | Response::Table(_))) {
-            let Some(next) = rest.next().await else { break };
-            head.push(next);
-        }
-        let is_shared = match head.last() {
-            Some(Response::Objects { revision, .. }) => {
-                self.backend.api().is_shared_revision(selection, *revision).await
-            }
-            _ => false,
-        };
         let list_kind = self.backend.registry().kinds().list_kind(kind);
-        let mut encoder = ListEncoder::new(kind, list_kind, form, is_shared);
+        let mut encoder = ListEncoder::new(kind, list_kind, form);
         let kind = kind.clone();
-        let chunks = stream::iter(head)
+        let chunks = stream::iter([first])
             .chain(rest)
             .filter_map(move |response| future::ready(encoder.encode(conversion::convert_response(&kind, response))));
         response::streamed(JSON, chunks)
@@ -74,9 +50,10 @@ impl RestHandler {
         let mut encoder = WatchEncoder::new(kind, form, watch.bookmarks, watch.send_initial_events);
         let mut after = if watch.starts_now { Some(self.latest_revision(&selection).await?) } else { watch.after };
         if let Some(revision) = after {
-            let must_replay = match watch.may_lack_events {
-                true => self.backend.api().must_replay(&self.user, &selection, revision).await,
-                false => Ok(false),
+            // A watch that starts now has no events to catch up on.
+            let must_replay = match watch.after {
+                Some(_) => self.backend.api().must_replay(&self.user, &selection, revision).await,
+                None => Ok(false),
             };
             match must_replay {
                 Ok(false) => encoder.resume(None),
@@ -91,10 +68,12 @@ impl RestHandler {
                 }
             }
         }
-        let (first, rest) = self.call(&Request::WatchFrom { selection: selection.clone(), after }).await?;
-        let responses = stream::iter([first]).chain(rest).boxed();
-        let open = OpenWatch { backend: Arc::clone(&self.backend), kind: kind.clone(), selection, responses, encoder };
-        Ok(response::streamed(JSON, open.into_chunks().take_until(self.stream_deadline(watch.timeout_seconds))))
+        let (first, rest) = self.call(&Request::WatchFrom { selection, after }).await?;
+        let kind = kind.clone();
+        let lines = stream::iter([first]).chain(rest).filter_map(move |response| {
+            future::ready(encoder.encode(conversion::convert_response(&kind, response)).map(Ok))
+        });
+        Ok(response::streamed(JSON, lines.take_until(self.stream_deadline(watch.timeout_seconds))))
     }
 
     /// Returns the revision at which a list of the selection would be served.
@@ -111,34 +90,6 @@ impl RestHandler {
             }
         }
         Err(HttpError::unexpected())
-    }
-}
-
-impl OpenWatch {
-    fn into_chunks(self) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
-        stream::unfold(Box::new(self), |mut watch| async move {
-            let chunk = watch.next_chunk().await?;
-            Some((Ok(chunk), watch))
-        })
-    }
-
-    /// Returns the next lines to send, or `None` at the end of the watch.
-    async fn next_chunk(&mut self) -> Option<Bytes> {
-        loop {
-            let response = self.responses.next().await?;
-            if let Response::Bookmark(revision) = response
-                && self.encoder.in_initial_events()
-            {
-                // Boxed because the future would otherwise be part of every idle watch.
-                let is_shared = Box::pin(self.backend.api().is_shared_revision(&self.selection, revision)).await;
-                if is_shared {
-                    self.encoder.mark_start_as_shared();
-                }
-            }
-            if let Some(chunk) = self.encoder.encode(conversion::convert_response(&self.kind, response)) {
-                return Some(chunk);
-            }
-        }
     }
 }
 

@@ -254,26 +254,26 @@ impl RestHandler {
                 Ok(response::json(StatusCode::OK, &scale_of(kind, registry.kinds(), &object)))
             }
             GetRequest::Row(selection) => {
-                let (first, rest) = self.call(&Request::List(selection.clone())).await?;
+                let (first, rest) = self.call(&Request::List(selection)).await?;
                 if matches!(&first, Response::Table(table) if table.rows.is_empty()) {
                     return Err(not_found(target));
                 }
-                Ok(Box::pin(self.stream_list(kind, form, &selection, first, rest)).await)
+                Ok(self.stream_list(kind, form, first, rest))
             }
             GetRequest::List(selection) => {
-                let (first, rest) = self.call(&Request::List(selection.clone())).await?;
-                Ok(Box::pin(self.stream_list(kind, form, &selection, first, rest)).await)
+                let (first, rest) = self.call(&Request::List(selection)).await?;
+                Ok(self.stream_list(kind, form, first, rest))
             }
             GetRequest::Page(selection, page) => {
                 let after = page.after.clone();
-                let called = self.call(&Request::ListPage { selection: selection.clone(), page }).await;
+                let called = self.call(&Request::ListPage { selection, page }).await;
                 let (first, rest) = match (called, after) {
                     (Err(failure), Some(after)) if failure.error.reason == Reason::Expired => {
                         return Ok(pagination::expired(&after));
                     }
                     (called, _) => called?,
                 };
-                Ok(Box::pin(self.stream_list(kind, form, &selection, first, rest)).await)
+                Ok(self.stream_list(kind, form, first, rest))
             }
             GetRequest::Watch(watch) => Box::pin(self.stream_watch(kind, form, watch)).await,
             GetRequest::Log(log) => {

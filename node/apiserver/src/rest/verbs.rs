@@ -6,6 +6,5 @@ pub(crate) mod get;
 pub(crate) mod list;
 pub(crate) mod mutate;
 pub(crate) mod pagination;
-pub(crate) mod resource_version;
 mod scale_patch;
 pub(crate) mod watch;

@@ -201,7 +201,11 @@ fn bookmarks_mark_resume_points() {
         let after = memory.current().revision();
         assert_eq!([next().await, next().await, next().await], [Err("c1".into()), Err("c3".into()), Ok(after)]);
 
-        // Irrelevant revisions are skipped, but eventually produce a bookmark.
+        // The revision after a shared one is a resume point, even if it is irrelevant.
+        memory.commit(&txn(&vec![]));
+        assert_eq!(next().await, Ok(memory.current().revision()));
+
+        // Other irrelevant revisions are skipped, but eventually produce a bookmark.
         for _ in 0..BOOKMARK_INTERVAL {
             memory.commit(&txn(&vec![]));
         }

@@ -1,5 +1,6 @@
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, num::NonZeroU64, sync::Arc};
 
+use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture, stream::BoxStream};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{Request as HttpRequest, client::conn::http1};
@@ -27,7 +28,7 @@ use crate::{
     backend::WriteResult,
     custom_resources::tests::{Server, crd},
     errors::StatusError,
-    rest::server::serve,
+    rest::server::{Backend, serve},
     testing,
 };
 
@@ -140,7 +141,12 @@ impl Client {
 }
 
 fn field(object: &Value, name: &str) -> String {
-    object["metadata"][name].as_str().unwrap().to_owned()
+    let text = object["metadata"][name].as_str().unwrap();
+    if name == "resourceVersion" {
+        // Go clients refuse to compare anything but a positive integer without leading zeros.
+        assert_eq!(text.parse::<NonZeroU64>().unwrap().to_string(), text);
+    }
+    text.to_owned()
 }
 
 /// Returns the version from which client-go resumes after an event.
@@ -176,7 +182,7 @@ async fn informer_is_right_after_a_cut_at_any_event() {
         ("/apis/example.com/v2/widgets?labelSelector=app%3Dweb&allowWatchBookmarks=true", JSON),
     ] {
         let client = Client::new(url, accept).await;
-        client.commit(&[("x", Some("web")), ("y", Some("web"))]);
+        client.commit(&[("x", Some("web"))]);
         let (listed, start) = client.list().await;
         client.commit(&[("a", Some("db")), ("d", Some("web")), ("c", Some("web")), ("b", Some("web"))]);
         client.commit(&[("e", Some("web"))]);
@@ -199,37 +205,78 @@ async fn informer_is_right_after_a_cut_at_any_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn watch_from_a_list_a_bookmark_or_a_single_write_repeats_nothing() {
+async fn only_a_watch_from_a_shared_revision_repeats_events() {
     let client = Client::new("/api/v1/configmaps?allowWatchBookmarks=true", JSON).await;
     let (_, start) = client.list().await;
     client.commit(&[("a", Some("web")), ("b", Some("web")), ("c", Some("web"))]);
     let (objects, listed) = client.list().await;
-    assert_eq!(listed.parse::<u64>().unwrap().to_string(), objects["c"]);
+    assert_eq!(listed, objects["c"]);
     assert_eq!(field(&client.get("limit=1").await[0], "resourceVersion"), listed);
 
     let watch_list = "watch=true&timeoutSeconds=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
-    for events in [client.watch(&start).await, client.get(watch_list).await] {
-        assert_eq!((events.len(), &events[3]["type"]), (4, &json!("BOOKMARK")));
-        assert_eq!(version_of(&events[3]), listed);
-    }
-    assert!(client.watch(&listed).await.is_empty());
+    let initial = client.get(watch_list).await;
+    assert_eq!((initial.len(), &initial[3]["type"]), (4, &json!("BOOKMARK")));
+    assert_eq!(version_of(&initial[3]), listed);
+    let from_now = "watch=true&timeoutSeconds=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
+    assert!(client.get(from_now).await.is_empty());
+
+    let events = client.watch(&start).await;
+    assert_eq!(events.len(), 3);
+    let repeated = client.watch(&listed).await;
+    assert_eq!(repeated, events[1..]);
+    let mut cache = objects.clone();
+    apply(&mut cache, &repeated);
+    assert_eq!(cache, objects, "repeated events change nothing");
+    let one_object = format!("watch=true&timeoutSeconds=1&resourceVersion={listed}&fieldSelector=metadata.name%3Dc");
+    assert!(client.get(&one_object).await.is_empty());
 
     client.commit(&[("d", Some("web"))]);
     let (objects, later) = client.list().await;
-    assert_eq!(later, objects["d"], "an unshared revision is written as usual");
-    assert_eq!(client.watch(&listed).await.len(), 1);
+    assert_eq!(later, objects["d"]);
     assert!(client.watch(&later).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_later_write_ends_the_replays_of_an_informer() {
+    let client = Client::new("/api/v1/configmaps?labelSelector=app%3Dweb&allowWatchBookmarks=true", JSON).await;
+    client.commit(&[("a", Some("web")), ("b", Some("web"))]);
+    let (_, shared) = client.list().await;
+    client.commit(&[("other", Some("db"))]);
+    let events = client.watch(&shared).await;
+    assert_eq!((events.len(), &events[1]["type"]), (2, &json!("BOOKMARK")));
+    assert!(client.watch(&version_of(&events[1])).await.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn compacting_the_latest_revision_costs_one_list_and_one_write() {
+    let client = Client::new(CONFIG_MAPS, JSON).await;
+    let store = &client.backend.0.store;
+    client.commit(&[("a", Some("web")), ("b", Some("web"))]);
+    let (objects, compacted) = client.list().await;
+    let before = store.current().revision();
+    store.compact();
+    for _ in 0..2 {
+        // The client may have read only the event of `a`.
+        let expired = client.watch(&compacted).await;
+        assert_eq!((&expired[0]["type"], &expired[0]["object"]["code"]), (&json!("ERROR"), &json!(410)));
+    }
+    let (relisted, version) = client.list().await;
+    assert_eq!(relisted, objects);
+    assert!(client.watch(&version).await.is_empty());
+    assert_eq!(store.current().revision(), Revision(before.0 + 1));
 }
 
 #[tokio::test(start_paused = true)]
 async fn client_that_never_gets_through_a_revision_is_told_to_list() {
     let client = Client::new(CONFIG_MAPS, JSON).await;
     client.commit(&[("a", Some("web")), ("b", Some("web")), ("c", Some("web"))]);
-    let (objects, listed) = client.list().await;
+    let (objects, _) = client.list().await;
+    client.commit(&[("d", Some("web"))]);
     for _ in 0..MAX_OPERATIONS {
-        assert_eq!(client.watch(&objects["b"]).await.len(), 2);
+        assert_eq!(client.watch(&objects["b"]).await.len(), 3);
     }
     let expired = client.watch(&objects["b"]).await;
     assert_eq!((&expired[0]["type"], &expired[0]["object"]["code"]), (&json!("ERROR"), &json!(410)));
+    let (_, listed) = client.list().await;
     assert!(client.watch(&listed).await.is_empty(), "the list ends the replays");
 }

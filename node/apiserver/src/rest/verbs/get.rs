@@ -14,7 +14,7 @@ use crate::rest::{
     query::Query,
     route::{Subresource, Target},
     status::{HttpError, HttpErrorKind},
-    verbs::{pagination, resource_version},
+    verbs::pagination,
 };
 
 /// A parsed GET request.
@@ -43,8 +43,6 @@ pub(crate) struct Watch {
     /// Revision after which events are sent. With `None`, the watch first sends the existing
     /// objects.
     pub(crate) after: Option<Revision>,
-    /// Whether the client may have read only some of the events of `after`.
-    pub(crate) may_lack_events: bool,
     pub(crate) bookmarks: bool,
     /// Whether a bookmark marks the end of the initial events (`sendInitialEvents`).
     pub(crate) send_initial_events: bool,
@@ -84,7 +82,6 @@ pub(crate) fn parse_get(target: &Target, query: &Query, form: ResponseFormat) ->
                 _ => None,
             };
             let starts_now = after.is_none() && !send_initial_events && !query.text("sendInitialEvents").is_empty();
-            let may_lack_events = after.is_some() && !resource_version::is_complete(query.text("resourceVersion"));
             let bookmarks = query.flag("allowWatchBookmarks");
             // In Kubernetes, 0 means no timeout. Clients send it to watch indefinitely.
             let timeout_seconds = query.number::<u32>("timeoutSeconds")?.filter(|timeout_seconds| *timeout_seconds > 0);
@@ -92,7 +89,6 @@ pub(crate) fn parse_get(target: &Target, query: &Query, form: ResponseFormat) ->
             Ok(GetRequest::Watch(Watch {
                 selection,
                 after,
-                may_lack_events,
                 bookmarks,
                 send_initial_events,
                 starts_now,
@@ -232,9 +228,6 @@ mod tests {
             (informer.after, informer.bookmarks, informer.timeout_seconds),
             (Some(Revision(42)), true, Some(300))
         );
-        assert!(informer.may_lack_events);
-        let listed = watch("resourceVersion=042");
-        assert_eq!((listed.after, listed.may_lack_events), (Some(Revision(42)), false));
         let streaming = "sendInitialEvents=true&resourceVersion=42&resourceVersionMatch=NotOlderThan";
         let streaming = watch(streaming);
         assert_eq!((streaming.after, streaming.send_initial_events), (None, true));

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::rest::{
     negotiation::{self, ResponseFormat},
-    verbs::{pagination, resource_version},
+    verbs::pagination,
 };
 
 /// Encodes one list incrementally.
@@ -24,8 +24,6 @@ pub(crate) struct ListEncoder {
     /// The kind name of the list, such as `PodList`.
     list_kind: String,
     form: ResponseFormat,
-    /// Whether the list's revision changed several of the collection's objects.
-    is_shared_revision: bool,
     columns: Vec<TableColumn>,
     /// Rows of the objects in the next frame.
     rows: Vec<TableRow>,
@@ -36,12 +34,11 @@ pub(crate) struct ListEncoder {
 }
 
 impl ListEncoder {
-    pub(crate) fn new(kind: &Kind, list_kind: String, form: ResponseFormat, is_shared_revision: bool) -> Self {
+    pub(crate) fn new(kind: &Kind, list_kind: String, form: ResponseFormat) -> Self {
         Self {
             kind: kind.clone(),
             list_kind,
             form,
-            is_shared_revision,
             columns: Vec::new(),
             rows: Vec::new(),
             separator: None,
@@ -64,8 +61,7 @@ impl ListEncoder {
                 None
             }
             Response::Objects { revision, objects } => {
-                let version = resource_version::format_complete(revision, self.is_shared_revision);
-                let mut metadata = json!({"resourceVersion": version});
+                let mut metadata = json!({"resourceVersion": revision.to_string()});
                 if let Some((last, remaining)) = self.next_page.take() {
                     metadata["continue"] = pagination::token(Some(revision), &last).into();
                     if let Some(remaining) = remaining {
@@ -112,8 +108,7 @@ mod tests {
     #[test]
     fn frames_form_one_document_with_resource_version() {
         for frames in [vec![objects(&["a", "b"]), objects(&["c"]), Response::End], vec![objects(&[]), Response::End]] {
-            let mut listing =
-                ListEncoder::new(&DEPLOYMENTS, "DeploymentList".to_owned(), ResponseFormat::Objects, false);
+            let mut listing = ListEncoder::new(&DEPLOYMENTS, "DeploymentList".to_owned(), ResponseFormat::Objects);
             let names = if frames.len() == 3 { vec!["a", "b", "c"] } else { vec![] };
             let chunks = frames.into_iter().filter_map(|frame| listing.encode(frame));
             let text: Vec<u8> = chunks.flat_map(Result::unwrap).collect();
@@ -128,7 +123,7 @@ mod tests {
 
     #[test]
     fn interrupted_list_is_an_error_not_a_short_list() {
-        let mut listing = ListEncoder::new(&DEPLOYMENTS, "DeploymentList".to_owned(), ResponseFormat::Objects, false);
+        let mut listing = ListEncoder::new(&DEPLOYMENTS, "DeploymentList".to_owned(), ResponseFormat::Objects);
         assert!(matches!(listing.encode(objects(&["a"])), Some(Ok(_))));
         let error = ApiError::new(Reason::Unavailable, "failed to read objects", "the node is stopping");
         assert!(matches!(listing.encode(Response::Error(error)), Some(Err(_))));

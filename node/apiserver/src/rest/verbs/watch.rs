@@ -1,7 +1,7 @@
 //! Encoding of watch responses as JSON lines, one per event.
 //!
-//! All events of one revision are flushed together. A bookmark follows a revision that has no event,
-//! and one that has several, because their version does not show that the client has read them all.
+//! All events of one revision are flushed together. A bookmark is sent for a revision that has no
+//! event.
 //!
 //! Invariant: a watch ends on a revision boundary or with an `ERROR` event.
 
@@ -19,7 +19,6 @@ use serde_json::{Value, json};
 use crate::rest::{
     negotiation::{self, ResponseFormat},
     status::HttpError,
-    verbs::resource_version,
 };
 
 /// Buffer size, in bytes, at which initial events are flushed.
@@ -45,14 +44,10 @@ pub(crate) struct WatchEncoder {
     /// Whether the first bookmark marks the end of the initial events (`sendInitialEvents`).
     send_initial_events: bool,
     phase: Phase,
-    /// Whether the revision of the initial events changed several of the collection's objects.
-    starts_at_shared_revision: bool,
     /// The revision whose first event the client has read, and whose other events it may lack.
     replayed: Option<Revision>,
-    /// Number of events since the last bookmark.
-    event_count: usize,
-    /// Size of the first of those events in bytes.
-    first_event_len: usize,
+    /// Size in bytes of the first event since the last bookmark, if there was one.
+    first_event_len: Option<usize>,
     columns: Vec<TableColumn>,
     /// The table row of the next event's object.
     row: Option<TableRow>,
@@ -67,10 +62,8 @@ impl WatchEncoder {
             bookmarks,
             send_initial_events,
             phase: Phase::InitialEvents,
-            starts_at_shared_revision: false,
             replayed: None,
-            event_count: 0,
-            first_event_len: 0,
+            first_event_len: None,
             columns: Vec::new(),
             row: None,
             buffer: Vec::new(),
@@ -84,13 +77,8 @@ impl WatchEncoder {
     }
 
     /// Returns whether the initial events are still being sent.
-    pub(crate) fn in_initial_events(&self) -> bool {
+    fn in_initial_events(&self) -> bool {
         self.phase == Phase::InitialEvents
-    }
-
-    /// Records that the revision of the initial events changed several of the collection's objects.
-    pub(crate) fn mark_start_as_shared(&mut self) {
-        self.starts_at_shared_revision = true;
     }
 
     /// Encodes a response. Returns the buffered lines when they are ready to be flushed.
@@ -105,9 +93,8 @@ impl WatchEncoder {
             }
             Response::Event { kind, object } => {
                 self.event(kind, &object);
-                self.event_count += 1;
-                if self.event_count == 1 {
-                    self.first_event_len = self.buffer.len();
+                if self.first_event_len.is_none() {
+                    self.first_event_len = Some(self.buffer.len());
                 }
                 self.in_initial_events() && self.buffer.len() >= FLUSH_THRESHOLD
             }
@@ -125,15 +112,14 @@ impl WatchEncoder {
     }
 
     fn end_revision(&mut self, revision: Revision) {
-        let event_count = mem::take(&mut self.event_count);
-        let first_event_len = mem::take(&mut self.first_event_len);
+        let first_event_len = self.first_event_len.take();
         if self.replayed == Some(revision) {
-            self.buffer.drain(..first_event_len);
+            self.buffer.drain(..first_event_len.unwrap_or(0));
         }
         match self.phase {
             _ if !self.bookmarks => {}
-            Phase::InitialEvents => self.bookmark(revision, self.starts_at_shared_revision),
-            Phase::Following if event_count != 1 => self.bookmark(revision, event_count > 1),
+            Phase::InitialEvents => self.bookmark(revision),
+            Phase::Following if first_event_len.is_none() => self.bookmark(revision),
             Phase::Following | Phase::Resuming => {}
         }
         self.phase = Phase::Following;
@@ -157,12 +143,12 @@ impl WatchEncoder {
     }
 
     /// Writes a bookmark, which confirms that all events up to `revision` have been sent.
-    fn bookmark(&mut self, revision: Revision, is_shared: bool) {
+    fn bookmark(&mut self, revision: Revision) {
         let annotations = match self.in_initial_events() && self.send_initial_events {
             true => json!({"k8s.io/initial-events-end": "true"}),
             false => json!({}),
         };
-        let revision = resource_version::format_complete(revision, is_shared);
+        let revision = revision.to_string();
         let metadata = json!({"resourceVersion": revision, "creationTimestamp": null, "annotations": annotations});
         let object = match self.form {
             ResponseFormat::Objects => {
@@ -227,7 +213,7 @@ mod tests {
             ]
         };
         let with = chunks(WatchEncoder::new(&PODS, ResponseFormat::Objects, true, false), responses());
-        let shared = vec!["ADDED a", "DELETED b", "BOOKMARK 08"];
+        let shared = vec!["ADDED a", "DELETED b"];
         assert_eq!(with, [vec!["ADDED old", "BOOKMARK 7"], shared, vec!["MODIFIED a"], vec!["BOOKMARK 109"]]);
         let without = chunks(WatchEncoder::new(&PODS, ResponseFormat::Objects, false, false), responses());
         assert_eq!(without, [vec!["ADDED old"], vec!["ADDED a", "DELETED b"], vec!["MODIFIED a"]]);
