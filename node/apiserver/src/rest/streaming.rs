@@ -161,11 +161,11 @@ impl SessionRequest {
             _ => MessageEncoding::Binary,
         };
         match (name, self) {
-            ("v5.channel.k8s.io" | "v4.channel.k8s.io" | "v4.base64.channel.k8s.io", Self::Process(purpose, _)) => {
-                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), encoding, true)))
+            ("v5.channel.k8s.io" | "v4.channel.k8s.io" | "v4.base64.channel.k8s.io", Self::Process(purpose, query)) => {
+                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), query, encoding, true)))
             }
-            ("" | "channel.k8s.io" | "base64.channel.k8s.io", Self::Process(purpose, _)) => {
-                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), encoding, false)))
+            ("" | "channel.k8s.io" | "base64.channel.k8s.io", Self::Process(purpose, query)) => {
+                Some(Box::new(remote_command::WebSocketRemoteCommand::new(purpose.clone(), query, encoding, false)))
             }
             ("" | "v4.channel.k8s.io" | "v4.base64.channel.k8s.io", Self::Ports(ports)) => {
                 Some(Box::new(port_forward::WebSocketPortForward::new(ports, encoding)?))

@@ -35,11 +35,14 @@ const RESIZE: u8 = 4;
 /// Maximum size of a terminal resize message in bytes.
 const MAX_RESIZE_LEN: usize = 256;
 
-/// A terminal resize message.
+/// A terminal resize message. The kubelet ignores the case of its keys, and the JavaScript client
+/// writes them in lower case.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct ResizeMessage {
+    #[serde(alias = "width")]
     width: u16,
+    #[serde(alias = "height")]
     height: u16,
 }
 
@@ -123,6 +126,7 @@ mod tests {
         assert_eq!(feed(r#"{"Width":80,"#), Ok(None));
         let size = TerminalSize { columns: 80, rows: 24 };
         assert_eq!(feed("\"Height\":24}\n"), Ok(Some(Input::Resize(size))));
+        assert_eq!(feed(r#"{"height":24,"width":80}"#), Ok(Some(Input::Resize(size))));
         assert!(feed("{}").is_err());
         let mut decoder = InputDecoder::default();
         assert!(decoder.decode(RESIZE, vec![b' '; MAX_RESIZE_LEN + 1].into()).is_err());

@@ -344,9 +344,24 @@ impl AsyncWrite for RecordWriter<'_> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn websocket_gets_only_the_requested_output() {
+    for (query, expected) in [("stdout=True", &b"\x01a"[..]), ("stdout=false&stderr=true", &b"\x0280x24"[..])] {
+        let what = format!("exec?command=cat&stdin=true&{query}");
+        let offered = format!("{WEBSOCKET}v5.channel.k8s.io");
+        let (_, mut client, _served) = upgrade_request(EchoBackend::default(), &what, &offered).await;
+        for message in [&b"\0a"[..], &b"\x04{\"Width\":80,\"Height\":24}"[..], &b"\xff\0"[..]] {
+            send(&mut client, message).await;
+        }
+        assert_eq!(receive(&mut client).await.1, expected, "{query}");
+        assert_eq!(receive(&mut client).await.1[0], 3, "{query}: the status follows");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_websocket_frame_has_a_write_of_its_own() {
     let purpose = StreamKind::Attach { stdin: true };
-    let mut protocol = remote_command::WebSocketRemoteCommand::new(purpose, MessageEncoding::Binary, true);
+    let mut protocol =
+        remote_command::WebSocketRemoteCommand::new(purpose, &Query::default(), MessageEncoding::Binary, true);
     let pod = PodTarget { namespace: "shop".to_owned(), name: "web".to_owned(), container: None };
     let pods = PodConnections::new(crate::Caller::local("ada"), Arc::new(EchoBackend::default()), pod);
     let (mut client, input) = duplex(64);

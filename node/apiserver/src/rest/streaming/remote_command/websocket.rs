@@ -11,11 +11,14 @@ use quorate_proto::{
 };
 use serde_json::Value;
 
-use super::{CONNECTION_ID, InputDecoder, STDIN, encode_output};
-use crate::rest::streaming::{
-    ClientMessage, StreamProtocol,
-    channels::{ChannelCodec, ChannelMessage},
-    websocket::{MessageEncoding, WebSocket},
+use super::{CONNECTION_ID, InputDecoder, STDERR, STDIN, STDOUT, encode_output};
+use crate::rest::{
+    query::Query,
+    streaming::{
+        ClientMessage, StreamProtocol,
+        channels::{ChannelCodec, ChannelMessage},
+        websocket::{MessageEncoding, WebSocket},
+    },
 };
 
 /// The channel on which a client half-closes another channel, since `v5`.
@@ -27,17 +30,28 @@ pub(crate) struct WebSocketRemoteCommand {
     /// The requested operation, until it is started.
     purpose: Option<StreamKind>,
     decoder: InputDecoder,
+    /// The output channel that the client did not request.
+    discarded: Option<u8>,
     /// Whether the session ends with a `Status`. Before `v4`, only a failure is reported, as text.
     sends_status: bool,
     finished: bool,
 }
 
 impl WebSocketRemoteCommand {
-    pub(crate) fn new(purpose: StreamKind, encoding: MessageEncoding, sends_status: bool) -> Self {
+    pub(crate) fn new(purpose: StreamKind, query: &Query, encoding: MessageEncoding, sends_status: bool) -> Self {
+        let discarded = match (query.flag("stdout"), query.flag("stderr")) {
+            // A terminal has only one output.
+            _ if query.flag("tty") => None,
+            (true, false) => Some(STDERR),
+            (false, true) => Some(STDOUT),
+            // A client that names neither gets both.
+            (true, true) | (false, false) => None,
+        };
         Self {
             channels: ChannelCodec::new(encoding),
             purpose: Some(purpose),
             decoder: InputDecoder::default(),
+            discarded,
             sends_status,
             finished: false,
         }
@@ -64,6 +78,9 @@ impl StreamProtocol for WebSocketRemoteCommand {
 
     fn encode(&mut self, _: u32, response: Response, to: &mut BytesMut) {
         let (channel, bytes, ends) = encode_output(response);
+        if self.discarded == Some(channel) {
+            return;
+        }
         if self.sends_status || !ends {
             self.channels.send(channel, &bytes, to);
         } else if let Some(failure) = serde_json::from_slice::<Value>(&bytes).unwrap_or_default()["message"].as_str() {
