@@ -182,11 +182,18 @@ const PLAIN_ROLES: &[(&str, &[&str], &[Rule])] = &[
 /// The Roles in `kube-system`.
 const SYSTEM_ROLES: &[(&str, &[Rule])] = &[
     ("extension-apiserver-authentication-reader", &[(READ, "core", "configmaps = extension-apiserver-authentication")]),
-    ("system::leader-locking-kube-controller-manager", LEADER_LOCKING),
-    ("system::leader-locking-kube-scheduler", LEADER_LOCKING),
+    (
+        "system::leader-locking-kube-controller-manager",
+        &[LEASES, WATCH_CONFIG_MAPS, ("get update", "core", "configmaps = kube-controller-manager")],
+    ),
+    (
+        "system::leader-locking-kube-scheduler",
+        &[LEASES, WATCH_CONFIG_MAPS, ("get update", "core", "configmaps = kube-scheduler")],
+    ),
 ];
 
-const LEADER_LOCKING: &[Rule] = &[("create get list update watch", "coordination.k8s.io", "leasecandidates leases")];
+const LEASES: Rule = ("create get list update watch", "coordination.k8s.io", "leasecandidates leases");
+const WATCH_CONFIG_MAPS: Rule = ("watch", "core", "configmaps");
 
 /// The role of the autoscaler's service account. Metrics adapters check its requests against RBAC.
 const AUTOSCALER_ROLE: &str = "system:controller:horizontal-pod-autoscaler";
@@ -195,8 +202,8 @@ const AUTOSCALER: &[Rule] = &[
     (READ, "autoscaling", "horizontalpodautoscalers"),
     ("update", "autoscaling", "horizontalpodautoscalers/status"),
     ("get update", "*", "*/scale"),
-    ("list", "core metrics.k8s.io", "pods"),
-    ("get list", "custom.metrics.k8s.io external.metrics.k8s.io", "*"),
+    ("list watch", "core metrics.k8s.io", "pods"),
+    (READ, "custom.metrics.k8s.io external.metrics.k8s.io", "*"),
     ("create patch update", "core events.k8s.io", "events"),
 ];
 

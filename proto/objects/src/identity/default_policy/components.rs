@@ -55,7 +55,7 @@ const NODE: &[Rule] = &[
     ("patch update", "core", "nodes/status pods/status"),
     ("create delete get list watch", "core", "pods"),
     ("create", "core", "pods/eviction serviceaccounts/token"),
-    ("get", "core", "endpoints persistentvolumeclaims persistentvolumes"),
+    ("get", "core", "endpoints persistentvolumeclaims persistentvolumes serviceaccounts"),
     ("get patch update", "core", "persistentvolumeclaims/status"),
     ("create get list watch", "certificates.k8s.io", "certificatesigningrequests"),
     ("create delete get patch update", "coordination.k8s.io", "leases"),
