@@ -12,6 +12,7 @@ pub use crate::accessors::ephemeral_claim_name;
 use crate::{
     disk::{self, SanDisk},
     kinds::{CSIDRIVERS, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
+    meta::selector::is_label_name,
     object::Object,
     persistent_volume,
     snapshot::Snapshot,
@@ -25,6 +26,19 @@ pub const ATTACHED_NODE: &str = "quorate.dev/attached-node";
 
 /// The annotation of a Node with its ID for each driver, as a JSON object.
 pub const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
+
+/// Maximum number of CSI drivers on one node.
+pub const MAX_DRIVERS: usize = 64;
+
+/// Maximum number of labels that a Node can reach through the topologies of its drivers.
+pub const MAX_LABELS: usize = 256;
+
+/// Returns whether a name is valid for a CSI or DRA driver: a DNS subdomain of at most 63 bytes, in any case.
+#[must_use]
+pub fn is_driver_name(name: &str) -> bool {
+    // The prefix of a label's name is a DNS subdomain.
+    name.len() <= 63 && is_label_name(&format!("{}/name", name.to_ascii_lowercase()))
+}
 
 /// Returns the driver of a PersistentVolume, if it is a CSI volume. An `iscsi` or `fc` volume is one, with
 /// a [built-in driver](crate::disk).

@@ -15,6 +15,7 @@ mod error;
 mod expansion;
 mod in_use;
 mod layout;
+mod limits;
 mod operation;
 pub(crate) mod ownership;
 mod plan;
@@ -326,7 +327,9 @@ impl Handler for CsiVolumes {
     async fn register(&self, plugin: &Plugin) -> Result<(), Refusal> {
         let driver = Driver::connect(plugin).await?;
         let snapshot = Arc::clone(&self.snapshots.borrow());
+        limits::check_driver(&plugin.name, self.state.borrow().drivers.keys())?;
         if let Some(node) = snapshot.find(&NODES, None, &self.node) {
+            limits::check_label_count(&driver.report, &node.object)?;
             driver.check_topology(&node.object, &snapshot)?;
         }
         tracing::info!(driver = %plugin.name, "registered a CSI driver");

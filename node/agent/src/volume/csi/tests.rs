@@ -390,6 +390,21 @@ async fn csi_node_follows_the_current_registration() {
 }
 
 #[tokio::test]
+async fn driver_that_the_cluster_would_leave_out_is_told_so() {
+    let node = TestNode::start(&[]).await;
+    let register = async |name: &str| node.csi.register(&Plugin { name: name.to_owned(), ..node.plugin() }).await;
+    let too_long = "a".repeat(64);
+    for name in ["", "a_b", "a/b", too_long.as_str()] {
+        assert!(register(name).await.unwrap_err().0.contains("not a DNS subdomain"), "{name}");
+    }
+    for number in 1..64 {
+        register(&format!("Disk-{number}.example.com")).await.unwrap();
+    }
+    assert!(register("one-more").await.unwrap_err().0.contains("64 CSI drivers"));
+    node.register().await;
+}
+
+#[tokio::test]
 async fn volume_with_a_damaged_record_is_refused() {
     let mut node = TestNode::start(&STAGING).await;
     let pod = node.pod("db", None);

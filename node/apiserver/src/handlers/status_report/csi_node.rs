@@ -7,7 +7,8 @@
 //! Invariant: a report never changes or removes a label, and never adds one in Quorate's domain.
 
 use quorate_objects::{
-    csi, inventory,
+    csi::{self, MAX_DRIVERS, MAX_LABELS},
+    inventory,
     kinds::{CSIDRIVERS, CSINODES},
     meta::selector::{is_label_name, is_label_value},
     node_role::{self, NodeRole},
@@ -19,19 +20,13 @@ use serde_json::{Map, Value, json};
 use thiserror::Error;
 
 use super::{Refusal, ReportContext, bad_report};
-use crate::{errors::truncate, validation::names};
+use crate::errors::truncate;
 
 /// The reason of the event for a driver that is left out.
 const DRIVER_REFUSED: &str = "CSIDriverRefused";
 
-/// Maximum number of drivers on one node.
-const MAX_DRIVERS: usize = 64;
-
 /// Maximum length of a node ID in bytes, as in the CSI specification.
 const MAX_NODE_ID_LEN: usize = 256;
-
-/// Maximum number of labels that a Node can reach through reports.
-const MAX_LABELS: usize = 256;
 
 /// The reason why a driver is left out. It follows the driver's name.
 #[derive(Debug, Error)]
@@ -92,7 +87,7 @@ fn check(
     if accepted.len() == MAX_DRIVERS {
         return Err(DriverError::TooManyDrivers);
     }
-    if names::driver(&driver.name).is_err() || accepted.iter().any(|other| other.name == driver.name) {
+    if !csi::is_driver_name(&driver.name) || accepted.iter().any(|other| other.name == driver.name) {
         return Err(DriverError::Name);
     }
     if !(1..=MAX_NODE_ID_LEN).contains(&driver.node_id.len()) {
