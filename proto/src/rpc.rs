@@ -495,6 +495,12 @@ pub enum StatusUpdate {
         /// The progress.
         step: ExpansionStep,
     },
+    /// A DRA driver has left the node, so its ResourceSlices of the node are deleted. Members read it from
+    /// release 0.3 on.
+    DraDriverRemoved {
+        /// The driver's name.
+        driver: String,
+    },
 }
 
 /// One frame of a response.

@@ -2,13 +2,16 @@
 //!
 //! A device is named `resource=id`, whatever its source. The [`inventory`] merges the sources, and
 //! the sync loop runs one [`allocation`] over it. Just before a container is created, the
-//! [`registry`] asks the plugins what the container needs to use its devices.
+//! [`registry`] asks the plugins what the container needs to use its devices. The devices of
+//! ResourceClaims are allocated by the scheduler instead, and [`dra`] has their drivers prepare them.
 //!
 //! Invariant: the sync loop never waits for a plugin, and no plugin can stop a running container.
 
 mod allocation;
 mod checkpoint;
+mod dra;
 mod edits;
+pub(crate) mod fuzz;
 mod inventory;
 mod ledger;
 mod plugin_resource;
@@ -19,4 +22,5 @@ mod session;
 mod sockets;
 
 pub(crate) use allocation::DeviceAllocations;
+pub(crate) use dra::{ClaimFailure, DraRegistrar};
 pub use ledger::{DeviceCount, DeviceReport};

@@ -30,6 +30,7 @@ mod volume;
 
 pub use agent::{Agent, AgentDependencies};
 pub use config::{Config, Ipv6Config};
+pub use device::fuzz::{device_checkpoint_seeds, restore_device_checkpoint};
 pub use device::{DeviceCount, DeviceReport};
 pub use eviction::{allocatable::Allocatable, node_pressure::NodePressure};
 pub use image::inventory::StoredImage;

@@ -246,6 +246,7 @@ impl Reporter for Arc<FakeStore> {
                 StatusUpdate::Event { .. }
                 | StatusUpdate::Node { .. }
                 | StatusUpdate::CsiDrivers { .. }
+                | StatusUpdate::DraDriverRemoved { .. }
                 | StatusUpdate::ClaimExpansion { .. } => {}
             }
         }

@@ -174,7 +174,7 @@ fn authorize_status_update(
         | StatusUpdate::PodTerminated { namespace, name, uid }
         | StatusUpdate::Image { namespace, name, uid, .. }
         | StatusUpdate::ImageReplaced { namespace, name, uid, .. } => pod(namespace, name, uid),
-        StatusUpdate::Node { .. } | StatusUpdate::CsiDrivers { .. } => Ok(()),
+        StatusUpdate::Node { .. } | StatusUpdate::CsiDrivers { .. } | StatusUpdate::DraDriverRemoved { .. } => Ok(()),
         // The claim's pod may just have been removed, so planning refuses this update alone.
         StatusUpdate::ClaimExpansion { .. } => Ok(()),
         StatusUpdate::VolumeRemoved { volume, uid } => {

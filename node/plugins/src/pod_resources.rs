@@ -1,10 +1,9 @@
 //! The messages of the pod resources API, `podresources/v1`, which tells monitoring agents and
 //! device plugins which container has which device.
 //!
-//! The fields for exclusive CPUs, memory blocks and resource claims are left out, because the node
-//! assigns none.
+//! The fields for exclusive CPUs and memory blocks are left out, because the node assigns none.
 
-use crate::device_plugin::TopologyInfo;
+use crate::device_plugin::{CdiDevice, TopologyInfo};
 
 /// The method that returns the resources of all pods. Its request has no fields.
 pub const LIST: &str = "/v1.PodResourcesLister/List";
@@ -71,6 +70,40 @@ pub struct ContainerResources {
     /// The container's devices.
     #[prost(message, repeated, tag = "2")]
     pub devices: Vec<ContainerDevices>,
+    /// The container's prepared ResourceClaims.
+    #[prost(message, repeated, tag = "5")]
+    pub dynamic_resources: Vec<DynamicResource>,
+}
+
+/// A container's part of a ResourceClaim.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct DynamicResource {
+    /// The claim's name.
+    #[prost(string, tag = "2")]
+    pub claim_name: String,
+    /// The claim's namespace.
+    #[prost(string, tag = "3")]
+    pub claim_namespace: String,
+    /// The devices.
+    #[prost(message, repeated, tag = "4")]
+    pub claim_resources: Vec<ClaimResource>,
+}
+
+/// A device of a ResourceClaim.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct ClaimResource {
+    /// The CDI devices that its driver has named.
+    #[prost(message, repeated, tag = "1")]
+    pub cdi_devices: Vec<CdiDevice>,
+    /// The name of its driver.
+    #[prost(string, tag = "2")]
+    pub driver_name: String,
+    /// The name of its pool.
+    #[prost(string, tag = "3")]
+    pub pool_name: String,
+    /// Its name in the pool.
+    #[prost(string, tag = "4")]
+    pub device_name: String,
 }
 
 /// Devices of one resource that have the same topology.

@@ -24,6 +24,9 @@ pub const CSI_PLUGIN: &str = "CSIPlugin";
 /// The type of device plugins.
 pub const DEVICE_PLUGIN: &str = "DevicePlugin";
 
+/// The type of the drivers of dynamic resource allocation.
+pub const DRA_PLUGIN: &str = "DRAPlugin";
+
 /// A plugin, as it describes itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plugin {

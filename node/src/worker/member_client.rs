@@ -119,12 +119,19 @@ impl MemberClient {
 #[async_trait]
 impl Reporter for MemberClient {
     async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
-        let is_about_csi = |update: &StatusUpdate| {
-            matches!(update, StatusUpdate::CsiDrivers { .. } | StatusUpdate::ClaimExpansion { .. })
+        let is_about_plugins = |update: &StatusUpdate| {
+            matches!(
+                update,
+                StatusUpdate::CsiDrivers { .. }
+                    | StatusUpdate::ClaimExpansion { .. }
+                    | StatusUpdate::DraDriverRemoved { .. }
+            )
         };
-        if updates.iter().any(is_about_csi) && !self.is_member_of_release_0_3() {
+        if updates.iter().any(is_about_plugins) && !self.is_member_of_release_0_3() {
             let because = "this worker is not connected to a member of release 0.3 or later";
-            return Err(ReportError(ApiError::new(Reason::Unavailable, "failed to report CSI state", because).into()));
+            return Err(ReportError(
+                ApiError::new(Reason::Unavailable, "failed to report the state of plugins", because).into(),
+            ));
         }
         // A report is idempotent by its contents, so members ignore its ID.
         match self.call(StreamHeader::ApiRequest, &Request::Report { request: RequestId::default(), updates }).await {

@@ -4,8 +4,12 @@ use quorate_objects::{
     csi, disk,
     identity::pod_service_account,
     ingress::{self, Issuer},
-    kinds::{CONFIGMAPS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, SECRETS, SERVICEACCOUNTS, VOLUMEATTACHMENTS},
+    kinds::{
+        CONFIGMAPS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, RESOURCECLAIMS, SECRETS, SERVICEACCOUNTS,
+        VOLUMEATTACHMENTS,
+    },
     object::Object,
+    resource_claim::{self, ClaimSource},
 };
 use quorate_proto::kv::key::Key;
 use serde_json::Value;
@@ -63,6 +67,11 @@ pub(super) fn of_pod(pod: &Object) -> Vec<Key> {
     }
     for claim in pod.as_pod().claims() {
         add(&PERSISTENTVOLUMECLAIMS, &claim);
+    }
+    for entry in resource_claim::pod_claims(pod) {
+        if let ClaimSource::Named(name) | ClaimSource::Generated(name) = entry.source {
+            add(&RESOURCECLAIMS, name);
+        }
     }
     add(&SERVICEACCOUNTS, pod_service_account(pod.text(&["spec", "serviceAccountName"])));
     keys

@@ -451,6 +451,7 @@ fn status_updates() -> [(&'static str, StatusUpdate); 9] {
                 step: ExpansionStep::Finished,
             },
         ),
+        ("dra-driver-removed", StatusUpdate::DraDriverRemoved { driver: "d".into() }),
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
-use quorate_plugins::registration::{self, CSI_PLUGIN, DEVICE_PLUGIN, Handler};
+use quorate_plugins::registration::{self, CSI_PLUGIN, DEVICE_PLUGIN, DRA_PLUGIN, Handler};
 use quorate_proto::task_health::TaskHandle;
 use tokio::{
     sync::Notify,
@@ -12,7 +12,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::AgentDependencies;
 use crate::{
-    device::registry::{DeviceInputs, DeviceManager},
+    device::{
+        DraRegistrar,
+        registry::{DeviceInputs, DeviceManager},
+    },
     volume::{
         csi::{CsiInputs, CsiVolumes},
         plugin::Volumes,
@@ -75,10 +78,15 @@ impl Plugins {
             let handlers = BTreeMap::from([
                 (CSI_PLUGIN, Arc::clone(&csi) as Arc<dyn Handler>),
                 (DEVICE_PLUGIN, Arc::clone(&device_manager) as Arc<dyn Handler>),
+                (DRA_PLUGIN, Arc::new(DraRegistrar(Arc::clone(&device_manager))) as Arc<dyn Handler>),
             ]);
             let task = task_registry.register("plugin_registration");
             let watch = watch_registry(kubelet_dir.join("plugins_registry"), handlers, task);
             tasks.spawn(shutdown.clone().run_until_cancelled_owned(watch));
+
+            let task = task_registry.register("dra_drivers");
+            let monitor = Arc::clone(&device_manager).monitor_dra_drivers(Arc::clone(&parts.reporter), task);
+            tasks.spawn(shutdown.clone().run_until_cancelled_owned(monitor));
         }
         let volumes = Volumes::new(Arc::clone(&parts.runtime), config.kubelet_dir.clone(), csi);
         Self { volumes, device_manager }

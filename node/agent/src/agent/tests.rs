@@ -21,6 +21,7 @@ mod agent_restart;
 mod completion;
 mod device_plugins;
 mod devices;
+mod dra;
 mod engine;
 mod ephemeral;
 mod external_removal;

@@ -1,7 +1,7 @@
 //! The file in which the plugins' devices and responses survive a restart.
 //!
 //! Losing it is safe. The labels of running containers name their devices, and the plugins are asked
-//! again for the rest.
+//! again for the rest. The claims of running pods are read from the cluster again.
 
 use std::{
     fs, io,
@@ -65,7 +65,7 @@ impl Checkpoint {
         let path = self.path.clone();
         // The write owns the lock, because it continues if this future is dropped.
         let write = tokio::task::spawn_blocking(move || -> io::Result<()> {
-            let text = serde_json::to_vec(&Contents::V1(records.clone()))?;
+            let text = encode(&records)?;
             atomic_file::write_durable(&path, &text)?;
             *saved = records;
             Ok(())
@@ -83,7 +83,15 @@ fn read(path: &Path) -> io::Result<Records> {
     if !metadata.is_file() || metadata.len() > MAX_BYTES {
         return Err(io::Error::other(format!("expected a regular file of at most {MAX_BYTES} bytes")));
     }
-    let Contents::V1(records) = serde_json::from_slice::<Contents>(&fs::read(path)?)?;
+    Ok(decode(&fs::read(path)?)?)
+}
+
+pub(super) fn encode(records: &Records) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(&Contents::V1(records.clone()))
+}
+
+pub(super) fn decode(text: &[u8]) -> serde_json::Result<Records> {
+    let Contents::V1(records) = serde_json::from_slice::<Contents>(text)?;
     Ok(records)
 }
 

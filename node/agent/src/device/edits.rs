@@ -8,7 +8,7 @@ use quorate_plugins::device_plugin::ContainerAllocateResponse;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::runtime::{ContainerSpec, HostDevice, Mount};
+use crate::runtime::{ContainerSpec, HostDevice, Mount, cdi::is_qualified};
 
 /// Maximum number of variables, mounts, devices and annotations in one response.
 const MAX_ENTRIES: usize = 4096;
@@ -86,7 +86,6 @@ impl Edits {
                 edits.annotations.insert(key, value);
             }
         }
-        let is_qualified = |name: &str| name.split_once('=').is_some_and(|(kind, _)| kind.contains('/'));
         if let Some(name) = edits.cdi_devices.iter().find(|name| !is_qualified(name)) {
             return Err(InvalidResponse::CdiDevice(name.clone()));
         }

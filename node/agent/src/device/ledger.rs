@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     allocation::{self, ContainerKey, DeviceAllocations, DevicesByContainer},
+    dra::claims::ClaimUses,
     edits::Edits,
     inventory::{self, Inventory},
     plugin_resource::PluginResources,
@@ -74,6 +75,33 @@ pub(super) struct Grant {
 pub(super) struct Records {
     pub(super) resources: PluginResources,
     pub(super) grants: Vec<Grant>,
+    #[serde(default)]
+    pub(super) claims: ClaimUses,
+    /// The DRA drivers that have run on this node, until their ResourceSlices are deleted.
+    #[serde(default)]
+    pub(super) slice_owners: BTreeSet<String>,
+}
+
+impl Records {
+    /// Returns whether a CDI kind belongs to a DRA driver. The built-in discovery finds the driver's specs
+    /// too, and would let any pod request the devices of a claim as an extended resource.
+    fn is_dra_kind(&self, cdi_kind: &str) -> bool {
+        let Some((vendor, class)) = cdi_kind.split_once('/') else { return false };
+        // The driver `gpu.nvidia.com` manages `nvidia.com/gpu`, and writes `k8s.gpu.nvidia.com/claim`.
+        let is_named_after = |driver: &String| {
+            *driver == format!("{class}.{vendor}") || driver == vendor || vendor.ends_with(&format!(".{driver}"))
+        };
+        self.slice_owners.iter().any(is_named_after) || self.claims.has_cdi_kind(cdi_kind)
+    }
+}
+
+/// What the start of a container waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Delay {
+    /// The device plugin of this resource.
+    Plugin(String),
+    /// A ResourceClaim, with the message for the container's status.
+    Claim(String),
 }
 
 /// The devices that a container has, and those that it could have instead.
@@ -104,8 +132,7 @@ impl Outage {
 pub(super) struct Ledger {
     pub(super) records: Records,
     pub(super) allocations: DeviceAllocations,
-    /// The resource for whose plugin each delayed container waits.
-    pub(super) delays: BTreeMap<ContainerKey, String>,
+    pub(super) delays: BTreeMap<ContainerKey, Delay>,
     /// The plugins that are not connected, by resource.
     outages: BTreeMap<String, Outage>,
     /// The devices of the built-in discovery.
@@ -165,7 +192,7 @@ impl Ledger {
         is_registered: impl Fn(&str) -> bool,
         now: Instant,
     ) -> bool {
-        let Records { resources, grants } = &mut self.records;
+        let Records { resources, grants, .. } = &mut self.records;
         let count = resources.len();
         let is_running = |id: &str| observed.iter().any(|container| container.id == id && container.is_running());
         self.outages.retain(|resource, outage| {
@@ -188,17 +215,20 @@ impl Ledger {
         pods: impl Iterator<Item = &'a BoundPod>,
         observed: &[&Container],
     ) -> bool {
-        self.built_in = built_in.to_vec();
+        self.built_in = built_in.iter().filter(|device| !self.records.is_dra_kind(kind(device))).cloned().collect();
         self.held = allocation::held_devices(observed);
         let mut allocations = allocation::allocate(&self.inventory(), &self.allocations, pods, &self.held);
-        for (container, resource) in &self.delays {
-            let message = match self.outages.get(resource) {
-                Some(outage) => format!("waiting for the device plugin of {resource} to connect: {}", outage.cause),
-                None => format!("waiting for the device plugin of {resource} to respond"),
+        for (container, delay) in &self.delays {
+            let message = match delay {
+                Delay::Plugin(resource) => match self.outages.get(resource) {
+                    Some(outage) => format!("waiting for the device plugin of {resource} to connect: {}", outage.cause),
+                    None => format!("waiting for the device plugin of {resource} to respond"),
+                },
+                Delay::Claim(message) => message.clone(),
             };
             allocations.delays.insert(container.clone(), message);
         }
-        let Records { resources, grants } = &mut self.records;
+        let Records { resources, grants, .. } = &mut self.records;
         let count = grants.len();
         grants.retain(|Grant { request, devices, .. }| {
             resources.contains_key(&request.resource)
@@ -272,6 +302,7 @@ impl Ledger {
     pub(super) fn report(&self, info: &RuntimeInfo, now: Instant) -> DeviceReport {
         let mut report = DeviceReport { withheld: info.withheld.clone(), ..DeviceReport::default() };
         report.withheld.retain(|kind, _| !inventory::is_replaced(kind, &self.records.resources));
+        report.withheld.retain(|kind, _| !self.records.is_dra_kind(kind));
         for (resource, pool) in self.inventory().pools {
             let mut count = DeviceCount { capacity: pool.total, allocatable: pool.usable.len() };
             let outage = self.outages.get(resource).filter(|_| self.records.resources.contains_key(resource));

@@ -1,19 +1,20 @@
 //! The pod resources API, by which programs such as GPU exporters map devices to containers.
 //!
-//! It covers the devices of plugins and of the built-in discovery. As with the kubelet, each device
-//! has its own entry.
+//! It covers the devices of plugins, of ResourceClaims and of the built-in discovery. As with the
+//! kubelet, each device has its own entry.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_objects::kinds::PODS;
+use quorate_objects::{k8s::api::core::v1::Container, kinds::PODS};
 use quorate_plugins::{
-    device_plugin::{NumaNode, TopologyInfo},
+    device_plugin::{CdiDevice, NumaNode, TopologyInfo},
     grpc::{self, Code, Reply, Service, Status},
     pod_resources::{
-        AllocatableResourcesResponse, ContainerDevices, ContainerResources, GET, GET_ALLOCATABLE_RESOURCES,
-        GetPodResourcesRequest, GetPodResourcesResponse, LIST, ListPodResourcesResponse, PodResources,
+        AllocatableResourcesResponse, ClaimResource, ContainerDevices, ContainerResources, DynamicResource, GET,
+        GET_ALLOCATABLE_RESOURCES, GetPodResourcesRequest, GetPodResourcesResponse, LIST, ListPodResourcesResponse,
+        PodResources,
     },
 };
 
@@ -92,10 +93,31 @@ fn describe_pods(ledger: &Ledger, pods: &[BoundPod]) -> Vec<PodResources> {
             let mut devices = ledger.allocations.allocated_to(&pod.reference.uid, &container.name);
             devices.retain(|device| settled.contains(device.as_str()));
             let devices = devices.iter().map(|device| describe_device(ledger, device)).collect();
-            containers.push(ContainerResources { name: container.name.clone(), devices });
+            let dynamic_resources = describe_claims(ledger, &pod.reference.uid, container);
+            containers.push(ContainerResources { name: container.name.clone(), devices, dynamic_resources });
         }
         let (name, namespace) = (pod.reference.name.clone(), pod.reference.namespace.clone());
         described.push(PodResources { name, namespace, containers });
+    }
+    described
+}
+
+fn describe_claims(ledger: &Ledger, pod: &str, container: &Container) -> Vec<DynamicResource> {
+    let mut described = Vec::new();
+    for used in ledger.records.claims.of_pod(pod) {
+        let mut claim_resources = Vec::new();
+        for device in used.devices_of(container) {
+            claim_resources.push(ClaimResource {
+                cdi_devices: device.cdi_devices.iter().map(|name| CdiDevice { name: name.clone() }).collect(),
+                driver_name: device.driver.clone(),
+                pool_name: device.pool.clone(),
+                device_name: device.device.clone(),
+            });
+        }
+        if !claim_resources.is_empty() {
+            let (claim_name, claim_namespace) = (used.claim.name.clone(), used.claim.namespace.clone());
+            described.push(DynamicResource { claim_name, claim_namespace, claim_resources });
+        }
     }
     described
 }

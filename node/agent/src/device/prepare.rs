@@ -17,7 +17,7 @@ use super::{
     allocation::ContainerKey,
     checkpoint::CheckpointError,
     edits::{Edits, InvalidResponse},
-    ledger::{Choice, GRACE_PERIOD, Grant, Request},
+    ledger::{Choice, Delay, GRACE_PERIOD, Grant, Request},
     plugin_resource::{device_id, device_name},
     registry::DeviceManager,
     session::Session,
@@ -25,7 +25,7 @@ use super::{
 use crate::runtime::{ContainerSpec, cdi::kind};
 
 /// Time after which a container's status names the plugin that it waits for.
-const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
+pub(super) const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// A container that cannot get the devices of a resource.
 #[derive(Debug, Error)]
@@ -51,23 +51,31 @@ enum Cause {
 }
 
 /// Shows in a container's status that it waits for a plugin, until this is dropped.
-struct DelayNotice<'a> {
+pub(super) struct DelayNotice<'a> {
     manager: &'a DeviceManager,
     container: &'a ContainerKey,
 }
 
 impl<'a> DelayNotice<'a> {
-    fn show(manager: &'a DeviceManager, request: &'a Request) -> Self {
-        manager.state().ledger.delays.insert(request.container.clone(), request.resource.clone());
-        manager.inputs.changed.notify_one();
-        Self { manager, container: &request.container }
+    /// Creates a notice that shows nothing yet.
+    pub(super) const fn new(manager: &'a DeviceManager, container: &'a ContainerKey) -> Self {
+        Self { manager, container }
+    }
+
+    pub(super) fn show(&self, delay: Delay) {
+        let mut state = self.manager.state();
+        if state.ledger.delays.get(self.container) != Some(&delay) {
+            state.ledger.delays.insert(self.container.clone(), delay);
+            self.manager.inputs.changed.notify_one();
+        }
     }
 }
 
 impl Drop for DelayNotice<'_> {
     fn drop(&mut self) {
-        self.manager.state().ledger.delays.remove(self.container);
-        self.manager.inputs.changed.notify_one();
+        if self.manager.state().ledger.delays.remove(self.container).is_some() {
+            self.manager.inputs.changed.notify_one();
+        }
     }
 }
 
@@ -101,7 +109,8 @@ impl DeviceManager {
         let grant = match timeout(EXPLAIN_AFTER, &mut granting).await {
             Ok(granted) => granted?,
             Err(_) => {
-                let _notice = DelayNotice::show(self, request);
+                let notice = DelayNotice::new(self, &request.container);
+                notice.show(Delay::Plugin(request.resource.clone()));
                 granting.await?
             }
         };

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
@@ -17,12 +17,13 @@ use tokio::sync::{Notify, watch};
 use super::{
     allocation::DeviceAllocations,
     checkpoint::{Checkpoint, CheckpointError},
+    dra::drivers::Driver,
     ledger::{DeviceReport, Ledger, Records},
     session::Session,
 };
 use crate::{
     pod::BoundPod,
-    runtime::{Container, RuntimeInfo},
+    runtime::{Container, RuntimeInfo, simulated},
 };
 
 /// The directory of the registration socket and of the plugins' sockets, in the kubelet directory.
@@ -56,6 +57,8 @@ pub(crate) struct DeviceManager {
     pub(super) registered: Notify,
     /// Changes whenever a plugin connects.
     pub(super) connected: watch::Sender<()>,
+    /// Changes whenever a DRA driver registers or a claim is released.
+    pub(super) dra_changed: watch::Sender<()>,
 }
 
 /// The mutable state of the device manager.
@@ -66,6 +69,14 @@ pub(super) struct State {
     pub(super) sessions: BTreeMap<String, Arc<Session>>,
     /// The sessions that wait to be run, by resource.
     pub(super) new_sessions: BTreeMap<String, Arc<Session>>,
+    /// The registered DRA drivers, by name.
+    pub(super) dra_drivers: BTreeMap<String, Driver>,
+    /// The locks that order the calls for each claim, by its UID.
+    pub(super) claim_locks: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
+    /// Whether the runtime only simulates containers.
+    pub(super) is_simulated: bool,
+    /// Whether the claims of running pods were lost with the checkpoint, and are yet to be recovered.
+    has_lost_claims: bool,
 }
 
 impl DeviceManager {
@@ -81,13 +92,14 @@ impl DeviceManager {
         let ledger = Ledger::restore(records, inputs.clock.now());
         Arc::new(Self {
             inputs,
-            state: Mutex::new(State { ledger, ..State::default() }),
+            state: Mutex::new(State { ledger, has_lost_claims: load_error.is_some(), ..State::default() }),
             checkpoint,
             load_error,
             report: watch::Sender::new(None),
             unsaved: Notify::new(),
             registered: Notify::new(),
             connected: watch::Sender::new(()),
+            dra_changed: watch::Sender::new(()),
         })
     }
 
@@ -109,8 +121,13 @@ impl DeviceManager {
         pods: impl Iterator<Item = &'a BoundPod>,
         observed: &[&Container],
     ) -> DeviceAllocations {
+        let has_lost_claims = std::mem::take(&mut self.state().has_lost_claims);
+        if has_lost_claims {
+            self.recover_claims(observed);
+        }
         let now = self.inputs.clock.now();
         let mut state = self.state();
+        state.is_simulated = info.version.starts_with(simulated::SCHEME);
         let State { ledger, sessions, .. } = &mut *state;
         let has_expired = ledger.expire(observed, |resource| sessions.contains_key(resource), now);
         let has_released = ledger.allocate(&info.devices, pods, observed);
@@ -128,6 +145,10 @@ impl DeviceManager {
     /// Watches the node's devices. The value is `None` until the first allocation.
     pub(crate) fn report(&self) -> watch::Receiver<Option<DeviceReport>> {
         self.report.subscribe()
+    }
+
+    pub(super) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.inputs.snapshots.borrow())
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {

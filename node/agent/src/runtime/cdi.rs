@@ -320,6 +320,11 @@ pub(crate) fn kind(device: &str) -> &str {
     device.split('=').next().unwrap_or_default()
 }
 
+/// Returns whether a name has the form `vendor.com/device=name`.
+pub(crate) fn is_qualified(device: &str) -> bool {
+    device.split_once('=').is_some_and(|(kind, _)| kind.contains('/'))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,4 +1,4 @@
-//! The part of a container's configuration that only device plugins set.
+//! The part of a container's configuration that only device plugins and DRA drivers set.
 
 use std::collections::{BTreeMap, BTreeSet};
 

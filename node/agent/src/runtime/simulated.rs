@@ -42,6 +42,9 @@ use super::{
 };
 use crate::runtime::{Limits, ProbeFailure, ProbeHandler, ProbeResult};
 
+/// The prefix of this runtime's version.
+pub(crate) const SCHEME: &str = "simulated://";
+
 /// Size of the simulated disk in bytes.
 const STORAGE: u64 = 100 << 30;
 
@@ -304,7 +307,7 @@ impl Runtime for Arc<Simulated> {
         let devices = self.rows_if_available()?.devices.clone();
         let architecture = self.rows().architecture.clone();
         Ok(RuntimeInfo {
-            version: format!("simulated://{}", env!("CARGO_PKG_VERSION")),
+            version: format!("{SCHEME}{}", env!("CARGO_PKG_VERSION")),
             kernel: "simulated".to_owned(),
             os_image: "simulated".to_owned(),
             architecture: architecture.unwrap_or_else(|| "amd64".to_owned()),

@@ -331,6 +331,7 @@ fn size(update: &StatusUpdate) -> usize {
         | StatusUpdate::Image { .. }
         | StatusUpdate::ImageReplaced { .. }
         | StatusUpdate::CsiDrivers { .. }
+        | StatusUpdate::DraDriverRemoved { .. }
         | StatusUpdate::ClaimExpansion { .. } => 0,
     }
 }

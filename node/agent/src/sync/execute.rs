@@ -24,7 +24,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    device::registry::DeviceManager,
+    device::{ClaimFailure, registry::DeviceManager},
     eviction::evictor::Eviction,
     image::ImageManager,
     pod::{
@@ -79,7 +79,7 @@ pub(crate) enum Outcome {
     PostStartFinished { name: String, id: String, failed: Option<String> },
     /// A container's resource limits have been updated.
     Resized { name: String, id: String, limits: Limits },
-    /// The pod's volumes have been removed.
+    /// The pod's volumes have been removed, and its ResourceClaims released.
     Unmounted,
     /// The action finished or was cancelled. The next container listing shows the result.
     Done,
@@ -438,6 +438,12 @@ impl ActionExecutor {
         let Some(prepared) = cancel.run_until_cancelled(preparing).await else { return Ok(Outcome::Done) };
         prepared
             .map_err(|error| failed(WaitingReason::CreateContainerError, RuntimeError::Rejected(error.to_string())))?;
+        let preparing = Box::pin(self.device_manager.prepare_claims(&mut container));
+        match cancel.run_until_cancelled(preparing).await {
+            Some(Ok(())) => {}
+            None | Some(Err(ClaimFailure::PodGone)) => return Ok(Outcome::Done),
+            Some(Err(failure)) => return Err(ActionError::claim(&failure)),
+        }
         let permit = self.in_flight.starts.acquire().await;
         let name = &container.name;
         let id = self
@@ -521,6 +527,12 @@ impl ActionError {
     fn sandbox(error: RuntimeError) -> Self {
         let event = Event::warning("FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}"));
         Self::new(WaitingReason::CreatePodSandboxError, error, event)
+    }
+
+    fn claim(failure: &ClaimFailure) -> Self {
+        let message = format!("Failed to prepare dynamic resources: {failure}");
+        let event = Event::warning("FailedPrepareDynamicResources", message);
+        Self::new(WaitingReason::ContainerCreating, RuntimeError::Rejected(failure.to_string()), event)
     }
 
     /// Creates an error for an invalid pod configuration. It has no event, because the sync loop

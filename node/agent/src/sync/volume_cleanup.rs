@@ -13,11 +13,13 @@ use crate::{
 };
 
 impl SyncLoop {
-    /// Finds, once at startup, the volumes of pods that have no containers left and may have been
-    /// deleted.
+    /// Finds, once at startup, the volumes and ResourceClaims of pods that have no containers left and
+    /// may have been deleted.
     pub(super) async fn adopt_orphaned_volumes(&mut self, listed: &[Container]) -> Result<(), RuntimeError> {
         let now = self.clock.now();
-        for uid in self.executor.volumes.pods().await? {
+        let mut uids = self.executor.volumes.pods().await?;
+        uids.extend(self.device_manager.pods_with_claims());
+        for uid in uids {
             if !listed.iter().any(|container| container.pod.uid == uid) {
                 let reference = PodRef { namespace: String::new(), name: String::new(), uid: uid.clone() };
                 self.pods.insert(uid, PodWorker::new(reference, now));

@@ -11,6 +11,7 @@ mod addresses;
 mod csi_node;
 mod events;
 mod fields;
+mod resource_slices;
 mod volumes;
 
 use std::{
@@ -281,6 +282,12 @@ fn apply_update(
             let report =
                 volumes::ExpansionReport { node: sender.name(), capacity: *capacity, step, wall: context.wall };
             Ok(volumes::record_expansion(claim, &report, snapshot, refusals).map(|claim| (key, Some(claim))))
+        }
+        StatusUpdate::DraDriverRemoved { driver } => {
+            let mut writes = resource_slices::delete_of_driver(sender.name(), driver, snapshot, context.wall);
+            // One update is one transaction. Refusing a larger one would leave all slices in place.
+            writes.truncate(MAX_WRITTEN);
+            return Ok(writes);
         }
     };
     changed.map(Vec::from_iter)

@@ -35,6 +35,14 @@ impl Client {
         Self { socket: socket.into() }
     }
 
+    /// Returns whether a server listens on the socket, even if its backlog is full.
+    pub async fn is_listening(&self) -> bool {
+        match socket::connect(&self.socket).await {
+            Ok(_) => true,
+            Err(error) => error.kind() == std::io::ErrorKind::WouldBlock,
+        }
+    }
+
     /// Makes a unary call. The server is told the timeout.
     ///
     /// # Errors

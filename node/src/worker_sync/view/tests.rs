@@ -1,6 +1,6 @@
 use quorate_objects::{
     endpoints,
-    kinds::{DEPLOYMENTS, JOINTOKENS, PERSISTENTVOLUMES, SERVICEACCOUNTS},
+    kinds::{DEPLOYMENTS, JOINTOKENS, PERSISTENTVOLUMES, RESOURCECLAIMS, SERVICEACCOUNTS},
 };
 use quorate_proto::{ids::ClusterId, kv::txn::Txn, random::Random as _, testing::SeededRandom};
 use serde_json::{Value, json};
@@ -183,6 +183,7 @@ fn each_reference_reveals_one_object_to_the_pods_own_worker() {
         (&CONFIGMAPS, projected(json!({"configMap": named}))),
         (&PERSISTENTVOLUMECLAIMS, json!({"volumes": [{"persistentVolumeClaim": {"claimName": "x"}}]})),
         (&SERVICEACCOUNTS, json!({"serviceAccountName": "x"})),
+        (&RESOURCECLAIMS, json!({"resourceClaims": [{"name": "y", "resourceClaimName": "x"}]})),
     ];
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         cases.extend([
@@ -196,7 +197,7 @@ fn each_reference_reveals_one_object_to_the_pods_own_worker() {
         let mut cluster = with_workers();
         cluster.patch(&PODS, "web", &json!({"spec": spec}));
         cluster.patch(&PODS, "web", &json!({"spec": {"nodeName": "w1"}}));
-        for kind in [&SECRETS, &CONFIGMAPS, &PERSISTENTVOLUMECLAIMS, &SERVICEACCOUNTS] {
+        for kind in [&SECRETS, &CONFIGMAPS, &PERSISTENTVOLUMECLAIMS, &SERVICEACCOUNTS, &RESOURCECLAIMS] {
             for (namespace, name) in [("default", "x"), ("default", "y"), ("other", "x")] {
                 cluster.patch_in(kind, namespace, name, &json!({}));
                 let is_referenced = kind == referenced && namespace == "default" && name == "x";
@@ -205,6 +206,18 @@ fn each_reference_reveals_one_object_to_the_pods_own_worker() {
             }
         }
     }
+}
+
+#[test]
+fn generated_resource_claim_follows_the_status_of_its_pod() {
+    let mut cluster = with_workers();
+    let entries = json!([{"name": "gpu", "resourceClaimTemplateName": "x"}]);
+    cluster.patch(&PODS, "web", &json!({"spec": {"nodeName": "w1", "resourceClaims": entries}}));
+    cluster.patch(&RESOURCECLAIMS, "x", &json!({}));
+    assert_eq!(who_sees(&cluster, &RESOURCECLAIMS, "default", "x"), [false, false]);
+    let statuses = json!([{"name": "gpu", "resourceClaimName": "x"}]);
+    cluster.patch(&PODS, "web", &json!({"status": {"resourceClaimStatuses": statuses}}));
+    assert_eq!(who_sees(&cluster, &RESOURCECLAIMS, "default", "x"), [true, false]);
 }
 
 #[test]

@@ -23,15 +23,15 @@ mod plugin;
 const RESOURCE: &str = "example.com/card";
 
 /// A simulated machine with a kubelet directory.
-struct Machine {
-    directory: TempDir,
-    runtime: Arc<Simulated>,
-    store: Arc<FakeStore>,
+pub(super) struct Machine {
+    pub(super) directory: TempDir,
+    pub(super) runtime: Arc<Simulated>,
+    pub(super) store: Arc<FakeStore>,
     clock: Arc<TestClock>,
 }
 
 impl Machine {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let clock = Arc::new(TestClock::new());
         let directory = tempfile::tempdir().unwrap();
         for name in ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"] {
@@ -40,7 +40,7 @@ impl Machine {
         Self { directory, runtime: simulated(&clock), store: FakeStore::new(), clock }
     }
 
-    fn start_agent(&self) -> RunningAgent {
+    pub(super) fn start_agent(&self) -> RunningAgent {
         let (runtime, clock) = (Arc::new(Arc::clone(&self.runtime)), Arc::clone(&self.clock));
         RunningAgent::start_in(runtime, &self.store, clock, Some(self.directory.path().to_owned()))
     }
@@ -57,7 +57,7 @@ impl Machine {
         env.into_iter().find(|(name, _)| name == "DEVICES").map(|(_, value)| value).unwrap_or_default()
     }
 
-    async fn until_status_shows(&self, pod: &str, text: &str) {
+    pub(super) async fn until_status_shows(&self, pod: &str, text: &str) {
         let shows = |store: &FakeStore| store.status(pod).is_some_and(|status| status.to_string().contains(text));
         self.store.until(text, shows).await;
     }

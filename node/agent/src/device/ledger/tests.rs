@@ -112,3 +112,16 @@ fn cdi_kind_that_a_plugin_hands_out_is_not_offered_again() {
     grant(&mut ledger, request("one", "app", 2), edits);
     assert_eq!(Vec::from_iter(ledger.inventory().pools.into_keys()), [RESOURCE]);
 }
+
+#[test]
+fn built_in_discovery_leaves_out_the_devices_of_dra_drivers() {
+    let device = json!({"driver": "d", "pool": "p", "device": "x", "requests": [], "cdi_devices": ["a.b/claim=1"]});
+    let claim = json!({"namespace": "shop", "name": "c", "uid": "1", "devices": []});
+    let used = json!({"pod": "p", "entry": "e", "claim": claim, "prepared": {"sandbox": "s", "devices": [device]}});
+    let mut ledger = Ledger::default();
+    ledger.records.claims = serde_json::from_value(json!([used])).unwrap();
+    ledger.records.slice_owners.insert("gpu.nvidia.com".to_owned());
+    let found = ["nvidia.com/gpu=0", "k8s.gpu.nvidia.com/device=0", "nvidia.com/nic=0", "a.b/claim=2", "a.b/c=x"];
+    ledger.allocate(&found.map(str::to_owned), std::iter::empty(), &[]);
+    assert_eq!(Vec::from_iter(ledger.inventory().pools.into_keys()), ["a.b/c", "nvidia.com/nic"]);
+}

@@ -158,7 +158,7 @@ fn resolve(
     for name in names {
         let Some(edits) = declared.remove(&name) else {
             let skipped = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-            let why = format!("no CDI spec on this node declares the device plugin's device {name}{skipped}");
+            let why = format!("no CDI spec on this node declares the plugin's device {name}{skipped}");
             return Err(RuntimeError::Rejected(why));
         };
         if let Some(feature) = edits.unsupported_feature() {

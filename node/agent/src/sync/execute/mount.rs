@@ -74,12 +74,18 @@ impl ActionExecutor {
         }
     }
 
-    /// Releases the volumes of a pod whose containers have stopped.
+    /// Releases the volumes and the ResourceClaims of a pod whose containers have stopped.
     pub(super) async fn unmount(&self, pod: &PodRef) -> Result<Outcome, ActionError> {
-        let Err(error) = self.volumes.release(&pod.uid).await else { return Ok(Outcome::Unmounted) };
+        // A CSI driver that hangs must not keep the devices from their next pod, nor the other way round.
+        let released = tokio::join!(self.volumes.release(&pod.uid), self.device_manager.release_claims(&pod.uid));
+        let (reason, message) = match released {
+            (Ok(()), Ok(())) => return Ok(Outcome::Unmounted),
+            (Err(error), _) => ("FailedUnmount", error.to_string()),
+            (Ok(()), Err(failure)) => ("FailedUnprepareDynamicResources", failure.to_string()),
+        };
         // A deleted pod stays until this succeeds, and its status no longer changes.
-        let event = Event::warning("FailedUnmount", error.to_string());
-        Err(ActionError::new(WaitingReason::FailedMount, RuntimeError::Rejected(error.to_string()), event))
+        let event = Event::warning(reason, message.clone());
+        Err(ActionError::new(WaitingReason::FailedMount, RuntimeError::Rejected(message), event))
     }
 }
 

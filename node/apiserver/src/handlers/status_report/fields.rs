@@ -67,6 +67,10 @@ pub(super) fn remove_invalid(kind: &Kind, object: &Object, patch: &mut Value, re
 
 /// Returns the reason why a field of the status cannot get a value. `null` removes the field.
 fn find_problem(kind: &Kind, object: &Object, field: &str, value: &Value) -> Option<String> {
+    // A worker receives the ResourceClaims that this field names.
+    if field == "resourceClaimStatuses" {
+        return Some("`status.resourceClaimStatuses` is not reported by nodes".to_owned());
+    }
     if value.is_null() {
         // A Node without `nodeInfo` would count as one whose join can still be repeated.
         let is_required = *kind == NODES || field == "phase";

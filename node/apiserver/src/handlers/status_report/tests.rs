@@ -4,6 +4,7 @@ use quorate_proto::{ids::NodeId, testing::SeededRandom};
 use super::*;
 use crate::testing::{CLUSTER, TestCluster, caller, document, node, pod, wall};
 
+mod resource_claims;
 mod storage;
 mod workers;
 
