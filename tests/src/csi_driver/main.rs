@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use quorate_plugins::grpc;
+use quorate_plugins::{grpc, registration::CSI_PLUGIN};
 
 use self::{node::NodeService, registrar::Registrar};
 
@@ -41,7 +41,7 @@ async fn serve(service: NodeService) -> io::Result<()> {
     // The node calls the driver as soon as it sees the registration socket, so that comes second.
     let node_listener = grpc::bind(&endpoint)?;
     let registration_listener = grpc::bind(&Path::new(REGISTRY).join(format!("{name}-reg.sock")))?;
-    let registrar = Registrar { name, endpoint };
+    let registrar = Registrar { plugin_type: CSI_PLUGIN, version: "1.0.0".to_owned(), name, endpoint };
     tokio::select! {
         never = grpc::serve(node_listener, Arc::new(service)) => match never {},
         never = grpc::serve(registration_listener, Arc::new(registrar)) => match never {},

@@ -4,10 +4,7 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_plugins::{
-    grpc::{Code, Reply, Service, Status, decode, reply},
-    registration::CSI_PLUGIN,
-};
+use quorate_plugins::grpc::{Code, Reply, Service, Status, decode, reply};
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct PluginInfo {
@@ -31,8 +28,11 @@ struct RegistrationStatus {
 
 /// The service on the registration socket.
 pub(crate) struct Registrar {
+    pub(crate) plugin_type: &'static str,
+    /// The supported version of the driver's service.
+    pub(crate) version: String,
     pub(crate) name: String,
-    /// The socket of the Node service.
+    /// The socket of the driver's service.
     pub(crate) endpoint: PathBuf,
 }
 
@@ -41,10 +41,10 @@ impl Service for Registrar {
     async fn call(&self, method: &str, request: Bytes) -> Result<Reply, Status> {
         match method {
             "/pluginregistration.Registration/GetInfo" => Ok(reply(&PluginInfo {
-                plugin_type: CSI_PLUGIN.to_owned(),
+                plugin_type: self.plugin_type.to_owned(),
                 name: self.name.clone(),
                 endpoint: self.endpoint.display().to_string(),
-                supported_versions: vec!["1.0.0".to_owned()],
+                supported_versions: vec![self.version.clone()],
             })),
             "/pluginregistration.Registration/NotifyRegistrationStatus" => {
                 let status: RegistrationStatus = decode(request)?;

@@ -26,6 +26,7 @@ mod dashboard;
 mod demo;
 mod deployments;
 mod dev_down;
+mod dra;
 mod dual_stack;
 mod errors;
 mod extensions;
