@@ -47,7 +47,7 @@ pub use mount::{HostDevice, Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use plugin_devices::PluginDevices;
 pub use probe::{GrpcCallError, ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
-pub use stats::{CgroupStats, ContainerStats, DiskStats, NetworkStats};
+pub use stats::{AvailableResources, CgroupStats, ContainerStats, DiskSpace, DiskStats, FileSystemStats, NetworkStats};
 pub use volume_stats::{VolumeExtent, VolumeStats};
 
 /// Retry delay after a failure caused by an unavailable runtime.
@@ -290,26 +290,6 @@ pub struct StorageUsage {
     pub volumes: BTreeMap<String, u64>,
     /// Usage of each container outside its volumes, by name.
     pub containers: BTreeMap<String, u64>,
-}
-
-/// Size and free space of a disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct DiskSpace {
-    /// Capacity in bytes.
-    pub size: u64,
-    /// Available bytes.
-    pub free: u64,
-}
-
-/// A machine's unused memory and disk space.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct AvailableResources {
-    /// Bytes of memory available without swapping, or `None` if unknown.
-    pub memory: Option<u64>,
-    /// The disks that hold pods, logs and images, each keyed by a directory on it.
-    pub disks: BTreeMap<String, DiskSpace>,
-    /// The key of the disk that holds the pods' volumes, if it holds no containers or images.
-    pub volume_disk: Option<String>,
 }
 
 /// A reference to a pod by name and UID.

@@ -19,6 +19,11 @@ pub(super) struct MachineStats {
     pub(super) memory_total: u64,
     /// The memory that is not available without swapping, in bytes.
     pub(super) memory: u64,
+    /// Anonymous memory in bytes.
+    pub(super) rss: Option<u64>,
+    /// Page faults since the boot, both minor and major.
+    pub(super) page_faults: Option<u64>,
+    pub(super) major_page_faults: Option<u64>,
     pub(super) network: NetworkStats,
 }
 
@@ -37,12 +42,19 @@ pub(super) fn read() -> ProcResult<MachineStats> {
     let interrupts = time.irq_ms().unwrap_or_default() + time.softirq_ms().unwrap_or_default();
     let devices = procfs::net::dev_status()?.into_values();
     let is_uplink = |name: &str| !VIRTUAL_INTERFACES.iter().any(|prefix| name.starts_with(prefix));
+    // Some sandboxes hide the file. The page faults are then absent.
+    let events = procfs::vmstat().inspect_err(|error| tracing::debug!(%error, "failed to read the page faults"));
+    let events = events.unwrap_or_default();
+    let count = |name: &str| u64::try_from(*events.get(name)?).ok();
     Ok(MachineStats {
         cores: kernel.cpu_time.len(),
         booted: kernel.btime,
         cpu: Duration::from_millis(time.user_ms() + time.nice_ms() + time.system_ms() + interrupts),
         memory_total: memory.mem_total,
         memory: memory.mem_total.saturating_sub(memory.mem_available.unwrap_or(memory.mem_free)),
+        rss: memory.anon_pages,
+        page_faults: count("pgfault"),
+        major_page_faults: count("pgmajfault"),
         network: devices.filter(|device| is_uplink(&device.name)).collect(),
     })
 }

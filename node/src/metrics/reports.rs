@@ -140,7 +140,9 @@ impl NodeReports {
                     metrics.encode()?
                 }
                 NodeReport::Summary => {
-                    summary::build(&local.name, &machine::read()?, &pods, &volumes, &self.history(), now).to_string()
+                    let available = self.reader.agent.get().map(Agent::available_resources).unwrap_or_default();
+                    let machine = machine::read()?;
+                    summary::build(&local.name, &machine, &available, &pods, &volumes, &self.history(), now).to_string()
                 }
                 NodeReport::History { pod } => {
                     let history = self.history();

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_agent::{MeasuredContainer, MeasuredVolume, PodStats, runtime::NetworkStats};
+use quorate_agent::{
+    MeasuredContainer, MeasuredVolume, PodStats,
+    runtime::{AvailableResources, FileSystemStats, NetworkStats},
+};
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
 
@@ -13,6 +16,7 @@ use super::{history::History, machine::MachineStats, volumes::summarize};
 pub(super) fn build(
     node: &str,
     machine: &MachineStats,
+    resources: &AvailableResources,
     pods: &[PodStats],
     volumes: &[MeasuredVolume],
     history: &History,
@@ -39,13 +43,18 @@ pub(super) fn build(
             "time": time, "workingSetBytes": sum(|it| Some(it.stats.memory)),
             "usageBytes": sum(|it| Some(it.stats.cgroup.as_ref()?.memory_usage)),
             "rssBytes": sum(|it| Some(it.stats.cgroup.as_ref()?.rss)),
+            "pageFaults": sum(|it| Some(it.stats.cgroup.as_ref()?.page_faults)),
+            "majorPageFaults": sum(|it| Some(it.stats.cgroup.as_ref()?.major_page_faults)),
         })
     };
+    let node_space = resources.node_fs.map(|stats| space(stats, &time));
+    let image_space = resources.image_fs.map(|stats| space(stats, &time));
     let pod = |PodStats { pod, started, network: traffic, containers, .. }: &PodStats| {
         let container = |it: &MeasuredContainer| {
             json!({
                 "name": it.name, "startTime": rfc3339(it.started), "memory": memory(std::slice::from_ref(it)),
                 "cpu": cpu(it.stats.cpu, history.container_cpu(&pod.uid, &it.id)),
+                "rootfs": image_space, "logs": it.stats.logs.map(|used| json!({"time": time, "usedBytes": used})),
             })
         };
         let current = history.pod(&pod.uid).and_then(|series| series.current_cpu());
@@ -54,28 +63,55 @@ pub(super) fn build(
             "containers": containers.iter().map(container).collect::<Value>(),
             "cpu": cpu(containers.iter().map(|it| it.stats.cpu).sum(), current),
             "memory": memory(containers), "network": traffic.map(network),
-            "volume": summarize(volumes, &pod.uid, &time),
+            "volume": summarize(volumes, &pod.uid, &time), "ephemeral-storage": node_space,
         })
     };
     // A pod whose containers crash still has its volumes, and a full volume may be the cause.
     let is_live = |pod: &&PodStats| pod.started.is_some() || !pod.containers.is_empty();
     let booted = i64::try_from(machine.booted).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
-    let available = machine.memory_total.saturating_sub(machine.memory);
     json!({
         "node": {
             "nodeName": node, "startTime": booted.map(rfc3339), "cpu": cpu(machine.cpu, history.machine().current_cpu()),
-            "memory": {"time": time, "availableBytes": available, "usageBytes": machine.memory, "workingSetBytes": machine.memory},
-            "network": network(machine.network),
+            "memory": node_memory(machine, &time), "network": network(machine.network),
+            "fs": resources.node_fs.map(|stats| space_and_usage(stats, &time)), "runtime": {"imageFs": image_space},
         },
         "pods": pods.iter().filter(is_live).map(pod).collect::<Value>(),
     })
+}
+
+fn node_memory(machine: &MachineStats, time: &str) -> Value {
+    json!({
+        "time": time, "availableBytes": machine.memory_total.saturating_sub(machine.memory),
+        "usageBytes": machine.memory, "workingSetBytes": machine.memory, "rssBytes": machine.rss,
+        "pageFaults": machine.page_faults, "majorPageFaults": machine.major_page_faults,
+    })
+}
+
+/// Describes the file system that a pod, a container or the images are on. Their own usage is left
+/// out, because measuring it walks all their files.
+fn space(stats: FileSystemStats, time: &str) -> Value {
+    json!({
+        "time": time, "capacityBytes": stats.capacity, "availableBytes": stats.available,
+        "inodes": stats.inodes, "inodesFree": stats.inodes_free,
+    })
+}
+
+/// Describes a file system as a whole.
+fn space_and_usage(stats: FileSystemStats, time: &str) -> Value {
+    let mut entry = space(stats, time);
+    entry["usedBytes"] = stats.used.into();
+    entry["inodesUsed"] = stats.inodes.saturating_sub(stats.inodes_free).into();
+    entry
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use quorate_agent::{VolumeStats, runtime::PodRef};
+    use quorate_agent::{
+        Limits, VolumeStats,
+        runtime::{CgroupStats, ContainerStats, PodRef},
+    };
 
     use super::*;
 
@@ -92,8 +128,58 @@ mod tests {
         let pods = [pod("crashing", Some(now)), pod("finished", None)];
         let stats = VolumeStats { used: Some(7), ..VolumeStats::default() };
         let volumes = [MeasuredVolume { pod: pods[0].pod.clone(), name: "data".to_owned(), claim: None, stats }];
-        let summary = build("n1", &MachineStats::default(), &pods, &volumes, &History::default(), now);
+        let (machine, resources) = (MachineStats::default(), AvailableResources::default());
+        let summary = build("n1", &machine, &resources, &pods, &volumes, &History::default(), now);
         assert_eq!(summary["pods"].as_array().unwrap().len(), 1, "{summary}");
         assert_eq!(summary["pods"][0]["volume"][0]["usedBytes"], 7, "{summary}");
+        assert!(summary["node"]["fs"].is_null(), "{summary}");
+    }
+
+    #[test]
+    fn page_faults_file_systems_and_logs_have_the_names_of_the_kubelet() {
+        let now = Timestamp::from_second(60).unwrap();
+        let container = |name: &str, logs: Option<u64>| {
+            let cgroup = CgroupStats { page_faults: 5, major_page_faults: 2, ..CgroupStats::default() };
+            MeasuredContainer {
+                id: name.to_owned(),
+                name: name.to_owned(),
+                image: "web".to_owned(),
+                started: now,
+                limits: Limits::default(),
+                stats: ContainerStats { cgroup: Some(cgroup), logs, ..ContainerStats::default() },
+            }
+        };
+        let pods = [PodStats {
+            pod: PodRef { namespace: "shop".to_owned(), name: "web".to_owned(), uid: "u1".to_owned() },
+            started: Some(now),
+            network: None,
+            restarts: BTreeMap::new(),
+            containers: vec![container("app", Some(4096)), container("silent", None)],
+        }];
+        let machine = MachineStats { page_faults: Some(90), major_page_faults: Some(9), ..MachineStats::default() };
+        let node_fs = FileSystemStats { capacity: 100, used: 60, available: 35, inodes: 10, inodes_free: 7 };
+        let image_fs = FileSystemStats { capacity: 200, ..node_fs };
+        let resources =
+            AvailableResources { node_fs: Some(node_fs), image_fs: Some(image_fs), ..AvailableResources::default() };
+        let summary = build("n1", &machine, &resources, &pods, &[], &History::default(), now);
+        for (path, expected) in [
+            ("/node/memory/pageFaults", Some(90)),
+            ("/node/memory/majorPageFaults", Some(9)),
+            ("/node/fs/usedBytes", Some(60)),
+            ("/node/fs/availableBytes", Some(35)),
+            ("/node/fs/inodesUsed", Some(3)),
+            ("/node/runtime/imageFs/capacityBytes", Some(200)),
+            ("/node/runtime/imageFs/usedBytes", None),
+            ("/pods/0/memory/pageFaults", Some(10)),
+            ("/pods/0/ephemeral-storage/capacityBytes", Some(100)),
+            ("/pods/0/ephemeral-storage/usedBytes", None),
+            ("/pods/0/containers/0/memory/majorPageFaults", Some(2)),
+            ("/pods/0/containers/0/rootfs/capacityBytes", Some(200)),
+            ("/pods/0/containers/0/rootfs/usedBytes", None),
+            ("/pods/0/containers/0/logs/usedBytes", Some(4096)),
+            ("/pods/0/containers/1/logs/usedBytes", None),
+        ] {
+            assert_eq!(summary.pointer(path).and_then(Value::as_u64), expected, "{path}");
+        }
     }
 }

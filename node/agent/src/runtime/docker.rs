@@ -118,6 +118,8 @@ pub struct Docker {
     devices: Mutex<device::Devices>,
     /// The directories that the engine writes to. Empty until it first responds.
     data_dirs: Mutex<BTreeSet<PathBuf>>,
+    /// The one of `data_dirs` that holds the images.
+    image_dir: Mutex<PathBuf>,
     /// The host identity of the containers' root user.
     root: Mutex<volume::fs_group::RemappedRoot>,
     sandboxes: sandbox::SandboxState,
@@ -153,6 +155,7 @@ impl Docker {
             starting,
             devices,
             data_dirs,
+            image_dir: Mutex::default(),
             root,
             sandboxes,
             durability: image::DurabilityState::default(),
@@ -323,17 +326,19 @@ impl Runtime for Docker {
         let Config { dir, devices: cdi_dirs, socket, .. } = self.config.clone();
         *lock(&self.root) = volume::fs_group::RemappedRoot::from_engine_info(&info);
         self.selinux.store(container::selinux::is_enabled(&info), Ordering::Relaxed);
-        let (runtime_info, devices, data_dirs) = blocking(move || {
+        let (runtime_info, devices, data_dirs, image_dir) = blocking(move || {
             // A kernel without user namespaces lacks the file, and cannot run a rootless engine.
             let uid_map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
             volume::fs_group::reject_rootless(&info, &socket, &uid_map)?;
             let devices = device::discover(&cdi_dirs, info.cdi_spec_dirs.as_deref().unwrap_or_default());
             let data_dirs = node_stats::engine_data_dirs(&info, Path::new(image::CONTAINERD_ROOT));
+            let image_dir = volume::disk_usage::image_dir(&info, Path::new(image::CONTAINERD_ROOT));
             let (storage, huge_pages) = (volume::disk_usage::size(&dir), container::huge_pages::capacity());
-            Ok((container::convert::info(info, storage, huge_pages, &devices), devices, data_dirs))
+            Ok((container::convert::info(info, storage, huge_pages, &devices), devices, data_dirs, image_dir))
         })
         .await?;
         lock(&self.devices).update(devices);
+        *lock(&self.image_dir) = image_dir;
         *lock(&self.data_dirs) = data_dirs;
         Ok(runtime_info)
     }
@@ -405,8 +410,9 @@ impl Runtime for Docker {
 
     async fn available_resources(&self) -> Result<AvailableResources, RuntimeError> {
         let (dir, data_dirs) = (self.config.dir.clone(), lock(&self.data_dirs).clone());
+        let image_dir = lock(&self.image_dir).clone();
         let unknown = || RuntimeError::NotFound("the engine has not reported its data directories yet".to_owned());
-        blocking(move || node_stats::measure(&dir, &data_dirs).ok_or_else(unknown)).await
+        blocking(move || node_stats::measure(&dir, &data_dirs, &image_dir).ok_or_else(unknown)).await
     }
 
     async fn image_user(&self, image: &str) -> Result<String, RuntimeError> {
@@ -451,7 +457,7 @@ impl Runtime for Docker {
                 what: format!("failed to measure the volumes of pod {uid}"),
                 because: error.to_string(),
             })?;
-            let log = |path: Option<PathBuf>| path.map_or(0, |path| volume::disk_usage::log_usage(&path));
+            let log = |path: Option<PathBuf>| path.as_deref().and_then(volume::disk_usage::log_usage).unwrap_or(0);
             let containers = written.into_iter().map(|(name, size, path)| (name, size + log(path))).collect();
             Ok(StorageUsage { volumes, containers })
         })
@@ -587,12 +593,14 @@ impl Runtime for Docker {
     }
 
     async fn container_stats(&self, id: &str) -> Result<ContainerStats, RuntimeError> {
+        let log = lock(&self.cache).log_path(id).map(Path::to_owned);
         let (reader, id) = (Arc::clone(&self.stats), id.to_owned());
         blocking(move || {
             let what = || "failed to read container stats from /proc".to_owned();
             let stats =
                 reader.read(&id).map_err(|error| RuntimeError::Host { what: what(), because: error.to_string() })?;
-            stats.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))
+            let stats = stats.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))?;
+            Ok(ContainerStats { logs: log.as_deref().and_then(volume::disk_usage::log_usage), ..stats })
         })
         .await
     }

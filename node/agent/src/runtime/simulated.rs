@@ -408,7 +408,7 @@ impl Runtime for Arc<Simulated> {
             let written: u64 = rows.containers.values().map(|row| row.behaviour.disk_usage).sum();
             let disks =
                 [("/simulated".to_owned(), DiskSpace { free: disk.free.saturating_sub(written), ..disk })].into();
-            AvailableResources { memory: Some(memory), disks, volume_disk: None }
+            AvailableResources { memory: Some(memory), disks, ..AvailableResources::default() }
         };
         Ok(rows.available.clone().unwrap_or_else(left))
     }

@@ -1,8 +1,47 @@
-//! The resource usage of a container.
+//! The resource usage of a container, and the unused resources of the machine.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use procfs::net::DeviceStatus;
+
+/// Size and free space of a disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DiskSpace {
+    /// Capacity in bytes.
+    pub size: u64,
+    /// Available bytes.
+    pub free: u64,
+}
+
+/// A machine's unused memory and disk space.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct AvailableResources {
+    /// Bytes of memory available without swapping, or `None` if unknown.
+    pub memory: Option<u64>,
+    /// The disks that hold pods, logs and images, each keyed by a directory on it.
+    pub disks: BTreeMap<String, DiskSpace>,
+    /// The key of the disk that holds the pods' volumes, if it holds no containers or images.
+    pub volume_disk: Option<String>,
+    /// The file system that holds the pods' volumes.
+    pub node_fs: Option<FileSystemStats>,
+    /// The file system that holds the images and the containers' writable layers, if it is accessible.
+    pub image_fs: Option<FileSystemStats>,
+}
+
+/// The size and usage of a whole file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileSystemStats {
+    /// Total bytes.
+    pub capacity: u64,
+    /// Bytes in use.
+    pub used: u64,
+    /// Bytes that an unprivileged user can still write.
+    pub available: u64,
+    /// Total inodes.
+    pub inodes: u64,
+    /// Free inodes.
+    pub inodes_free: u64,
+}
 
 /// A container's resource usage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,6 +54,8 @@ pub struct ContainerStats {
     pub cgroup: Option<CgroupStats>,
     /// The traffic of the container's network namespace, if it has a real one.
     pub network: Option<NetworkStats>,
+    /// The disk usage of its log files in bytes, if they are accessible.
+    pub logs: Option<u64>,
 }
 
 /// The counters of a container's cgroup. Those of a disabled controller are zero.
@@ -34,6 +75,10 @@ pub struct CgroupStats {
     pub cache: u64,
     /// Swapped-out memory in bytes.
     pub swap: u64,
+    /// Page faults, both minor and major.
+    pub page_faults: u64,
+    /// Page faults that had to read from a disk.
+    pub major_page_faults: u64,
     /// Processes killed for lack of memory.
     pub oom_kills: u64,
     /// The block devices that the container has used.

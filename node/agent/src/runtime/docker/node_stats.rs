@@ -25,11 +25,12 @@ pub(super) fn engine_data_dirs(engine: &SystemInfo, system_containerd: &Path) ->
     root.chain([disk_usage::image_dir(engine, system_containerd)]).collect()
 }
 
-/// Returns the available resources, given the pod volume directory and the engine's directories.
+/// Returns the available resources, given the pod volume directory, the engine's directories, and the
+/// one of them that holds the images.
 ///
 /// Returns `None` while the engine's directories are unknown, because an omitted disk would look as
 /// if it had recovered.
-pub(super) fn measure(pods: &Path, engine: &BTreeSet<PathBuf>) -> Option<AvailableResources> {
+pub(super) fn measure(pods: &Path, engine: &BTreeSet<PathBuf>, images: &Path) -> Option<AvailableResources> {
     if engine.is_empty() {
         return None;
     }
@@ -51,7 +52,9 @@ pub(super) fn measure(pods: &Path, engine: &BTreeSet<PathBuf>) -> Option<Availab
     let volume_disk = ours.filter(|(_, dir)| is_separate(dir)).map(|(name, _)| name.display().to_string());
     let machine = Meminfo::current().ok().and_then(|memory| memory.mem_available);
     let memory = machine.into_iter().chain(cgroup::root_memory_headroom(Path::new(CGROUP_ROOT))).min();
-    Some(AvailableResources { memory, disks, volume_disk })
+    let node_fs = ours.and_then(|(_, dir)| disk_usage::file_system_at(dir).ok());
+    let image_fs = disk_usage::file_system_at(images).ok();
+    Some(AvailableResources { memory, disks, volume_disk, node_fs, image_fs })
 }
 
 /// Returns the kernel's count of processes killed for lack of memory, also at a cgroup's limit.
@@ -73,22 +76,27 @@ mod tests {
         let mut filled = engine_data_dirs(&engine, Path::new("/nowhere"));
         assert_eq!(filled, BTreeSet::from([dir.path().to_owned()]));
         filled.insert("/nowhere/docker".into());
-        let available = measure(&pods, &filled).unwrap();
+        let available = measure(&pods, &filled, dir.path()).unwrap();
         assert_eq!(available.disks.keys().collect::<Vec<_>>(), [&pods.display().to_string()]);
         assert!(available.disks.values().all(|disk| disk.free > 0) && available.memory > Some(0), "{available:?}");
         assert_eq!(available.volume_disk, None);
+        for stats in [available.node_fs.unwrap(), available.image_fs.unwrap()] {
+            assert_eq!(stats.capacity, disk_usage::size(dir.path()));
+            assert!(stats.available > 0 && stats.used < stats.capacity, "{stats:?}");
+        }
     }
 
     #[test]
     fn volume_disk_is_named_if_engine_uses_another() {
         let dir = tempfile::tempdir().unwrap();
-        let available = measure(dir.path(), &BTreeSet::from(["/dev".into()])).unwrap();
+        let available = measure(dir.path(), &BTreeSet::from(["/dev".into()]), Path::new("/dev")).unwrap();
         assert_eq!(available.volume_disk, Some(dir.path().display().to_string()));
+        assert_eq!(available.image_fs.unwrap().capacity, disk_usage::size(Path::new("/dev")));
     }
 
     #[test]
     fn nothing_is_reported_before_engine_dirs_are_known() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(measure(dir.path(), &BTreeSet::new()), None);
+        assert_eq!(measure(dir.path(), &BTreeSet::new(), Path::new("")), None);
     }
 }

@@ -51,7 +51,7 @@ impl Cgroup {
         };
         // The kubelet's definition of the working set.
         let memory = cgroup.memory_usage.saturating_sub(inactive_file);
-        Some(ContainerStats { cpu, memory, cgroup: Some(cgroup), network: None })
+        Some(ContainerStats { cpu, memory, cgroup: Some(cgroup), ..ContainerStats::default() })
     }
 }
 
@@ -148,6 +148,8 @@ fn read_v1([memory, cpuacct, cpu, blkio, pids]: [Option<&Path>; 5]) -> Option<(D
         cache: pages.sum("total_cache"),
         oom_kills: Counters::read(memory, "memory.oom_control").sum("oom_kill"),
         swap: pages.sum("total_swap"),
+        page_faults: pages.sum("total_pgfault"),
+        major_page_faults: pages.sum("total_pgmajfault"),
         disks: used_disks(
             &IoCounters { file: &bytes, read: "Read", write: "Write" },
             &IoCounters { file: &operations, read: "Read", write: "Write" },
@@ -169,6 +171,8 @@ fn read_v2(directory: Option<&Path>) -> Option<(Duration, u64, CgroupStats)> {
         memory_usage: read("memory.current").number()?,
         rss: pages.sum("anon"),
         cache: pages.sum("file"),
+        page_faults: pages.sum("pgfault"),
+        major_page_faults: pages.sum("pgmajfault"),
         oom_kills: read("memory.events").sum("oom_kill"),
         swap: read("memory.swap.current").number().unwrap_or_default(),
         disks: used_disks(
@@ -207,7 +211,10 @@ mod tests {
             &[
                 ("docker-a.scope/cpu.stat", "usage_usec 1500000\nnr_periods 9\nnr_throttled 4\nthrottled_usec 7\n"),
                 ("docker-a.scope/memory.current", "100\n"),
-                ("docker-a.scope/memory.stat", "anon 50\nfile 40\nfile_mapped 3\ninactive_file 30\n"),
+                (
+                    "docker-a.scope/memory.stat",
+                    "anon 50\nfile 40\nfile_mapped 3\ninactive_file 30\npgfault 8\npgmajfault 6\n",
+                ),
                 ("docker-a.scope/memory.events", "oom 2\noom_kill 1\n"),
                 ("docker-a.scope/io.stat", "8:0 rbytes=10 wbytes=20 rios=3 wios=4\n8:16 rbytes=1 wbytes=0 rios=1\n"),
                 ("docker-a.scope/memory.swap.current", "5\n"),
@@ -229,7 +236,8 @@ mod tests {
                 ("memory/docker/a/memory.usage_in_bytes", "100\n"),
                 (
                     "memory/docker/a/memory.stat",
-                    "inactive_file 1\ntotal_cache 40\ntotal_rss 50\ntotal_swap 5\ntotal_inactive_file 30\n",
+                    "inactive_file 1\ntotal_cache 40\ntotal_rss 50\ntotal_swap 5\ntotal_inactive_file 30\n\
+                     pgfault 2\ntotal_pgfault 8\ntotal_pgmajfault 6\n",
                 ),
                 ("memory/docker/a/memory.oom_control", "oom_kill_disable 0\noom_kill 1\n"),
                 (
@@ -243,8 +251,8 @@ mod tests {
         assert_eq!(v1, v2);
         let ContainerStats { cpu, memory, cgroup, .. } = v2.unwrap();
         assert_eq!((cpu, memory), (Duration::from_millis(1500), 70));
-        let CgroupStats { cache, oom_kills, swap, disks, .. } = cgroup.unwrap();
-        assert_eq!([cache, oom_kills, swap], [40, 1, 5]);
+        let CgroupStats { cache, oom_kills, swap, page_faults, major_page_faults, disks, .. } = cgroup.unwrap();
+        assert_eq!([cache, oom_kills, swap, page_faults, major_page_faults], [40, 1, 5, 8, 6]);
         let first = DiskStats { device: "8:0".to_owned(), reads: 3, writes: 4, read_bytes: 10, written_bytes: 20 };
         let second = DiskStats { device: "8:16".to_owned(), reads: 1, read_bytes: 1, ..DiskStats::default() };
         assert_eq!(disks, [first, second]);

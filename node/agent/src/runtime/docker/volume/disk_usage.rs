@@ -13,17 +13,28 @@ use std::{
 use bollard::models::SystemInfo;
 use nix::sys::statvfs::statvfs;
 
-use crate::runtime::DiskSpace;
-use crate::runtime::docker::volume;
+use crate::runtime::{DiskSpace, FileSystemStats, docker::volume};
 
 /// The unit of `st_blocks` in bytes.
 const BLOCK: u64 = 512;
 
 /// Returns the size and free space of the disk that holds `path`.
 pub(crate) fn space_at(path: &Path) -> nix::Result<DiskSpace> {
+    let stats = file_system_at(path)?;
+    Ok(DiskSpace { size: stats.capacity, free: stats.available })
+}
+
+/// Returns the size and usage of the file system that holds `path`.
+pub(crate) fn file_system_at(path: &Path) -> nix::Result<FileSystemStats> {
     let disk = statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-    Ok(DiskSpace { size: bytes(disk.blocks()), free: bytes(disk.blocks_available()) })
+    Ok(FileSystemStats {
+        capacity: bytes(disk.blocks()),
+        used: bytes(disk.blocks().saturating_sub(disk.blocks_free())),
+        available: bytes(disk.blocks_available()),
+        inodes: disk.files(),
+        inodes_free: disk.files_free(),
+    })
 }
 
 /// Returns the size of the disk that holds, or will hold, a directory. Returns 0 if unknown.
@@ -85,14 +96,14 @@ pub(super) fn directory_usage(path: PathBuf) -> io::Result<u64> {
     Ok(sum)
 }
 
-/// Returns the size of a container's log, including rotated files. Returns 0 if the log is not
+/// Returns the size of a container's log, including rotated files. Returns `None` if the log is not
 /// accessible.
-pub(crate) fn log_usage(log: &Path) -> u64 {
+pub(crate) fn log_usage(log: &Path) -> Option<u64> {
     let parts = (0..).map_while(|part| {
         let path = if part == 0 { log.to_owned() } else { PathBuf::from(format!("{}.{part}", log.display())) };
         fs::metadata(path).ok()
     });
-    parts.map(|part| part.blocks() * BLOCK).sum()
+    parts.map(|part| part.blocks() * BLOCK).reduce(u64::saturating_add)
 }
 
 #[cfg(test)]
@@ -144,10 +155,10 @@ mod tests {
     fn log_usage_includes_rotated_files() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("c-json.log");
-        assert_eq!(log_usage(&log), 0);
+        assert_eq!(log_usage(&log), None);
         for name in ["c-json.log", "c-json.log.1"] {
             fs::write(dir.path().join(name), vec![1; 64 << 10]).unwrap();
         }
-        assert!(log_usage(&log) >= 128 << 10);
+        assert!(log_usage(&log) >= Some(128 << 10));
     }
 }
