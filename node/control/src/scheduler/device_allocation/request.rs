@@ -3,11 +3,11 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use quorate_cel::{CompileError, device::DeviceSelector};
-use quorate_objects::{kinds::DEVICECLASSES, object::Object, snapshot::Snapshot};
+use quorate_objects::{
+    json_list::items, kinds::DEVICECLASSES, object::Object, resource_claim::MAX_DEVICES, snapshot::Snapshot,
+};
 use serde_json::Value;
 use thiserror::Error;
-
-use super::search::MAX_DEVICES_PER_CLAIM;
 
 /// The reason why a claim cannot be allocated on any node.
 #[derive(Debug, Error)]
@@ -16,7 +16,7 @@ pub(crate) enum RequestError {
     NoSuchClass(String),
     #[error("uses a selector that does not compile: {0}")]
     Selector(CompileError),
-    #[error("requests more than the limit of {MAX_DEVICES_PER_CLAIM} devices")]
+    #[error("requests more than the limit of {MAX_DEVICES} devices")]
     TooManyDevices,
     #[error("has an unsupported {0}: recreate it")]
     Unsupported(&'static str),
@@ -104,7 +104,7 @@ impl<'a> Requests<'a> {
             let admin_access = request["exactly"]["adminAccess"] == true;
             self.list.push(Request { claim: position, name, admin_access, alternatives });
         }
-        if least_devices > MAX_DEVICES_PER_CLAIM { Err(RequestError::TooManyDevices) } else { Ok(()) }
+        if least_devices > MAX_DEVICES { Err(RequestError::TooManyDevices) } else { Ok(()) }
     }
 
     fn alternative(
@@ -150,9 +150,4 @@ impl<'a> Requests<'a> {
 pub(super) fn applies_to(entry: &Value, request: &str, alternative: &str) -> bool {
     let names = items(&entry["requests"]);
     names.is_empty() || names.iter().any(|name| name == request || name == alternative)
-}
-
-/// Returns the items of a list, or none if the field is absent.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }

@@ -7,10 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_objects::resource_claim::MAX_DEVICES;
 use serde_json::Value;
-
-/// Maximum number of devices in one claim, as in Kubernetes.
-pub(super) const MAX_DEVICES_PER_CLAIM: usize = 32;
 
 /// The requests of all unallocated claims of a pod.
 #[derive(Debug)]
@@ -92,7 +90,7 @@ impl Search<'_> {
         let Some(Demand { claim, options, .. }) = problem.demands.get(demand) else { return Ok(true) };
         let in_claim = self.picks.iter().filter(|pick| problem.demands[pick.demand].claim == *claim).count();
         for (option, DemandOption { count, candidates, .. }) in options.iter().enumerate() {
-            if *count <= MAX_DEVICES_PER_CLAIM - in_claim && self.choose(demand, option, candidates, *count)? {
+            if *count <= MAX_DEVICES - in_claim && self.choose(demand, option, candidates, *count)? {
                 return Ok(true);
             }
         }

@@ -1,12 +1,12 @@
 //! The `status.allocation` of a claim: its devices, their configuration, and the nodes that can use
 //! them.
 
-use quorate_objects::object::Object;
+use quorate_objects::{json_list::items, object::Object};
 use serde_json::{Map, Value, json};
 
 use super::{
     allocator::Assignment,
-    request::{Requests, applies_to, items},
+    request::{Requests, applies_to},
 };
 use crate::{object::node_affinity::only_node, scheduler::device_index::Reach};
 
