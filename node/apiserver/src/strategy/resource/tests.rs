@@ -97,6 +97,25 @@ fn invalid_and_alpha_fields_are_named() {
 }
 
 #[test]
+fn claim_that_an_earlier_release_accepted_can_be_edited_and_deleted() {
+    for exactly in [
+        json!({"selectors": [{"cel": {"expression": "device."}}]}),
+        json!({"capacity": {"requests": {"memory": "1Gi"}}}),
+        json!({"adminAccess": true}),
+    ] {
+        let mut stored = claim_with(exactly);
+        let mut cluster = TestCluster::new();
+        assert!(cluster.create(&stored).is_err(), "{stored}");
+        stored["metadata"] = json!({"name": "x", "namespace": "default", "uid": "u1", "finalizers": ["a.test/hold"]});
+        cluster.put(stored);
+        cluster.patch("resourceclaim", "x", &json!({"metadata": {"labels": {"team": "a"}}})).unwrap();
+        cluster.delete("resourceclaim", "x", None).unwrap();
+        cluster.patch("resourceclaim", "x", &json!({"metadata": {"finalizers": null}})).unwrap();
+        assert!(cluster.get("resourceclaim", "x").is_none());
+    }
+}
+
+#[test]
 fn harmless_alpha_fields_get_a_warning() {
     for object in [
         manifest("deviceclass", json!({"spec": {"extendedResourceName": "example.com/gpu"}})),

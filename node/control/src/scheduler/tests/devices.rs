@@ -6,7 +6,7 @@ use proptest::{prelude::*, test_runner::RngSeed};
 use quorate_objects::{
     kinds::{NODES, PODS, RESOURCECLAIMS, RESOURCESLICES},
     object::Object,
-    resource_claim::{FINALIZER, allocated_devices, is_reserved_for},
+    resource_claim::{ADMIN_ACCESS_LABEL, FINALIZER, allocated_devices, is_reserved_for},
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
@@ -224,6 +224,23 @@ fn all_needs_every_device_unless_it_has_admin_access() {
     fixture.release("one");
     fixture.settle();
     assert_eq!(fixture.devices("all"), ["gpu-0", "gpu-1"]);
+}
+
+#[test]
+fn pod_with_admin_access_is_retried_when_its_namespace_gets_the_label() {
+    let namespace = |permits: &str| {
+        let metadata = json!({"name": "default", "labels": {ADMIN_ACCESS_LABEL: permits}});
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+    };
+    let mut fixture = Fixture::new(1);
+    fixture.cluster.apply(namespace("false"));
+    fixture.cluster.apply(slice("n1", &[0]));
+    fixture.request("admin", json!({"adminAccess": true}));
+    fixture.settle();
+    assert!(fixture.outcome("admin").contains(ADMIN_ACCESS_LABEL), "{}", fixture.outcome("admin"));
+    fixture.cluster.apply(namespace("true"));
+    fixture.settle();
+    assert_eq!(fixture.outcome("admin"), "n1");
 }
 
 #[test]
