@@ -26,6 +26,7 @@ static NON_STORE_TARGETS: [Target; 20] = [
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "versions", run: readers::read_version, seeds: readers::version_seeds },
     Target { name: "podoptions", run: readers::read_container_options, seeds: readers::container_options_seeds },
+    Target { name: "portals", run: readers::read_portal, seeds: readers::portal_seeds },
     Target { name: "compose", run: compose::convert_project, seeds: compose::seeds },
     Target { name: "cel", run: api::run_expression, seeds: api::expression_seeds },
     Target { name: "schemas", run: api::check_schema, seeds: api::schema_seeds },

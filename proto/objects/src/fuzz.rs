@@ -1,9 +1,9 @@
-//! Fuzz targets for the readers of manifests, env files, versions and container options.
+//! Fuzz targets for the readers of manifests, env files, versions, container options and iSCSI portals.
 //!
 //! `make fuzz` runs libFuzzer on these targets. The unit tests run each one on its seeds, on
 //! mutations of them and on the regression corpus. A target panics only on a bug.
 
-use crate::{env_file, manifest, pod::container_options::PodOptions, release::Release};
+use crate::{disk::Portal, env_file, manifest, pod::container_options::PodOptions, release::Release};
 
 /// Reads the release of a version. It must round-trip, whatever build follows it.
 pub fn read_version(bytes: &[u8]) {
@@ -101,6 +101,22 @@ pub fn container_options_seeds() -> Vec<Vec<u8>> {
         "deviceCgroupRules": ["c 188:* rmw"], "ulimits": {"nofile": {"soft": 1, "hard": -1}}, "pidsLimit": 9,
         "staysCompleted": true}}}"#;
     vec![options.into()]
+}
+
+/// Reads an iSCSI portal. A valid one must round-trip, and be neither an option, a path nor a list.
+pub fn read_portal(bytes: &[u8]) {
+    let Some(portal) = Portal::parse(&String::from_utf8_lossy(bytes)) else { return };
+    let written = portal.to_string();
+    assert!(!written.starts_with(['-', '.', ':']), "{written}");
+    assert!(written.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte)), "{written}");
+    assert_eq!(Portal::parse(&written), Some(portal));
+}
+
+/// Returns valid portals for the seed corpus.
+#[must_use]
+pub fn portal_seeds() -> Vec<Vec<u8>> {
+    let portals = ["10.0.0.1", "10.0.0.1:860", "san-1.example.com:3260", "fd00:0::1", "[::ffff:10.0.0.1]:860"];
+    portals.into_iter().map(Vec::from).collect()
 }
 
 #[cfg(test)]

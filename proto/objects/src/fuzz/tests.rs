@@ -57,3 +57,11 @@ fn container_options_reader_survives_mutations() {
     }
     exercise("podoptions", read_container_options, container_options_seeds());
 }
+
+#[test]
+fn portal_reader_survives_mutations() {
+    for seed in portal_seeds() {
+        assert!(Portal::parse(str::from_utf8(&seed).unwrap()).is_some());
+    }
+    exercise("portals", read_portal, portal_seeds());
+}
