@@ -7,7 +7,6 @@ mod error;
 mod file_system;
 mod host;
 mod iscsi;
-mod program;
 pub(crate) mod resolve;
 mod san;
 mod scsi;

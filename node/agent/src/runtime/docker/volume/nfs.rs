@@ -2,11 +2,15 @@
 //!
 //! Removing that directory detaches the mount first, so the export's files are never deleted.
 
-use std::{fs, io, path::Path, process::Command};
+use std::{fs, io, path::Path};
+
+use tokio::runtime::Handle;
 
 use super::submounts::is_mount_point;
+use crate::program::{Program, ProgramError};
 
-/// Mounts an export at `target`, unless something is already mounted there.
+/// Mounts an export at `target`, unless something is already mounted there. Must be called on a
+/// blocking thread of the runtime.
 pub(super) fn mount(export: &str, options: &[String], target: &Path) -> io::Result<()> {
     if is_mount_point(target)? {
         return Ok(());
@@ -14,11 +18,13 @@ pub(super) fn mount(export: &str, options: &[String], target: &Path) -> io::Resu
     fs::create_dir_all(target)?;
     // The agent retries by itself. `mount.nfs` would keep trying for two minutes.
     let options: Vec<&str> = ["retry=0"].into_iter().chain(options.iter().map(String::as_str)).collect();
-    let output = Command::new("mount").args(["-t", "nfs", "-o", &options.join(","), "--", export]).arg(target).output();
-    let output = output.map_err(|error| io::Error::other(format!("failed to run `mount`: {error}")))?;
-    if output.status.success() {
-        return Ok(());
+    let (options, target) = (options.join(","), target.to_string_lossy());
+    let program = Program::new("mount", &["-t", "nfs", "-o", &options, "--", export, &target]);
+    match Handle::try_current().map_err(io::Error::other)?.block_on(program.run()) {
+        Ok(_) => Ok(()),
+        Err(error @ ProgramError::Timeout { .. }) => {
+            Err(io::Error::other(format!("failed to mount {export} (check its server): {error}")))
+        }
+        Err(error) => Err(io::Error::other(format!("failed to mount {export} (the node needs `mount.nfs`): {error}"))),
     }
-    let cause = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("failed to mount {export} (the node needs `mount.nfs`): {}", cause.trim())))
 }

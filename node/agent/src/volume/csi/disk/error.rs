@@ -1,10 +1,8 @@
 //! The reasons why a block device cannot be set up or released.
 
-use std::{io, process::ExitStatus};
-
 use thiserror::Error;
 
-use crate::{runtime::RuntimeError, volume::csi::error::CsiError};
+use crate::{program::ProgramError, runtime::RuntimeError, volume::csi::error::CsiError};
 
 /// A failed step on a block device. Its text appears in events, and contains no secret.
 #[derive(Debug, Error)]
@@ -13,14 +11,8 @@ pub(in crate::volume::csi) enum DiskError {
     File(#[from] CsiError),
     #[error(transparent)]
     Measure(#[from] RuntimeError),
-    #[error("the node has no program `{program}`; install it")]
-    ProgramMissing { program: String },
-    #[error("failed to run `{program}`: {error}")]
-    ProgramIo { program: String, error: io::Error },
-    #[error("`{program}` did not finish within {seconds} s")]
-    ProgramTimeout { program: String, seconds: u64 },
-    #[error("`{program}` failed ({status}): {output}")]
-    ProgramFailed { program: String, status: ExitStatus, output: String },
+    #[error(transparent)]
+    Program(#[from] ProgramError),
     #[error("{device} is mounted elsewhere or held by another program; see `lsblk {device}` on the node")]
     InUse { device: String },
     #[error(

@@ -8,11 +8,11 @@ use std::{fs::OpenOptions, io, os::unix::fs::OpenOptionsExt as _, path::PathBuf,
 use nix::fcntl::OFlag;
 use quorate_plugins::csi::volume_capability::MountVolume;
 
-use super::{
-    error::DiskError,
+use super::error::DiskError;
+use crate::{
     program::{Program, one_line},
+    volume::csi::{error::CsiError, layout},
 };
-use crate::volume::csi::{error::CsiError, layout};
 
 /// The file system of a new volume without `fsType`, as in Kubernetes.
 const DEFAULT_TYPE: &str = "ext4";

@@ -21,9 +21,11 @@ use quorate_objects::disk::{IscsiLun, Portal};
 use super::{
     error::DiskError,
     host::{Host, names_in},
-    program::Program,
 };
-use crate::volume::csi::{error::CsiError, layout};
+use crate::{
+    program::{Program, ProgramError},
+    volume::csi::{error::CsiError, layout},
+};
 
 /// Exit codes of `iscsiadm`.
 const INVALID_ARGUMENT: i32 = 7;
@@ -109,7 +111,9 @@ impl Session {
         }
         match self.on_node(host, &["--logout"], &[NOT_FOUND]).await {
             // The program was removed after the login, so nothing more can be undone.
-            Err(DiskError::ProgramMissing { .. }) => tracing::warn!(iqn = %self.iqn, "leaving a session behind"),
+            Err(DiskError::Program(ProgramError::Missing { .. })) => {
+                tracing::warn!(iqn = %self.iqn, "leaving a session behind");
+            }
             result => {
                 result?;
                 self.on_node(host, &["-o", "delete"], &[NOT_FOUND]).await?;
@@ -138,7 +142,8 @@ impl Session {
     async fn on_interface(&self, host: &Host, operation: &[&str], accepted: &[i32]) -> Result<(), DiskError> {
         let selection = ["-m", "iface", "-I", self.interface.as_str()];
         let arguments = [selection.as_slice(), operation].concat();
-        Program { accepted, ..Program::new(&host.iscsiadm, &arguments) }.run().await.map(drop)
+        Program { accepted, ..Program::new(&host.iscsiadm, &arguments) }.run().await?;
+        Ok(())
     }
 
     /// Appends settings to the session's record, in which the last line of a setting counts.
