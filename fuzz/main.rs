@@ -21,7 +21,7 @@ use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static NON_STORE_TARGETS: [Target; 20] = [
+static NON_STORE_TARGETS: [Target; 21] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "versions", run: readers::read_version, seeds: readers::version_seeds },

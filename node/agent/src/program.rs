@@ -57,6 +57,7 @@ pub(crate) struct Program<'a> {
 pub(crate) struct Exit {
     pub(crate) code: i32,
     pub(crate) stdout: String,
+    pub(crate) stderr: String,
 }
 
 impl<'a> Program<'a> {
@@ -99,7 +100,7 @@ impl<'a> Program<'a> {
             }
         };
         match status.code() {
-            Some(code) if code == 0 || self.accepted.contains(&code) => Ok(Exit { code, stdout }),
+            Some(code) if code == 0 || self.accepted.contains(&code) => Ok(Exit { code, stdout, stderr }),
             _ => Err(ProgramError::Failed { program, status, output: one_line(&stderr) }),
         }
     }

@@ -1,7 +1,7 @@
 //! The objects that a pod, a claim, a volume or an Ingress refers to by name (pure).
 
 use quorate_objects::{
-    csi, disk,
+    csi, disk, flex_volume,
     identity::pod_service_account,
     ingress::{self, Issuer},
     kinds::{
@@ -15,12 +15,13 @@ use quorate_proto::kv::key::Key;
 use serde_json::Value;
 
 /// The names in a pod's spec. A segment `*` stands for each item of a list.
-const POD_REFERENCES: [(&Kind, &str); 7] = [
+const POD_REFERENCES: [(&Kind, &str); 8] = [
     (&SECRETS, "imagePullSecrets.*.name"),
     (&SECRETS, "volumes.*.secret.secretName"),
     (&SECRETS, "volumes.*.projected.sources.*.secret.name"),
     (&SECRETS, "volumes.*.csi.nodePublishSecretRef.name"),
     (&SECRETS, "volumes.*.iscsi.secretRef.name"),
+    (&SECRETS, "volumes.*.flexVolume.secretRef.name"),
     (&CONFIGMAPS, "volumes.*.configMap.name"),
     (&CONFIGMAPS, "volumes.*.projected.sources.*.configMap.name"),
 ];
@@ -88,7 +89,7 @@ pub(super) fn of_claim(claim: &Object) -> Option<Key> {
 pub(super) fn of_csi_volume(volume: &Object, node: &str) -> Vec<Key> {
     let (Some(driver), Some(handle)) = (csi::driver_of(volume), csi::handle_of(volume)) else { return Vec::new() };
     let mut keys = Vec::from_iter(VOLUMEATTACHMENTS.key(None, &csi::attachment_name(driver, &handle, node)).ok());
-    if let Some((namespace, name)) = disk::chap_secret(volume) {
+    if let Some((namespace, name)) = disk::chap_secret(volume).or_else(|| flex_volume::secret(volume)) {
         keys.extend(SECRETS.key(Some(namespace), name).ok());
     }
     for field in ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"] {

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 pub use crate::accessors::ephemeral_claim_name;
 use crate::{
-    disk::{self, SanDisk},
+    disk,
     kinds::{CSIDRIVERS, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     meta::selector::is_label_name,
     object::Object,
@@ -40,18 +40,18 @@ pub fn is_driver_name(name: &str) -> bool {
     name.len() <= 63 && is_label_name(&format!("{}/name", name.to_ascii_lowercase()))
 }
 
-/// Returns the driver of a PersistentVolume, if it is a CSI volume. An `iscsi` or `fc` volume is one, with
-/// a [built-in driver](crate::disk).
+/// Returns the driver of a PersistentVolume, if it is a CSI volume. An `iscsi`, `fc` or `flexVolume`
+/// volume is one, with a [built-in driver](crate::disk).
 #[must_use]
 pub fn driver_of(volume: &Object) -> Option<&str> {
-    volume.text(&["spec", "csi", "driver"]).or_else(|| Some(SanDisk::of_volume(volume)?.driver()))
+    volume.text(&["spec", "csi", "driver"]).or_else(|| Some(disk::built_in_source(volume)?.0))
 }
 
 /// Returns the driver's ID of a PersistentVolume, if it is a CSI volume.
 #[must_use]
 pub fn handle_of(volume: &Object) -> Option<String> {
     let handle = volume.text(&["spec", "csi", "volumeHandle"]);
-    handle.map(str::to_owned).or_else(|| Some(SanDisk::of_volume(volume)?.handle()))
+    handle.map(str::to_owned).or_else(|| Some(disk::built_in_source(volume)?.1))
 }
 
 /// Returns the name of a volume in a Node's status.

@@ -12,14 +12,14 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::object::Object;
+use crate::{flex_volume, object::Object};
 
 /// The driver of `local` volumes whose path is a block device.
 pub const LOCAL_DRIVER: &str = "kubernetes.io~local-volume";
 const ISCSI_DRIVER: &str = "kubernetes.io~iscsi";
 const FC_DRIVER: &str = "kubernetes.io~fc";
 
-/// The built-in drivers.
+/// The built-in drivers of block devices.
 pub const DRIVERS: [&str; 3] = [LOCAL_DRIVER, ISCSI_DRIVER, FC_DRIVER];
 
 /// The default of `iscsiInterface`, which is plain TCP.
@@ -31,7 +31,7 @@ const MAX_HOST_LENGTH: usize = 253;
 /// Returns whether a driver is part of every node.
 #[must_use]
 pub fn is_built_in(driver: &str) -> bool {
-    DRIVERS.contains(&driver)
+    DRIVERS.contains(&driver) || driver == flex_volume::DRIVER
 }
 
 /// Names a field of a PersistentVolume that only the built-in drivers honour, and so only release 0.3.
@@ -40,11 +40,23 @@ pub fn driver_field(volume: &Object) -> Option<&'static str> {
     if let Some(disk) = SanDisk::of_volume(volume) {
         return Some(if matches!(disk, SanDisk::Iscsi(_)) { "`spec.iscsi`" } else { "`spec.fc`" });
     }
+    if flex_volume::handle_of(volume).is_some() {
+        return Some("`spec.flexVolume`");
+    }
     volume.at(&["spec", "local"])?;
     if volume.text(&["spec", "local", "fsType"]).is_some_and(|name| !name.is_empty()) {
         return Some("`spec.local.fsType`");
     }
     (!volume.items(&["spec", "mountOptions"]).is_empty()).then_some("`spec.mountOptions`")
+}
+
+/// Returns the built-in driver and the handle of an `iscsi`, `fc` or `flexVolume` PersistentVolume.
+#[must_use]
+pub fn built_in_source(volume: &Object) -> Option<(&'static str, String)> {
+    if let Some(disk) = SanDisk::of_volume(volume) {
+        return Some((disk.driver(), disk.handle()));
+    }
+    Some((flex_volume::DRIVER, flex_volume::handle_of(volume)?))
 }
 
 /// Returns the namespace and the name of the CHAP Secret of an `iscsi` PersistentVolume. As in

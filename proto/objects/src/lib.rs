@@ -18,6 +18,7 @@ pub mod dual_stack;
 pub mod endpoints;
 pub mod env_file;
 pub mod feature_gate;
+pub mod flex_volume;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod identity;

@@ -256,7 +256,7 @@ const DEFAULT_CAPABILITIES: &[&str] = &[
 const CONFINED_SELINUX_TYPES: &[&str] = &["container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
 /// The supported volume types that the level `restricted` forbids.
-const RESTRICTED_VOLUME_TYPES: [&str; 4] = ["hostPath", "nfs", "iscsi", "fc"];
+const RESTRICTED_VOLUME_TYPES: [&str; 5] = ["hostPath", "nfs", "iscsi", "fc", "flexVolume"];
 
 fn host_namespaces(spec: &Value) -> Option<String> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| spec[*field] == true);

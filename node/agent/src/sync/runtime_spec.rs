@@ -513,7 +513,7 @@ fn source(
     external_source(bound, snapshot, location.node, volume)
 }
 
-/// Returns the source of a claim, or of an inline CSI, `iscsi`, `fc` or `nfs` volume.
+/// Returns the source of a claim, or of an inline CSI, `iscsi`, `fc`, `flexVolume` or `nfs` volume.
 fn external_source(
     bound: &BoundPod,
     snapshot: &Snapshot,
@@ -529,6 +529,9 @@ fn external_source(
     }
     if let Some(disk) = csi::disk::resolve::inline(&bound.reference.namespace, volume) {
         return Ok(VolumeSource::Csi(Box::new(disk)));
+    }
+    if let Some(flex) = csi::flex::resolve::inline(&bound.reference, &bound.spec, volume) {
+        return Ok(VolumeSource::Csi(Box::new(flex)));
     }
     if let Some(nfs) = &volume.nfs {
         let options = if nfs.read_only == Some(true) { vec!["ro".to_owned()] } else { Vec::new() };

@@ -13,6 +13,7 @@ pub(crate) mod disk;
 mod driver;
 mod error;
 mod expansion;
+pub(crate) mod flex;
 mod in_use;
 mod layout;
 mod limits;
@@ -35,7 +36,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use quorate_objects::{csi::unique_name, kinds::NODES, snapshot::Snapshot};
+use quorate_objects::{csi::unique_name, flex_volume, kinds::NODES, snapshot::Snapshot};
 use quorate_plugins::registration::{Handler, Plugin, Refusal};
 use quorate_proto::{
     clock::{Clock, Instant},
@@ -107,7 +108,10 @@ impl CsiVolumes {
     pub(crate) fn new(inputs: CsiInputs) -> Arc<Self> {
         let CsiInputs { node, kubelet_dir, snapshots, runtime, reporter, tokens, clock } = inputs;
         let disks = kubelet_dir.as_deref().map(|dir| DiskDriver::new(dir, Host::default()));
-        let drivers = disks.map(Driver::built_in).unwrap_or_default();
+        let mut drivers = disks.map(Driver::built_in).unwrap_or_default();
+        if kubelet_dir.is_some() {
+            drivers.insert(flex_volume::DRIVER.to_owned(), Driver::flex(PathBuf::from(flex::PLUGIN_DIR)));
+        }
         Arc::new(Self {
             node,
             layout: kubelet_dir.map(Layout),

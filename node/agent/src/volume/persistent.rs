@@ -90,8 +90,10 @@ pub(crate) fn resolve_claim(
     }
     if driver_of(volume).is_some() {
         let read_only = pod_volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true));
-        let resolved = match csi::disk::resolve::persistent(claim, volume, read_only) {
-            Some(disk) => disk,
+        let built_in = csi::disk::resolve::persistent(claim, volume, read_only)
+            .or_else(|| csi::flex::resolve::persistent(&bound.reference, &bound.spec, claim, volume, read_only));
+        let resolved = match built_in {
+            Some(resolved) => resolved,
             None => csi::resolve::persistent(snapshot, node, bound, claim, volume, read_only)?,
         };
         return Ok(VolumeSource::Csi(Box::new(resolved)));
@@ -127,9 +129,10 @@ pub(crate) fn nfs_export(server: &str, path: &str) -> String {
     if needs_brackets { format!("[{server}]:{path}") } else { format!("{server}:{path}") }
 }
 
-/// Returns whether a pod's volume is a CSI, `iscsi` or `fc` volume, inline or through a claim.
+/// Returns whether a pod's volume is a CSI, `iscsi`, `fc` or `flexVolume` volume, inline or through a claim.
 pub(crate) fn is_csi(snapshot: &Snapshot, bound: &BoundPod, volume: &core::Volume) -> bool {
-    let is_inline = volume.csi.is_some() || volume.iscsi.is_some() || volume.fc.is_some();
+    let is_inline =
+        volume.csi.is_some() || volume.iscsi.is_some() || volume.fc.is_some() || volume.flex_volume.is_some();
     is_inline || find_volume(snapshot, bound, volume).and_then(driver_of).is_some()
 }
 

@@ -1,8 +1,11 @@
-//! Validation of volumes on block devices. Nodes pass these values to programs, and use them in paths.
+//! Validation of the volumes of built-in drivers. Nodes pass these values to programs, and use them in paths.
 //!
 //! The sources of a pod and of a PersistentVolume differ only in `secretRef`, so both are read as JSON.
 
-use quorate_objects::disk::{DEFAULT_INTERFACE, Portal};
+use quorate_objects::{
+    disk::{DEFAULT_INTERFACE, Portal},
+    flex_volume,
+};
 use serde_json::Value;
 
 use super::{names, rules::required_or_invalid};
@@ -49,13 +52,7 @@ pub(super) fn iscsi(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
     }
     let secret = &source["secretRef"];
     if secret.is_object() {
-        let name = secret["name"].as_str().unwrap_or_default();
-        if let Err(error) = names::subdomain(name) {
-            errors.push(FieldError::new(required_or_invalid(name), &format!("{path}.secretRef.name"), error));
-        }
-        if let Some(Err(error)) = secret["namespace"].as_str().filter(|text| !text.is_empty()).map(names::label) {
-            errors.push(error.at(&format!("{path}.secretRef.namespace")));
-        }
+        secret_ref(path, secret, errors);
     } else if source["chapAuthSession"] == true || source["chapAuthDiscovery"] == true {
         errors.push(FieldError::required(&format!("{path}.secretRef"), "is required for CHAP"));
     }
@@ -81,6 +78,41 @@ pub(super) fn fc(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
     routes(&format!("{path}.wwids"), &source["wwids"], is_wwid, problem, errors);
     lun(path, source, errors);
     fs_type(path, source, errors);
+}
+
+pub(super) fn flex(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
+    let driver = source["driver"].as_str().unwrap_or_default();
+    if !flex_volume::is_driver_name(driver) {
+        let problem = format!(
+            "must be a name such as `example.com/cifs`, of at most {} characters: each part starts with a letter or \
+             a digit, and has only those, `.`, `-` and `_`",
+            flex_volume::MAX_NAME_LENGTH
+        );
+        errors.push(FieldError::new(required_or_invalid(driver), &format!("{path}.driver"), problem));
+    }
+    // Drivers trust these keys to come from the node, for example to learn the pod's namespace.
+    let is_reserved = |key: &str| {
+        let domain = key.split_once('/').map_or(key, |(domain, _)| domain).to_ascii_lowercase();
+        let mut labels = domain.rsplit('.');
+        labels.next() == Some("io") && matches!(labels.next(), Some("kubernetes" | "k8s"))
+    };
+    if source["options"].as_object().is_some_and(|options| options.keys().any(|key| is_reserved(key))) {
+        let problem = "must have no key in the reserved domains kubernetes.io and k8s.io";
+        errors.push(FieldError::invalid(&format!("{path}.options"), problem));
+    }
+    if source["secretRef"].is_object() {
+        secret_ref(path, &source["secretRef"], errors);
+    }
+}
+
+fn secret_ref(path: &str, secret: &Value, errors: &mut Vec<FieldError>) {
+    let name = secret["name"].as_str().unwrap_or_default();
+    if let Err(error) = names::subdomain(name) {
+        errors.push(FieldError::new(required_or_invalid(name), &format!("{path}.secretRef.name"), error));
+    }
+    if let Some(Err(error)) = secret["namespace"].as_str().filter(|text| !text.is_empty()).map(names::label) {
+        errors.push(error.at(&format!("{path}.secretRef.namespace")));
+    }
 }
 
 /// Validates a list of ways to reach a disk.

@@ -196,6 +196,7 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
             volume.nfs.is_some(),
             volume.iscsi.is_some(),
             volume.fc.is_some(),
+            volume.flex_volume.is_some(),
             volume.downward_api.is_some(),
             volume.projected.is_some(),
             volume.empty_dir.is_some(),

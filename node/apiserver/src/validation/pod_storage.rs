@@ -20,6 +20,9 @@ pub(super) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
         if let Some(source) = &volume.iscsi {
             disk::iscsi(&format!("{path}.volumes[{index}].iscsi"), &json!(source), errors);
         }
+        if let Some(source) = &volume.flex_volume {
+            disk::flex(&format!("{path}.volumes[{index}].flexVolume"), &json!(source), errors);
+        }
         if let Some(source) = &volume.fc {
             disk::fc(&format!("{path}.volumes[{index}].fc"), &json!(source), errors);
         }

@@ -30,7 +30,7 @@ const SECRET_REFERENCES: [&str; 5] = [
 ];
 
 /// The types of static volumes.
-const SOURCES: [&str; 6] = ["hostPath", "local", "nfs", "iscsi", "fc", "csi"];
+const SOURCES: [&str; 7] = ["hostPath", "local", "nfs", "iscsi", "fc", "flexVolume", "csi"];
 
 pub(crate) fn claim(claim: &PersistentVolumeClaim, errors: &mut Vec<FieldError>) {
     claim_spec("spec", claim.spec.as_ref(), errors);
@@ -211,7 +211,7 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
         csi_source(&spec.get("csi"));
     } else {
         spec.get("volumeAttributesClassName").forbidden("without `csi`");
-        let is_directory = spec.get("hostPath").is_set() || spec.get("nfs").is_set();
+        let is_directory = ["hostPath", "nfs", "flexVolume"].into_iter().any(|source| spec.get(source).is_set());
         if spec.get("volumeMode").text() == Some("Block") && is_directory {
             let because = "can be `Block` only for a `csi`, `local`, `iscsi` or `fc` volume";
             spec.get("volumeMode").error(FieldReason::NotSupported, because);
@@ -229,6 +229,10 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
     if spec.get("iscsi").is_set() {
         spec.get("iscsi").typed(disk::iscsi);
         san_access_modes(&spec, "iscsi");
+    }
+    if spec.get("flexVolume").is_set() {
+        spec.get("flexVolume").typed(disk::flex);
+        spec.get("mountOptions").forbidden("for a `flexVolume`, whose driver takes only `options`");
     }
     if spec.get("fc").is_set() {
         spec.get("fc").typed(disk::fc);

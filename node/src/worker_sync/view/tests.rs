@@ -425,24 +425,31 @@ fn worker_gets_only_the_node_secrets_of_volumes_that_are_bound_to_its_pods() {
 }
 
 #[test]
-fn worker_gets_only_the_chap_secrets_of_its_pods() {
+fn worker_gets_only_the_secrets_that_built_in_drivers_need_for_its_pods() {
+    let iqn = "iqn.2001-04.com.example:db";
+    check_secret_ref("iscsi", &json!({"targetPortal": "san", "iqn": iqn, "chapAuthSession": true}));
+    check_secret_ref("flexVolume", &json!({"driver": "example.com/cifs"}));
+}
+
+fn check_secret_ref(kind: &str, fields: &serde_json::Value) {
     let mut cluster = with_workers();
     for name in ["claimed", "inline"] {
         cluster.patch(&SECRETS, name, &json!({"data": {"k": format!("secret-{name}")}}));
     }
     let source = |secret: &str| {
-        let iqn = "iqn.2001-04.com.example:db";
-        json!({"targetPortal": "san", "iqn": iqn, "chapAuthSession": true, "secretRef": {"name": secret}})
+        let mut source = fields.clone();
+        source["secretRef"] = json!({"name": secret});
+        source
     };
     let claim = json!({"namespace": "default", "uid": "uid-w1-data"});
-    cluster.patch(&PERSISTENTVOLUMES, "v", &json!({"spec": {"iscsi": source("claimed"), "claimRef": claim}}));
+    cluster.patch(&PERSISTENTVOLUMES, "v", &json!({"spec": {kind: source("claimed"), "claimRef": claim}}));
     // Both claims name the volume, but it is bound to that of w1.
     for node in ["w1", "w2"] {
         cluster.patch(&PERSISTENTVOLUMECLAIMS, &format!("{node}-data"), &json!({"spec": {"volumeName": "v"}}));
         let volumes = json!([{"name": "data", "ephemeral": {}}]);
         cluster.patch(&PODS, node, &json!({"spec": {"nodeName": node, "volumes": volumes}}));
     }
-    let inline = json!([{"name": "a", "iscsi": source("inline")}]);
+    let inline = json!([{"name": "a", kind: source("inline")}]);
     cluster.patch(&PODS, "inline", &json!({"spec": {"nodeName": "w2", "volumes": inline}}));
     let views = [1, 2].map(|worker| text_of(&view_of(&cluster, worker)));
     for (text, expected) in [("secret-claimed", [true, false]), ("secret-inline", [false, true])] {

@@ -65,6 +65,7 @@ const SPEC: Projection = Only(&[
     ("defaultBackend", All),
     ("externalIPs", All),
     ("fc", All),
+    ("flexVolume", Only(&[("driver", All)])),
     ("hostNetwork", All),
     ("hostname", All),
     ("initContainers", CONTAINERS),

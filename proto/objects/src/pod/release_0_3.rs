@@ -48,6 +48,10 @@ const FEATURES: &[Feature] = &[
         },
     },
     Feature {
+        name: "`flexVolume` volumes",
+        is_used: |pod| items(&pod.spec["volumes"]).iter().any(|volume| volume["flexVolume"].is_object()),
+    },
+    Feature {
         name: "`volumeDevices`",
         is_used: |pod| pod.containers().any(|container| !items(&container["volumeDevices"]).is_empty()),
     },
@@ -112,6 +116,7 @@ mod tests {
             (proc_mount("Default"), "", ""),
             (proc_mount("Unmasked"), "", "`procMount`"),
             (huge, "", "huge pages"),
+            (json!({"volumes": [{"flexVolume": {}}]}), "", "`flexVolume` volumes"),
             (json!({"volumes": [{"fc": {}}]}), "", "`iscsi` and `fc` volumes"),
             (json!({"containers": [{"volumeDevices": [{"name": "disk"}]}]}), "", "`volumeDevices`"),
         ] {

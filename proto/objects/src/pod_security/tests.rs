@@ -284,8 +284,8 @@ fn only_the_restricted_level_forbids_nfs_volumes() {
 }
 
 #[test]
-fn only_the_restricted_level_forbids_san_disks() {
-    for source in ["iscsi", "fc"] {
+fn only_the_restricted_level_forbids_san_disks_and_flex_volumes() {
+    for source in ["iscsi", "fc", "flexVolume"] {
         let mut spec = hardened_spec(&json!({"name": "b"}));
         spec["volumes"][0] = json!({"name": "disk", source: {"lun": 0}});
         assert_eq!(violations(SecurityLevel::Baseline, &spec), "nothing");

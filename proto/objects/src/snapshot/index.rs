@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::{Claimable, Snapshot, Stored, covering_wildcard, term::Term};
 use crate::{
     accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, POD_CIDR_PREFIX_LEN, SYSCTL_FORBIDDEN},
-    disk::SanDisk,
+    disk,
     kinds::{EVENTS, INGRESSES, Kind, NODES, PERSISTENTVOLUMES, PODS, SERVICES, VOLUMEATTACHMENTS},
     meta::selector::Selector,
     node_role::{self, NodeRole},
@@ -72,13 +72,12 @@ fn pod_range(node: &Object) -> Option<Ipv4Net> {
     node.as_node().spec().pod_cidr()?.parse().ok()
 }
 
-/// Returns the driver and the handle of a CSI, `iscsi` or `fc` PersistentVolume.
+/// Returns the driver and the handle of a PersistentVolume of a CSI driver or a built-in one.
 fn volume_handle(volume: &Object) -> Option<(&str, String)> {
     if let Some(driver) = volume.text(&["spec", "csi", "driver"]) {
         return Some((driver, volume.text(&["spec", "csi", "volumeHandle"])?.to_owned()));
     }
-    let disk = SanDisk::of_volume(volume)?;
-    Some((disk.driver(), disk.handle()))
+    disk::built_in_source(volume)
 }
 
 /// Iterates over the unique names of the volumes that a Node is granted or lists in use.

@@ -100,7 +100,7 @@ impl PodVolumes<'_> {
         let is_set = |source: &str| {
             stored.and_then(|stored| stored.at(&["spec", source, "readOnly"])).is_some_and(|flag| *flag == true)
         };
-        is_declared_read_only(volume) || is_set("csi") || is_set("iscsi") || is_set("fc")
+        is_declared_read_only(volume) || is_set("csi") || is_set("iscsi") || is_set("fc") || is_set("flexVolume")
     }
 
     /// Decides how a volume is relabelled.
@@ -128,6 +128,7 @@ pub(super) fn is_declared_read_only(volume: &core::Volume) -> bool {
         volume.nfs.as_ref().and_then(|nfs| nfs.read_only),
         volume.iscsi.as_ref().and_then(|iscsi| iscsi.read_only),
         volume.fc.as_ref().and_then(|fc| fc.read_only),
+        volume.flex_volume.as_ref().and_then(|flex| flex.read_only),
     ];
     flags.contains(&Some(true))
 }

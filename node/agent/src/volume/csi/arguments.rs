@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_objects::{
     csi::is_attach_required,
+    flex_volume,
     identity::token::{BoundObject, Claims},
     kinds::{NODES, SECRETS, SERVICEACCOUNTS, VOLUMEATTACHMENTS},
     snapshot::Snapshot,
@@ -90,6 +91,27 @@ pub(super) fn secrets(snapshot: &Snapshot, secret: Option<&CsiSecret>) -> Result
         secrets.insert(key, text);
     }
     Ok(secrets)
+}
+
+/// Returns the entries of the Secret with which a volume is published. A FlexVolume driver takes them in
+/// base64, and only from a Secret whose type is its name, so that a volume cannot hand it any other.
+pub(super) fn publish_secrets(snapshot: &Snapshot, volume: &CsiVolume) -> Result<Strings, CsiError> {
+    let secret = volume.publish_secret.as_ref();
+    let Some(CsiSecret { namespace, name }) = secret.filter(|_| volume.driver == flex_volume::DRIVER) else {
+        return secrets(snapshot, secret);
+    };
+    let failed = |because: String| CsiError::Secret { namespace: namespace.clone(), name: name.clone(), because };
+    let driver = flex_volume::driver_in(&volume.handle);
+    let stored = snapshot.find(&SECRETS, Some(namespace), name);
+    if stored.and_then(|stored| stored.object.text(&["type"])) != Some(driver) {
+        return Err(failed(format!("it must exist and have the type {driver}")));
+    }
+    let entries = env::secret(snapshot, namespace, name, None).map_err(|error| failed(error.to_string()))?;
+    Ok(entries
+        .unwrap_or_default()
+        .into_iter()
+        .map(|(key, value)| (key, data_encoding::BASE64.encode(&value)))
+        .collect())
 }
 
 /// Returns the volume's attributes, with the pod's identity and tokens if the driver asks for them.

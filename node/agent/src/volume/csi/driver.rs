@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate_objects::{
-    disk, inventory,
+    disk, flex_volume, inventory,
     kinds::CSIDRIVERS,
     meta::selector::{is_label_name, is_label_value},
     node_role::{self, NodeRole},
@@ -25,7 +25,7 @@ use quorate_plugins::{
 };
 use quorate_proto::rpc::storage::CsiDriverReport;
 
-use super::{disk::DiskDriver, error::CsiError, service::NodeService};
+use super::{disk::DiskDriver, error::CsiError, flex::FlexDriver, service::NodeService};
 
 /// Timeout of each call during registration.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,26 +46,35 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Returns the drivers that every node has, by name.
+    /// Returns the drivers of block devices, by name.
     pub(super) fn built_in(service: DiskDriver) -> BTreeMap<String, Arc<Self>> {
         let service = Arc::new(service);
         let mut drivers = BTreeMap::new();
         for name in disk::DRIVERS {
-            let report = CsiDriverReport {
-                name: name.to_owned(),
-                node_id: String::new(),
-                topology: BTreeMap::new(),
-                max_volumes: None,
-            };
             let client = NodeService::BuiltIn(Arc::clone(&service));
             let capabilities = BTreeSet::from([Capability::StageUnstageVolume, Capability::GetVolumeStats]);
-            drivers.insert(name.to_owned(), Arc::new(Self { client, socket: PathBuf::new(), report, capabilities }));
+            drivers.insert(name.to_owned(), Self::unregistered(name, client, capabilities));
         }
         drivers
     }
 
+    /// Returns the driver that runs the FlexVolume programs in `plugin_dir`.
+    pub(super) fn flex(plugin_dir: PathBuf) -> Arc<Self> {
+        Self::unregistered(flex_volume::DRIVER, NodeService::Flex(FlexDriver { plugin_dir }), BTreeSet::new())
+    }
+
+    fn unregistered(name: &str, client: NodeService, capabilities: BTreeSet<Capability>) -> Arc<Self> {
+        let report = CsiDriverReport {
+            name: name.to_owned(),
+            node_id: String::new(),
+            topology: BTreeMap::new(),
+            max_volumes: None,
+        };
+        Arc::new(Self { client, socket: PathBuf::new(), report, capabilities })
+    }
+
     pub(super) const fn is_built_in(&self) -> bool {
-        matches!(self.client, NodeService::BuiltIn(_))
+        !matches!(self.client, NodeService::Plugin(_))
     }
 
     /// Asks a plugin for its capabilities and for its view of this node.

@@ -159,15 +159,18 @@ impl Operation<'_> {
         self.save().await?;
         let (created, volume, node) = (target.clone(), consumer.volume.clone(), self.context.node.clone());
         self.on_disk(move |layout, _| layout.create_target(&created, &volume, &node)).await?;
-        if let Err(status) = driver.client.publish_volume(&request, CALL_TIMEOUT).await {
-            let error = driver.error("NodePublishVolume", &status);
-            // Otherwise a pod with a misspelt attribute could not even be deleted.
-            if is_new && error.is_final() {
-                self.remove_publication(&target).await?;
+        let outcome = match driver.client.publish_volume(&request, CALL_TIMEOUT).await {
+            Ok(outcome) => outcome,
+            Err(status) => {
+                let error = driver.error("NodePublishVolume", &status);
+                // Otherwise a pod with a misspelt attribute could not even be deleted.
+                if is_new && error.is_final() {
+                    self.remove_publication(&target).await?;
+                }
+                return Err(error);
             }
-            return Err(error);
-        }
-        if let Some(group) = group_to_apply(consumer, driver) {
+        };
+        if let Some(group) = group_to_apply(consumer, driver).filter(|_| outcome.allows_fs_group) {
             self.apply_group(&target, group).await.map_err(|error| CsiError::io("apply fsGroup to", &path, &error))?;
         }
         // A pod is better off with the old size than not running. The expansion is retried on its own.
@@ -217,7 +220,7 @@ impl Operation<'_> {
             target_path: text(&self.target_path(&consumer.target())),
             volume_capability: Some(arguments::capability(consumer, driver)),
             readonly: volume.read_only,
-            secrets: arguments::secrets(&snapshot, volume.publish_secret.as_ref())?,
+            secrets: arguments::publish_secrets(&snapshot, volume)?,
             volume_context,
         })
     }

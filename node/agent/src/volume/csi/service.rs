@@ -1,18 +1,20 @@
-//! The Node service of a driver, which is a plugin's socket or the built-in driver of block devices.
+//! The Node service of a driver, which is a plugin's socket or a built-in driver.
 
 use std::{sync::Arc, time::Duration};
 
 use quorate_plugins::{
     csi::{
         NodeClient, NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetVolumeStatsRequest,
-        NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodePublishVolumeResponse, NodeStageVolumeRequest,
-        NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest,
-        NodeUnstageVolumeResponse,
+        NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeStageVolumeResponse,
+        NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest, NodeUnstageVolumeResponse,
     },
     grpc::{Code, Status},
 };
 
-use super::disk::{DiskDriver, DiskError};
+use super::{
+    disk::{DiskDriver, DiskError},
+    flex::FlexDriver,
+};
 
 /// The receiver of the calls on a volume. A timeout applies only to a plugin: the built-in driver has
 /// one for each program that it runs, because checking a file system can take very long.
@@ -20,6 +22,13 @@ use super::disk::{DiskDriver, DiskError};
 pub(super) enum NodeService {
     Plugin(NodeClient),
     BuiltIn(Arc<DiskDriver>),
+    Flex(FlexDriver),
+}
+
+/// What a driver says about a volume that it has published.
+pub(super) struct PublishOutcome {
+    /// Whether the node may change the ownership of the volume's files.
+    pub(super) allows_fs_group: bool,
 }
 
 impl NodeService {
@@ -34,6 +43,7 @@ impl NodeService {
                 Box::pin(driver.stage(request)).await?;
                 Ok(NodeStageVolumeResponse {})
             }
+            Self::Flex(_) => Err(Status::new(Code::Unimplemented, "a `flexVolume` is not staged")),
         }
     }
 
@@ -48,6 +58,7 @@ impl NodeService {
                 Box::pin(driver.unstage(request)).await?;
                 Ok(NodeUnstageVolumeResponse {})
             }
+            Self::Flex(_) => Err(Status::new(Code::Unimplemented, "a `flexVolume` is not staged")),
         }
     }
 
@@ -55,13 +66,17 @@ impl NodeService {
         &self,
         request: &NodePublishVolumeRequest,
         timeout: Duration,
-    ) -> Result<NodePublishVolumeResponse, Status> {
+    ) -> Result<PublishOutcome, Status> {
         match self {
-            Self::Plugin(client) => client.publish_volume(request, timeout).await,
+            Self::Plugin(client) => {
+                client.publish_volume(request, timeout).await?;
+                Ok(PublishOutcome { allows_fs_group: true })
+            }
             Self::BuiltIn(driver) => {
                 Box::pin(driver.publish(request)).await?;
-                Ok(NodePublishVolumeResponse {})
+                Ok(PublishOutcome { allows_fs_group: true })
             }
+            Self::Flex(driver) => Ok(PublishOutcome { allows_fs_group: Box::pin(driver.publish(request)).await? }),
         }
     }
 
@@ -76,6 +91,10 @@ impl NodeService {
                 Box::pin(driver.unpublish(&request.target_path)).await?;
                 Ok(NodeUnpublishVolumeResponse {})
             }
+            Self::Flex(driver) => {
+                Box::pin(driver.unpublish(request)).await?;
+                Ok(NodeUnpublishVolumeResponse {})
+            }
         }
     }
 
@@ -87,6 +106,7 @@ impl NodeService {
         match self {
             Self::Plugin(client) => client.get_volume_stats(request, timeout).await,
             Self::BuiltIn(driver) => Ok(Box::pin(driver.measure(&request.volume_path)).await?),
+            Self::Flex(_) => Err(Status::new(Code::Unimplemented, "a `flexVolume` is not measured")),
         }
     }
 
@@ -97,7 +117,9 @@ impl NodeService {
     ) -> Result<NodeExpandVolumeResponse, Status> {
         match self {
             Self::Plugin(client) => client.expand_volume(request, timeout).await,
-            Self::BuiltIn(_) => Err(Status::new(Code::Unimplemented, "a built-in driver does not expand volumes")),
+            Self::BuiltIn(_) | Self::Flex(_) => {
+                Err(Status::new(Code::Unimplemented, "a built-in driver does not expand volumes"))
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::{csi::unique_name, disk};
+use quorate_objects::{csi::unique_name, disk, flex_volume};
 use quorate_proto::{clock::Instant, kv::txn::Revision, limits::backoff::Backoff};
 
 use super::{
@@ -89,7 +89,11 @@ impl Consumer {
 
     pub(super) fn target(&self) -> Target {
         let driver = &self.volume.driver;
-        let built_in_driver = disk::is_built_in(driver).then(|| driver.clone());
+        let built_in_driver = if driver == flex_volume::DRIVER {
+            Some(flex_volume::directory(flex_volume::driver_in(&self.volume.handle)))
+        } else {
+            disk::is_built_in(driver).then(|| driver.clone())
+        };
         Target { pod_uid: self.pod.uid.clone(), name: self.volume.name.clone(), built_in_driver }
     }
 }

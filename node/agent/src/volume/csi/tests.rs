@@ -2,6 +2,7 @@
 
 mod disks;
 mod fake_driver;
+mod flex;
 mod harness;
 mod san;
 

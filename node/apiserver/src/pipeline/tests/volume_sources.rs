@@ -99,3 +99,25 @@ fn nodes_share_a_san_disk_only_if_it_is_read_only_or_raw() {
         assert_eq!(refused_field(&fields).as_deref(), expected, "{fields}");
     }
 }
+
+#[test]
+fn flex_volumes_are_validated_in_volumes_and_in_pods() {
+    for (source, expected) in [
+        (json!({"driver": "example.com/cifs", "options": {"notk8s.io/a": "b"}, "secretRef": {"name": "a"}}), None),
+        (json!({"driver": "../../bin/sh"}), Some("driver")),
+        (json!({"driver": "a", "options": {"Kubernetes.io/pod.namespace": "b"}}), Some("options")),
+        (json!({"driver": "a", "secretRef": {"name": "a/b"}}), Some("secretRef.name")),
+    ] {
+        let refused = refused_field(&json!({"flexVolume": source}));
+        assert_eq!(refused, expected.map(|field| format!("spec.flexVolume.{field}")), "{source}");
+        let mut manifest = pod("web");
+        manifest["spec"]["volumes"] = json!([{"name": "data", "flexVolume": source}]);
+        let problem = TestCluster::new().apply(&manifest).err().map(|error| error.because);
+        let field = problem.as_deref().and_then(|problem| problem.split('`').nth(1));
+        let expected = expected.map(|field| format!("spec.volumes[0].flexVolume.{field}"));
+        assert_eq!(field, expected.as_deref(), "{problem:?}");
+    }
+    for (field, value) in [("volumeMode", json!("Block")), ("mountOptions", json!(["ro"]))] {
+        assert_eq!(refused_field(&json!({"flexVolume": {"driver": "a"}, field: value})), Some(format!("spec.{field}")));
+    }
+}
