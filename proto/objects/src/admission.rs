@@ -28,6 +28,7 @@ use crate::{
 
 mod admin_access;
 pub mod claims;
+mod inline_disks;
 mod limit_range;
 pub mod mountable_secrets;
 mod resource_quota;
@@ -57,6 +58,9 @@ pub enum AdmissionError {
     /// A claim or a template has `adminAccess` in a namespace that does not permit it.
     #[error("admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace")]
     AdminAccess,
+    /// An `iscsi` or `fc` volume in the pod's own spec names the disk of a PersistentVolume.
+    #[error("volume `{0}` names a disk that belongs to a PersistentVolume")]
+    DiskOfPersistentVolume(String),
     /// The pod's RuntimeClass does not exist or conflicts with the pod.
     #[error("pod rejected: {0}")]
     RuntimeClass(RuntimeClassError),
@@ -106,6 +110,7 @@ impl<'a> Admission<'a> {
             mountable_secrets::check(object, self.snapshot)?;
             runtime_class::admit(object, self.snapshot).map_err(AdmissionError::RuntimeClass)?;
             self.check_pod_security(object)?;
+            inline_disks::check(object, self.snapshot)?;
         } else if kind == &PERSISTENTVOLUMECLAIMS {
             // A claim that a controller builds from a template has not been defaulted.
             csi::mirror_data_source(object);

@@ -100,6 +100,7 @@ fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError, sna
         }
         AdmissionError::PodSecurity(_) => pod_security::hint(namespace, snapshot),
         AdmissionError::AdminAccess => "remove `adminAccess`, or ask an administrator for the label".to_owned(),
+        AdmissionError::DiskOfPersistentVolume(_) => "use the disk through a `persistentVolumeClaim`".to_owned(),
         AdmissionError::RuntimeClass(_) => "`quorate get runtimeclasses` lists the classes".to_owned(),
         AdmissionError::ServiceAccountNotFound(_) => "create the service account first".to_owned(),
         AdmissionError::SecretNotListed { .. } => {

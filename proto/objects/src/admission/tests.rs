@@ -222,6 +222,29 @@ fn pod_violating_security_level_is_denied() {
 }
 
 #[test]
+fn pod_cannot_name_the_disk_of_a_persistent_volume() {
+    let iscsi =
+        |portal: &str, lun: u32| json!({"targetPortal": portal, "iqn": "iqn.2001-04.com.example:db", "lun": lun});
+    let volume = |name: &str, spec: Value| json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec});
+    let snapshot = snapshot(&[
+        volume("db", json!({"iscsi": iscsi("san", 1)})),
+        volume("logs", json!({"fc": {"targetWWNs": ["5a"], "lun": 0}})),
+    ]);
+    for (mut source, is_denied) in [
+        (json!({"iscsi": iscsi("other-portal", 1)}), true),
+        (json!({"iscsi": iscsi("san", 2)}), false),
+        (json!({"fc": {"targetWWNs": ["5A"], "lun": 0}}), true),
+        (json!({"emptyDir": {}}), false),
+    ] {
+        source["name"] = json!("data");
+        let mut pod = pod("a", &json!({}));
+        pod["spec"]["volumes"] = json!([source]);
+        let expected = is_denied.then_some("volume `data` names a disk that belongs to a PersistentVolume");
+        assert_eq!(admit(&snapshot, &pod).err().as_deref(), expected, "{source}");
+    }
+}
+
+#[test]
 fn recognises_supported_quota_resources() {
     for name in
         ["pods", "cpu", "limits.memory", "requests.nvidia.com/gpu", "count/deployments.apps", "services.loadbalancers"]
