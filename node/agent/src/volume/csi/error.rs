@@ -30,6 +30,10 @@ pub(super) enum CsiError {
     UsedByOtherPod,
     #[error("another volume with the same handle and a different `volumeMode` is in use on this node")]
     VolumeModeConflict,
+    #[error("another pod on this node uses the disk with other settings, such as `portals` or `readOnly`")]
+    DiskSettingsConflict,
+    #[error("a disk cannot be used both through a claim and in a pod's own spec; another pod on this node uses it")]
+    DiskClaimConflict,
     #[error("failed to read secret {namespace}/{name}: {because}")]
     Secret { namespace: String, name: String, because: String },
     #[error("failed to issue a token for service account {account}: {because}")]

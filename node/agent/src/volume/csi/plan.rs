@@ -1,7 +1,7 @@
 //! The choice of each volume's next operation (pure).
 //!
-//! Invariant: a volume has at most one operation in progress. It is unstaged only when no pod wants
-//! it and nothing is published.
+//! Invariant: a volume has at most one operation in progress. It is unstaged only when nothing is
+//! published, and no pod wants it as it is staged.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use quorate_objects::{kinds::NODES, snapshot::Snapshot};
 use quorate_proto::clock::Instant;
 
 use super::{
-    arguments,
+    arguments, disk,
     driver::{Capability, Driver},
     error::CsiError,
     expansion, in_use,
@@ -146,7 +146,9 @@ fn candidates(
 /// Returns the operations that undo what no pod needs. They do not depend on the cluster.
 fn teardown(volume: &VolumeState, drivers: &BTreeMap<String, Arc<Driver>>) -> Vec<Action> {
     let Some(record) = &volume.record else { return Vec::new() };
-    let is_unneeded = record.publications.is_empty() && volume.consumers.is_empty();
+    // A pod that needs other settings would otherwise wait for ever.
+    let is_wanted = volume.consumers.values().any(|consumer| check_settings(record, consumer).is_ok());
+    let is_unneeded = record.publications.is_empty() && !is_wanted;
     if is_unneeded && !record.uses_staging {
         return vec![Action::Forget];
     }
@@ -164,11 +166,11 @@ fn check_mount(key: &str, volume: &VolumeState, consumer: &Consumer, inputs: Inp
     if !source.policy.allows_lifecycle {
         return Err(CsiError::LifecycleMode { driver: source.driver.clone(), mode: lifecycle_mode(source) });
     }
+    if let Some(record) = &volume.record {
+        check_settings(record, consumer)?;
+    }
     if source.claim.is_none() {
         return Ok(());
-    }
-    if volume.record.as_ref().is_some_and(|record| record.is_block != source.is_block) {
-        return Err(CsiError::VolumeModeConflict);
     }
     let is_used_by_other = volume.held_targets().any(|target| target.pod_uid != consumer.pod.uid);
     if source.access_mode == CsiAccessMode::OnePod && is_used_by_other {
@@ -177,6 +179,27 @@ fn check_mount(key: &str, volume: &VolumeState, consumer: &Consumer, inputs: Inp
     let node = inputs.snapshot.find(&NODES, None, inputs.node).map(|stored| &stored.object);
     in_use::check(key, volume, node)?;
     arguments::publish_context(inputs.snapshot, source).map(drop)
+}
+
+/// Checks that a consumer can share the volume as it was staged.
+fn check_settings(record: &Record, consumer: &Consumer) -> Result<(), CsiError> {
+    let source = &consumer.volume;
+    if record.is_block != source.is_block {
+        return Err(CsiError::VolumeModeConflict);
+    }
+    // `mountOptions` can change, and a pod that has the volume must get it back after a reboot.
+    if record.progress_of(&consumer.target()).is_some() {
+        return Ok(());
+    }
+    let Some((staged, wanted)) = record.disk.as_ref().zip(disk::resolve::settings(source)) else { return Ok(()) };
+    // A pod without a claim has no right to the data, and its use is not covered by the grant.
+    if record.is_ungranted != source.claim.is_none() {
+        return Err(CsiError::DiskClaimConflict);
+    }
+    if staged.description != wanted.description || (staged.is_read_only && !source.read_only) {
+        return Err(CsiError::DiskSettingsConflict);
+    }
+    Ok(())
 }
 
 /// Returns why a consumer's volume is not published.
@@ -210,6 +233,7 @@ fn new_record(consumer: &Consumer, snapshot: &Snapshot) -> Record {
         is_block: volume.is_block,
         allows_several_nodes: volume.claim.as_ref().is_some_and(|claim| claim.allows_several_nodes),
         is_ungranted: volume.claim.is_none(),
+        disk: disk::resolve::settings(volume),
         boot: String::new(),
         uses_staging: false,
         staging: Progress::Uncertain,

@@ -18,6 +18,9 @@ pub(super) struct Record {
     /// Whether the volume was first used without a claim, and so without an entry in `volumesInUse`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_ungranted: bool,
+    /// How the volume was connected, if it is an `iscsi` or `fc` volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) disk: Option<DiskSettings>,
     /// The boot in which the node was last allowed to stage the volume.
     pub(super) boot: String,
     /// Whether the volume has a staging directory.
@@ -26,6 +29,15 @@ pub(super) struct Record {
     /// The size in bytes that the volume is known to have on this node.
     pub(super) capacity: u64,
     pub(super) publications: Vec<Publication>,
+}
+
+/// The settings of a SAN disk that all of its pods on the node share.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct DiskSettings {
+    /// The disk and the routes to it, as JSON.
+    pub(super) description: String,
+    pub(super) is_read_only: bool,
 }
 
 /// The place of a volume in one pod.

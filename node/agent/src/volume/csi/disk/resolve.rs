@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 
 use quorate_objects::{
     csi,
-    disk::{LOCAL_DRIVER, SanDisk, chap_secret},
+    disk::{DRIVERS, LOCAL_DRIVER, SanDisk, chap_secret},
     k8s::api::core::v1 as core,
     object::Object,
 };
 use serde_json::{Value, json};
 
 use super::file_system::is_read_only;
-use crate::runtime::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret, CsiVolume};
+use crate::{
+    runtime::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret, CsiVolume},
+    volume::csi::record::DiskSettings,
+};
 
 /// The attribute that holds the [`SanDisk`] of a volume as JSON.
 pub(super) const DISK_ATTRIBUTE: &str = "disk";
@@ -61,6 +64,14 @@ pub(crate) fn inline(namespace: &str, volume: &core::Volume) -> Option<CsiVolume
     resolved.publish_secret =
         secret.map(|secret| CsiSecret { namespace: namespace.to_owned(), name: secret.name.clone() });
     Some(resolved)
+}
+
+/// Returns the settings with which a volume is staged, if it is an `iscsi` or `fc` volume.
+pub(in crate::volume::csi) fn settings(volume: &CsiVolume) -> Option<DiskSettings> {
+    // A CSI volume may have an attribute of the same name.
+    let description = volume.attributes.get(DISK_ATTRIBUTE).filter(|_| DRIVERS.contains(&volume.driver.as_str()))?;
+    let is_read_only = !volume.is_block && is_read_only(&volume.mount_options);
+    Some(DiskSettings { description: description.clone(), is_read_only })
 }
 
 /// `source` has the field `iscsi` or `fc`.

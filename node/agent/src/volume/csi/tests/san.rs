@@ -175,6 +175,31 @@ async fn root_session_ends_with_its_last_unit_unless_it_is_the_hosts() {
 }
 
 #[tokio::test]
+async fn root_disk_is_staged_again_for_a_pod_that_cannot_share_it() {
+    let device = LoopDevice::new();
+    let san = TestSan::start(&[&device]).await;
+    let (owner, key) = san.claiming_pod("owner", &iscsi(0));
+    san.grant(&key);
+    fs::write(san.node.mount(&owner).await.join("rows"), "1").unwrap();
+
+    let mut read_only = iscsi(0);
+    read_only["iscsi"]["readOnly"] = json!(true);
+    let reader = inline_pod("reader", read_only);
+    san.node.until_mount_fails(&reader, "both through a claim and").await;
+    san.node.release(&owner).await;
+    assert!(mount_options(&san.node.mount(&reader).await).starts_with("ro,"));
+
+    let writer = inline_pod("writer", iscsi(0));
+    san.node.until_mount_fails(&writer, "with other settings").await;
+    san.node.release(&reader).await;
+    let path = san.node.mount(&writer).await;
+    assert_eq!(fs::read_to_string(path.join("rows")).unwrap(), "1");
+    assert!(mount_options(&path).starts_with("rw,"));
+    san.node.release(&writer).await;
+    san.node.until_clean().await;
+}
+
+#[tokio::test]
 async fn root_fc_disk_is_published_as_a_raw_device() {
     let device = LoopDevice::new();
     let san = TestSan::start(&[&device]).await;
