@@ -15,6 +15,8 @@ pub(in crate::volume::csi) enum DiskError {
     Program(#[from] ProgramError),
     #[error("{device} is mounted elsewhere or held by another program; see `lsblk {device}` on the node")]
     InUse { device: String },
+    #[error("{device} belongs to another volume on this node, which names it differently")]
+    OtherVolume { device: String },
     #[error(
         "{device} has no known file system, but is not blank; if it holds nothing of value, run `mkfs` on it yourself"
     )]

@@ -26,6 +26,9 @@ use crate::volume::csi::{error::CsiError, layout};
 
 const RECORD_SUFFIX: &str = ".json";
 
+/// The name of the lock under which a device is given to a volume. No target can have this name.
+const CLAIM_LOCK: &str = "claim";
+
 /// A disk that may be connected.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -73,6 +76,14 @@ impl San {
         }
         let device = scsi::wait_for(&self.host, disk).await?;
         file_system::check_unused(&device.path).await?;
+        let lock = self.lock(CLAIM_LOCK);
+        let _guard = lock.lock().await;
+        // A disk can have several handles, and the kernel knows no holder of a raw block volume.
+        for other in self.other_records(&handle).await?.iter().filter(|other| other.is_claimed) {
+            if scsi::find(&self.host, &other.disk).await?.is_some_and(|found| found.path == device.path) {
+                return Err(DiskError::OtherVolume { device: device.path });
+            }
+        }
         record.is_claimed = true;
         self.save(&record).await?;
         Ok(device.path)
@@ -103,8 +114,12 @@ impl San {
         // The record goes under the lock, or two units could each leave the logout to the other.
         let lock = self.lock(&unit.iqn);
         let _guard = lock.lock().await;
-        let (records, own) = (self.records.clone(), self.path(handle));
-        let needed = layout::blocking(move || sessions_of_others(&records, &own)).await?;
+        let mut needed = Vec::new();
+        for other in self.other_records(handle).await? {
+            if let SanDisk::Iscsi(other_unit) = &other.disk {
+                needed.extend(Session::all(other_unit));
+            }
+        }
         for session in Session::all(unit) {
             if !needed.contains(&session) {
                 session.close(&self.host, &self.records).await?;
@@ -149,6 +164,11 @@ impl San {
         Ok(layout::blocking(move || read_record(&path)).await?)
     }
 
+    async fn other_records(&self, handle: &str) -> Result<Vec<DiskRecord>, DiskError> {
+        let (directory, own) = (self.records.clone(), self.path(handle));
+        Ok(layout::blocking(move || read_records_except(&directory, &own)).await?)
+    }
+
     async fn save(&self, record: &DiskRecord) -> Result<(), DiskError> {
         let (directory, path, record) = (self.records.clone(), self.path(&record.disk.handle()), record.clone());
         let saved = layout::blocking(move || {
@@ -181,16 +201,14 @@ fn read_record(path: &Path) -> Result<Option<DiskRecord>, CsiError> {
     }
 }
 
-/// Returns the sessions of all records but `own`. Blocks on I/O.
-fn sessions_of_others(records: &Path, own: &Path) -> Result<Vec<Session>, CsiError> {
-    let mut sessions = Vec::new();
-    for name in names_in(records)?.iter().filter(|name| name.ends_with(RECORD_SUFFIX)) {
-        let path = records.join(name);
-        if path != own
-            && let Some(DiskRecord { disk: SanDisk::Iscsi(unit), .. }) = read_record(&path)?
-        {
-            sessions.extend(Session::all(&unit));
+/// Returns all records in a directory but `own`. Blocks on I/O.
+fn read_records_except(directory: &Path, own: &Path) -> Result<Vec<DiskRecord>, CsiError> {
+    let mut records = Vec::new();
+    for name in names_in(directory)?.iter().filter(|name| name.ends_with(RECORD_SUFFIX)) {
+        let path = directory.join(name);
+        if path != own {
+            records.extend(read_record(&path)?);
         }
     }
-    Ok(sessions)
+    Ok(records)
 }

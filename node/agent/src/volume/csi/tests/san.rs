@@ -215,6 +215,16 @@ async fn root_fc_disk_is_published_as_a_raw_device() {
     assert_eq!(san.read("sys/class/scsi_host/host1/scan"), "- - -");
     assert!(fs::metadata(&path).unwrap().file_type().is_block_device());
     assert!(fs::read(&path).unwrap().iter().all(|byte| *byte == 0), "a raw device is not formatted");
+
+    // The same unit behind another port is neither formatted nor removed.
+    symlink(&device.path, san.root.join("dev/disk/by-path/pci-0000:41:00.0-fc-0x5b-lun-3")).unwrap();
+    let alias = inline_pod("alias", json!({"fc": {"targetWWNs": ["5b"], "lun": 3}}));
+    san.node.until_mount_fails(&alias, "belongs to another volume").await;
+    san.node.release(&alias).await;
+    until("the alias is given up", async || san.node.records().len() == 1).await;
+    assert_eq!(san.read("sys/devices/rport-1/0/device/delete"), "");
+    assert!(fs::read(&path).unwrap().iter().all(|byte| *byte == 0));
+
     san.node.release(&pod).await;
     san.node.until_clean().await;
     assert!(!path.exists());
