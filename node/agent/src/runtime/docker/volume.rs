@@ -13,6 +13,7 @@
 pub(crate) mod disk_usage;
 pub(crate) mod durable;
 pub(crate) mod fs_group;
+mod local_directory;
 mod nfs;
 pub(crate) mod recursive_read_only;
 pub(crate) mod stats;
@@ -183,10 +184,13 @@ fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf
         }
         VolumeSource::Local { path: directory, device, .. } => {
             let directory = check_host_path(Path::new(directory), "Directory")?;
-            if !device.mount_options.is_empty() {
-                return Err(io::Error::other("`mountOptions` need a block device, not a directory; remove them"));
+            if !device.read_only {
+                apply_fs_group_once(pod, volume, &directory)?;
             }
-            return apply_fs_group_once(pod, volume, &directory).map(|()| directory);
+            if device.mount_options.is_empty() {
+                return Ok(directory);
+            }
+            local_directory::bind(&directory, &path, &device.mount_options)?;
         }
         VolumeSource::Nfs { export, options, .. } => nfs::mount(export, options, &path)?,
         VolumeSource::Persistent { .. } => {
