@@ -78,6 +78,14 @@ impl Strategy for ResourceClaimStrategy {
         });
     }
 
+    /// Names an alpha field of the allocation, because the field table does not apply to a status.
+    fn warning(&self, claim: &Object) -> Option<String> {
+        let results = claim.items(&["status", "allocation", "devices", "results"]);
+        let fields = ["bindingConditions", "bindingFailureConditions", "consumedCapacity", "shareID"];
+        let field = fields.into_iter().find(|field| results.iter().any(|result| !result[*field].is_null()))?;
+        Some(format!("`{field}` of the allocation is stored but not honoured: it is an alpha feature of Kubernetes"))
+    }
+
     /// Removes the status of devices that are deallocated, because a scheduler does not know about it.
     fn prepare_for_status_update(&self, stored: &Object, next: &mut Object) {
         let path = ["status", "devices"];

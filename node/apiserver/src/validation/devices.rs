@@ -27,7 +27,10 @@ pub(crate) fn slice(spec: &Field<'_>) {
     pool_name(&spec.get("pool.name"));
     spec.get("pool.generation").at_least(0);
     spec.get("pool.resourceSliceCount").at_least(1);
-    spec.exactly_one(&["nodeName", "nodeSelector", "allNodes"], UnionReasons::REQUIRED_OR_INVALID);
+    spec.exactly_one(
+        &["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"],
+        UnionReasons::REQUIRED_OR_INVALID,
+    );
     spec.get("nodeName").syntax(names::subdomain);
     let selector = spec.get("nodeSelector");
     node_selector(&selector);

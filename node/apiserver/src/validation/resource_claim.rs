@@ -40,7 +40,10 @@ pub(crate) fn spec(claim: &Field<'_>) {
     for constraint in claim.each("constraints") {
         references(&constraint, &requests);
         let attribute = constraint.get("matchAttribute");
-        match attribute.required().text() {
+        if !constraint.get("distinctAttribute").is_set() {
+            attribute.required();
+        }
+        match attribute.text() {
             Some(name) if name.contains('/') => devices::property_name(&attribute, name),
             Some(_) => attribute.error(FieldReason::Invalid, "must include a domain, as in `example.com/model`"),
             None => {}
@@ -129,10 +132,6 @@ fn allocation(allocation: &Field<'_>, requests: &BTreeSet<String>) {
         result.get("driver").required().syntax(names::driver);
         devices::pool_name(&result.get("pool"));
         result.get("device").required().syntax(names::label);
-        // The field table does not apply to a status.
-        for field in ["bindingConditions", "bindingFailureConditions", "consumedCapacity", "shareID"] {
-            result.get(field).forbidden("because it is an alpha feature of Kubernetes");
-        }
     }
     // Both the classes and the claim contribute configurations.
     allocation.get("devices.config").max_len(2 * MAX_ENTRIES);

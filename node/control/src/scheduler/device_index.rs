@@ -15,7 +15,15 @@ use serde_json::Value;
 use crate::object::{edit::number, node_affinity::NodeAffinity};
 
 /// Alpha fields that restrict the use of a device. A device that has one is never allocated.
-const UNSUPPORTED_FIELDS: [&str; 3] = ["consumesCounters", "taints", "bindingConditions"];
+const UNSUPPORTED_FIELDS: [&str; 7] = [
+    "bindingConditions",
+    "bindingFailureConditions",
+    "bindsToNode",
+    "consumesCounters",
+    "nodeName",
+    "nodeSelector",
+    "taints",
+];
 
 /// The identity of a pool.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +64,13 @@ impl Device {
 
     /// Returns whether the scheduler can honour everything that the device declares.
     pub(super) fn is_supported(&self) -> bool {
-        UNSUPPORTED_FIELDS.iter().all(|field| self.definition[*field].as_array().is_none_or(Vec::is_empty))
+        UNSUPPORTED_FIELDS.iter().all(|field| match &self.definition[*field] {
+            Value::Null | Value::Bool(false) => true,
+            Value::String(text) => text.is_empty(),
+            Value::Array(items) => items.is_empty(),
+            Value::Object(fields) => fields.is_empty(),
+            Value::Bool(true) | Value::Number(_) => false,
+        })
     }
 }
 

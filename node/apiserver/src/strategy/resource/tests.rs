@@ -71,22 +71,20 @@ fn supported_objects_are_accepted_without_warnings() {
 }
 
 #[test]
-fn invalid_and_alpha_fields_are_named() {
+fn invalid_fields_are_named() {
     let with = |field: &str, entry: Value| claim(&json!({"requests": [request("a", json!({}))], field: [entry]}));
     let parameters = |value: Value| json!({"opaque": {"driver": "example.com", "parameters": value}});
     let named = json!([{"name": "a", "resourceClaimName": "x"}]);
     for (object, field) in [
         (claim_with(json!({"allocationMode": "All", "count": 2})), "exactly.count`"),
-        (claim_with(json!({"capacity": {"requests": {"memory": "1Gi"}}})), "exactly.capacity`"),
         (with("constraints", json!({"matchAttribute": "model"})), "constraints[0].matchAttribute`"),
         (with("constraints", json!({"matchAttribute": "a.b/c", "requests": ["a/b"]})), "constraints[0].requests[0]`"),
-        (with("constraints", json!({"distinctAttribute": "a.b/c"})), "constraints[0].distinctAttribute`"),
+        (with("constraints", json!({"requests": ["a"]})), "constraints[0].matchAttribute`"),
         (with("config", parameters(json!([1]))), "opaque.parameters`"),
         (with("config", parameters(json!({"a": "x".repeat(11_000)}))), "opaque.parameters`"),
         (slice(json!({"attributes": {"a-b": {"int": 1}}})), "attributes[a-b]`"),
         (slice(json!({"attributes": {"a": {"int": 1, "bool": false}}})), "attributes[a]`"),
         (slice(json!({"attributes": {"a": {"version": "1.0"}}})), "attributes[a].version`"),
-        (slice(json!({"taints": [{"key": "a", "effect": "NoSchedule"}]})), "devices[0].taints`"),
         (pod_with(&json!([{"name": "a"}]), &json!([])), "spec.resourceClaims[0]`"),
         (pod_with(&named, &json!([{"name": "b"}])), "resources.claims[0]`"),
         (pod_with(&named, &json!([{"name": "a", "request": "r"}, {"name": "a"}])), "resources.claims[1]"),
@@ -98,11 +96,7 @@ fn invalid_and_alpha_fields_are_named() {
 
 #[test]
 fn claim_that_an_earlier_release_accepted_can_be_edited_and_deleted() {
-    for exactly in [
-        json!({"selectors": [{"cel": {"expression": "device."}}]}),
-        json!({"capacity": {"requests": {"memory": "1Gi"}}}),
-        json!({"adminAccess": true}),
-    ] {
+    for exactly in [json!({"selectors": [{"cel": {"expression": "device."}}]}), json!({"adminAccess": true})] {
         let mut stored = claim_with(exactly);
         let mut cluster = TestCluster::new();
         assert!(cluster.create(&stored).is_err(), "{stored}");
@@ -115,15 +109,49 @@ fn claim_that_an_earlier_release_accepted_can_be_edited_and_deleted() {
     }
 }
 
-#[test]
-fn harmless_alpha_fields_get_a_warning() {
-    for object in [
+/// Returns objects that have one alpha field each.
+fn objects_with_alpha_fields() -> Vec<Value> {
+    let mut per_device = slice(json!({}));
+    per_device["spec"].as_object_mut().unwrap().remove("nodeName");
+    per_device["spec"]["perDeviceNodeSelection"] = json!(true);
+    vec![
         manifest("deviceclass", json!({"spec": {"extendedResourceName": "example.com/gpu"}})),
         claim_with(json!({"tolerations": [{"operator": "Exists"}]})),
+        claim_with(json!({"capacity": {"requests": {"memory": "1Gi"}}})),
+        claim(&json!({"requests": [request("a", json!({}))], "constraints": [{"distinctAttribute": "a.b/c"}]})),
         slice(json!({"allowMultipleAllocations": true})),
-    ] {
+        slice(json!({"taints": [{"key": "a", "effect": "NoSchedule"}]})),
+        slice(json!({"bindsToNode": true})),
+        per_device,
+    ]
+}
+
+#[test]
+fn alpha_fields_get_a_warning() {
+    for object in objects_with_alpha_fields() {
         let warnings = TestCluster::new().create(&object).unwrap().warnings;
         assert!(matches!(&warnings[..], [only] if only.contains("alpha feature")), "{warnings:?}");
+    }
+}
+
+#[test]
+fn replace_removes_the_finalizer_of_an_object_that_an_earlier_release_accepted() {
+    let invalid = [
+        claim_with(json!({"selectors": [{"cel": {"expression": "device."}}]})),
+        claim_with(json!({"adminAccess": true})),
+        slice(json!({"attributes": {"a-b": {"int": 1}}})),
+    ];
+    for mut object in objects_with_alpha_fields().into_iter().chain(invalid) {
+        if object["kind"] == "ResourceClaim" {
+            object["metadata"]["namespace"] = json!("default");
+        }
+        let mut stored = object.clone();
+        stored["metadata"]["uid"] = json!("u1");
+        stored["metadata"]["finalizers"] = json!(["a.test/hold"]);
+        let mut cluster = TestCluster::new();
+        cluster.put(stored);
+        let plan = cluster.write(WriteOperation::Replace(document(&object)), |_| {}).unwrap();
+        assert!(plan.object.finalizers().is_empty(), "{object}");
     }
 }
 

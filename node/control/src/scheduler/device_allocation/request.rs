@@ -75,6 +75,9 @@ impl<'a> Requests<'a> {
         let constraints = claim.items(&["spec", "devices", "constraints"]);
         let first_constraint = self.matched_attributes.len();
         for constraint in constraints {
+            if constraint["distinctAttribute"].as_str().is_some_and(|name| !name.is_empty()) {
+                return Err(RequestError::Unsupported("`distinctAttribute` constraint"));
+            }
             let attribute = constraint["matchAttribute"].as_str().ok_or(RequestError::Unsupported("constraint"))?;
             self.matched_attributes.push(attribute);
         }
@@ -113,9 +116,6 @@ impl<'a> Requests<'a> {
         name: String,
         spec: &'a Value,
     ) -> Result<Alternative<'a>, RequestError> {
-        if !spec["capacity"].is_null() {
-            return Err(RequestError::Unsupported("capacity request"));
-        }
         let class_name = spec["deviceClassName"].as_str().unwrap_or_default();
         let class = objects.find(&DEVICECLASSES, None, class_name);
         let class = &class.ok_or_else(|| RequestError::NoSuchClass(class_name.to_owned()))?.object;

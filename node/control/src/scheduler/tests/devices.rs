@@ -263,6 +263,28 @@ fn only_the_newest_generation_of_a_pool_is_used() {
 }
 
 #[test]
+fn device_that_an_alpha_field_restricts_is_never_allocated() {
+    for (field, value) in [
+        ("taints", json!([{"key": "a", "effect": "NoSchedule"}])),
+        ("consumesCounters", json!([{"counterSet": "a", "counters": {}}])),
+        ("bindingConditions", json!(["Attached"])),
+        ("bindsToNode", json!(true)),
+        ("nodeName", json!("n2")),
+        ("nodeSelector", json!({"nodeSelectorTerms": []})),
+    ] {
+        let mut fixture = Fixture::new(1);
+        let mut restricted = slice("n1", &[0, 1]);
+        restricted["spec"]["devices"][0][field] = value;
+        fixture.cluster.apply(restricted);
+        fixture.request("a", json!({"capacity": {"requests": {"memory": "1Gi"}}}));
+        fixture.request("b", json!({}));
+        fixture.settle();
+        assert_eq!(fixture.devices("a"), ["gpu-1"], "{field}");
+        assert_eq!(fixture.outcome("b"), NO_DEVICES, "{field}");
+    }
+}
+
+#[test]
 fn unusable_claims_say_why() {
     let mut fixture = Fixture::new(1);
     fixture.cluster.apply(slice("n1", &[0]));
