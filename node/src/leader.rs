@@ -250,7 +250,7 @@ impl LeaderTasks {
                 let idle = decision.operations.is_empty();
                 let wake_at = leading.apply_decision(DecisionSource::Scheduler, decision, &task).await;
                 if idle {
-                    return None;
+                    return wake_at;
                 }
                 // Catch up regardless of the outcome. Otherwise, capacity that was just allocated
                 // could appear free.

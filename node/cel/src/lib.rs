@@ -76,6 +76,12 @@ impl Default for Budget {
 }
 
 impl Budget {
+    /// Returns the cost that has been deducted from the budget for one object.
+    #[must_use]
+    pub const fn spent(&self) -> usize {
+        MAX_TOTAL_COST - self.0
+    }
+
     /// Deducts a cost. Fails, and exhausts the budget, if less is left.
     pub fn charge(&mut self, cost: usize) -> Result<(), EvaluationError> {
         let left = self.0.checked_sub(cost);

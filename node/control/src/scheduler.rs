@@ -12,9 +12,9 @@
 //! - lowest utilisation, or highest for bin packing, with a bonus for nodes that have the pod's
 //!   images
 //!
-//! A decision depends only on the stored objects. Derived state is cached and updated
-//! incrementally, and unschedulable pods are parked. The cost of a decision therefore depends on the
-//! changes and not on the size of the cluster.
+//! Apart from the rate limit on device searches, a decision depends only on the stored objects.
+//! Derived state is cached and updated incrementally, and unschedulable pods are parked. The cost of
+//! a decision therefore depends on the changes and not on the size of the cluster.
 //!
 //! Invariant: a pod is bound once and never moved, and no node gets more than its
 //! `status.allocatable`.
@@ -38,6 +38,7 @@ use quorate_proto::kv::{
 use self::{
     cache::SchedulerCache,
     device_allocation::{Allocation, PodDevices},
+    device_throttle::DeviceThrottle,
     equivalence_class::Presence,
     pod_info::PodInfo,
     preemption::{PreemptedPods, Preemption},
@@ -58,6 +59,7 @@ use crate::{
 mod cache;
 mod device_allocation;
 mod device_index;
+mod device_throttle;
 pub(crate) mod diagnosis;
 mod equivalence_class;
 mod filter;
@@ -87,15 +89,21 @@ const COMPONENT: &str = "default-scheduler";
 /// The status field that names the node on which a pod is preempting others, or waits for a volume.
 const NOMINATED: &str = "nominatedNodeName";
 
+/// The reason of a pod that [`DeviceThrottle`] puts off before its first attempt.
+const THROTTLED: &str = "waiting for its turn, because the resource claims of its namespace exceed their share of the \
+                         scheduler's time: use fewer pending pods or cheaper device selectors";
+
 /// Binds pods to nodes. Caches state derived from the last snapshot.
 #[derive(Debug, Default)]
 pub struct Scheduler {
     cache: SchedulerCache,
+    throttle: DeviceThrottle,
 }
 
 /// The state of one scheduling pass.
 struct SchedulingPass<'a> {
     cache: &'a mut SchedulerCache,
+    throttle: &'a mut DeviceThrottle,
     context: &'a ReconcileContext<'a>,
     decision: Decision,
     /// Pods that this pass has assumed onto a node.
@@ -165,6 +173,7 @@ impl Scheduler {
         self.cache.apply_changes(objects);
         let mut pass = SchedulingPass {
             cache: &mut self.cache,
+            throttle: &mut self.throttle,
             context,
             decision: Decision::default(),
             assumed: Vec::new(),
@@ -191,6 +200,9 @@ impl Scheduler {
             self.cache.remove_from_node(&pod, slot, presence);
         }
         self.cache.devices.assumed.clear();
+        if let Some(retry_at) = self.throttle.end_pass(context.now) {
+            decision.wake_at(retry_at);
+        }
         let queue = &mut self.cache.queue;
         retries.into_iter().for_each(|pod| queue.push(pod));
         for (pod, verdict) in queue.unreported().take(MAX_STATUS_UPDATES) {
@@ -203,13 +215,25 @@ impl Scheduler {
 impl SchedulingPass<'_> {
     /// Tries to place a pod. If it is unschedulable, returns the kind of change that could help.
     fn schedule_pod(&mut self, pod: &Arc<PodInfo>, objects: &Snapshot) -> Option<Blocker> {
-        let Unschedulable { reason, blocker } = self.try_place(pod, objects).err()?;
+        if !self.throttle.admit(pod, self.context.now) {
+            self.cache.queue.explain_delay(pod, THROTTLED);
+            return None;
+        }
+        let mut devices = PodDevices::default();
+        let placed = self.try_place(pod, objects, &mut devices);
+        self.throttle.charge(pod, devices.work(), self.context.now);
+        let Unschedulable { reason, blocker } = placed.err()?;
         self.cache.queue.set_verdict(pod, Verdict { reason, nominated: None });
         Some(blocker)
     }
 
     /// Binds a pod, preempts others for it, or leaves it to the next pass.
-    fn try_place(&mut self, pod: &Arc<PodInfo>, objects: &Snapshot) -> Result<(), Unschedulable> {
+    fn try_place<'s>(
+        &mut self,
+        pod: &Arc<PodInfo>,
+        objects: &'s Snapshot,
+        devices: &mut PodDevices<'s>,
+    ) -> Result<(), Unschedulable> {
         if let Some(error) = self.spec_error(pod) {
             return Err(Unschedulable::on_every_node(error));
         }
@@ -219,7 +243,7 @@ impl SchedulingPass<'_> {
             return Err(Unschedulable::on_every_node(conflict));
         }
         let volumes = PodVolumes::from_pod(objects, &pod.stored.object).map_err(Unschedulable::on_every_node)?;
-        let devices = PodDevices::from_pod(objects, &pod.stored.object).map_err(Unschedulable::for_devices)?;
+        devices.look_up(objects, &pod.stored.object).map_err(Unschedulable::for_devices)?;
         if volumes.keys().chain(devices.keys()).any(|claim| self.claimed.contains(claim)) {
             // Another binding of this pass writes the claim, so this one would be stale.
             self.cache.queue.clear_verdict(pod);
@@ -237,17 +261,17 @@ impl SchedulingPass<'_> {
             return Err(earlier.result.clone());
         }
 
-        let mut reason = match select_node::select_node(self.cache, pod, &volumes, &devices) {
-            Ok(slot) => return self.bind(pod, &volumes, &devices, slot),
+        let mut reason = match select_node::select_node(self.cache, pod, &volumes, devices) {
+            Ok(slot) => return self.bind(pod, &volumes, devices, slot),
             Err(fit_errors) => fit_errors.to_string(),
         };
-        if let Some(preemption) = preemption::find_preemption(self.cache, pod, &volumes, &devices, &self.preempted) {
-            let allocation = self.allocation(&devices, preemption.slot)?;
+        if let Some(preemption) = preemption::find_preemption(self.cache, pod, &volumes, devices, &self.preempted) {
+            let allocation = self.allocation(devices, preemption.slot)?;
             devices.assume(&allocation, &mut self.cache.devices);
             self.preempt(pod, &reason, &preemption);
             return Ok(());
         }
-        if rollout_deadlock::is_deadlocked(self.cache, objects, pod, &volumes, &devices) {
+        if rollout_deadlock::is_deadlocked(self.cache, objects, pod, &volumes, devices) {
             reason = format!("{reason}; {}", rollout_deadlock::ADVICE);
         }
 

@@ -72,18 +72,22 @@ impl<'a> PodDevices<'a> {
     ///
     /// # Errors
     /// Fails if a claim makes the pod unschedulable on every node.
-    pub(super) fn from_pod(objects: &'a Snapshot, pod: &Object) -> Result<Self, DeviceError> {
-        let mut devices = Self::default();
+    pub(super) fn look_up(&mut self, objects: &'a Snapshot, pod: &Object) -> Result<(), DeviceError> {
         let entries = resource_claim::pod_claims(pod);
         if entries.len() > MAX_CLAIMS {
             return Err(DeviceError::TooManyClaims);
         }
         for entry in &entries {
             if let Some(stored) = resource_claim::resolve(objects, pod, entry)? {
-                devices.add(objects, pod, stored)?;
+                self.add(objects, pod, stored)?;
             }
         }
-        Ok(devices)
+        Ok(())
+    }
+
+    /// Returns the work that the attempt has caused so far, also if the lookup has failed.
+    pub(super) fn work(&self) -> usize {
+        self.requests.source_bytes + self.allocator.borrow().work()
     }
 
     fn add(&mut self, objects: &'a Snapshot, pod: &Object, stored: &'a Stored) -> Result<(), DeviceError> {

@@ -137,6 +137,19 @@ impl SchedulingQueue {
         }
     }
 
+    /// Records why a pod is not tried, unless it has a verdict. Replacing one would make the pod's
+    /// status alternate between the two.
+    pub(super) fn explain_delay(&mut self, pod: &Arc<PodInfo>, reason: &str) {
+        if self.reasons.contains_key(&pod.stored.key) {
+            return;
+        }
+        let status = pod.stored.object.as_pod().status();
+        let scheduled = pod.stored.object.condition("PodScheduled");
+        let reason = scheduled.and_then(|condition| condition["message"].as_str()).unwrap_or(reason);
+        let nominated: Option<Arc<str>> = status.nominated_node_name().map(Arc::from);
+        self.set_verdict(pod, Verdict { reason: reason.to_owned(), nominated });
+    }
+
     /// Forgets why a pod was unschedulable.
     pub(super) fn clear_verdict(&mut self, pod: &PodInfo) {
         self.reasons.remove(&pod.stored.key);

@@ -52,6 +52,8 @@ pub(super) struct Allocator {
     pub(super) own_claims: BTreeSet<Key>,
     budget: Budget,
     steps_taken: usize,
+    /// The number of pairs of a device and an alternative or a constraint that have been visited.
+    visits: usize,
     /// The positions of the matching devices, by slice, request and alternative. Many nodes may
     /// share a slice.
     matching: BTreeMap<(Key, usize, usize), Vec<usize>>,
@@ -60,6 +62,11 @@ pub(super) struct Allocator {
 }
 
 impl Allocator {
+    /// Returns the work so far: the cost of selectors, search steps and visits of devices.
+    pub(super) const fn work(&self) -> usize {
+        self.budget.spent() + self.steps_taken + self.visits
+    }
+
     /// Chooses devices for all requests, or returns why the node has none.
     pub(super) fn allocate(
         &mut self,
@@ -93,6 +100,7 @@ impl Allocator {
         for (request_position, request) in requests.list.iter().enumerate() {
             let mut options = Vec::new();
             for (position, alternative) in request.alternatives.iter().enumerate() {
+                self.visits += devices.len();
                 let mut candidates = self.candidates(request_position, request, position, &slices, index)?;
                 let count = match alternative.amount {
                     Amount::Exactly(count) => count,
@@ -105,6 +113,7 @@ impl Allocator {
             problem.demands.push(Demand { claim: request.claim, admin_access: request.admin_access, options });
         }
         for attribute in &requests.matched_attributes {
+            self.visits += devices.len();
             let values = (0..devices.len()).filter_map(|number| Some((number, device(number).attribute(attribute)?)));
             problem.attributes.push(values.collect());
         }

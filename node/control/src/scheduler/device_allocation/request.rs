@@ -62,6 +62,8 @@ pub(super) struct Requests<'a> {
     pub(super) matched_attributes: Vec<&'a str>,
     /// Selectors by source. Requests often share a class.
     compiled: BTreeMap<&'a str, Rc<DeviceSelector>>,
+    /// The number of bytes of selectors that have been read.
+    pub(super) source_bytes: usize,
 }
 
 impl<'a> Requests<'a> {
@@ -136,6 +138,7 @@ impl<'a> Requests<'a> {
     }
 
     fn compile(&mut self, source: &'a str) -> Result<Rc<DeviceSelector>, RequestError> {
+        self.source_bytes += source.len();
         if let Some(selector) = self.compiled.get(source) {
             return Ok(Rc::clone(selector));
         }

@@ -1,6 +1,6 @@
 //! Dynamic resource allocation. Only the scheduler runs, so the tests stand in for the controller.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use proptest::{prelude::*, test_runner::RngSeed};
 use quorate_objects::{
@@ -12,8 +12,8 @@ use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
 use crate::{
-    decision::Decision,
-    scheduler::Scheduler,
+    decision::{Decision, ReconcileContext},
+    scheduler::{Scheduler, THROTTLED},
     testing::{Cluster, large_pod, pod},
 };
 
@@ -281,6 +281,40 @@ fn device_that_an_alpha_field_restricts_is_never_allocated() {
         fixture.settle();
         assert_eq!(fixture.devices("a"), ["gpu-1"], "{field}");
         assert_eq!(fixture.outcome("b"), NO_DEVICES, "{field}");
+    }
+}
+
+#[test]
+fn expensive_selectors_delay_only_the_claims_of_their_namespace() {
+    let mut fixture = Fixture::new(1);
+    fixture.cluster.apply(slice("n1", &[0, 1]));
+    let expensive = selectors("lists.range(2000).all(a, lists.range(2000).all(b, true))");
+    for name in ["a", "b", "c", "d"] {
+        fixture.request(name, json!({"selectors": expensive}));
+    }
+    fixture.request("cheap", json!({}));
+    fixture.cluster.apply(pod("plain"));
+    for mut object in [claim("other", json!({})), using(pod("other"), "other")] {
+        object["metadata"]["namespace"] = json!("other");
+        fixture.cluster.apply(object);
+    }
+    fixture.settle();
+    assert!(fixture.outcome("a").contains("cost limit"), "{}", fixture.outcome("a"));
+    assert_eq!(["d", "cheap", "plain"].map(|name| fixture.outcome(name)), [THROTTLED, THROTTLED, "n1"]);
+    let other = fixture.cluster.objects.find(&PODS, Some("other"), "other").unwrap();
+    assert_eq!(other.object.as_pod().node_name(), Some("n1"));
+
+    // The expensive pods are ahead in the queue and are retried, but the cheap one gets its turn.
+    let start = fixture.cluster.context().now;
+    let mut now = start;
+    while fixture.outcome("cheap") != "n1" {
+        assert!(now.since(start) < Duration::from_secs(10), "{}", fixture.outcome("cheap"));
+        let change = json!({"metadata": {"labels": {"tick": now.0.as_millis().to_string()}}});
+        fixture.cluster.patch(&NODES.key(None, "n1").unwrap(), &change);
+        let context = ReconcileContext { now, ..fixture.cluster.context() };
+        let decision = fixture.scheduler.reconcile(&fixture.cluster.objects, &context);
+        assert_eq!(fixture.cluster.execute(&decision), 0);
+        now = decision.wake_at.unwrap();
     }
 }
 
