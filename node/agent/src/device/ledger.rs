@@ -88,10 +88,12 @@ impl Records {
     fn is_dra_kind(&self, cdi_kind: &str) -> bool {
         let Some((vendor, class)) = cdi_kind.split_once('/') else { return false };
         // The driver `gpu.nvidia.com` manages `nvidia.com/gpu`, and writes `k8s.gpu.nvidia.com/claim`.
-        let is_named_after = |driver: &String| {
-            *driver == format!("{class}.{vendor}") || driver == vendor || vendor.ends_with(&format!(".{driver}"))
+        let is_named_after = |driver: &str| {
+            driver == format!("{class}.{vendor}") || driver == vendor || vendor.ends_with(&format!(".{driver}"))
         };
-        self.slice_owners.iter().any(is_named_after) || self.claims.has_cdi_kind(cdi_kind)
+        // The pods of a driver that is gone keep using its devices.
+        let mut drivers = self.slice_owners.iter().map(String::as_str).chain(self.claims.drivers());
+        drivers.any(is_named_after) || self.claims.has_cdi_kind(cdi_kind)
     }
 }
 

@@ -173,6 +173,11 @@ impl ClaimUses {
         self.0.iter().map(|used| used.pod.clone()).collect()
     }
 
+    /// Iterates over the drivers of the claims in use, with repetitions.
+    pub(crate) fn drivers(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().flat_map(|used| used.claim.drivers())
+    }
+
     /// Returns whether a driver has named a CDI device of this kind for a claim.
     pub(crate) fn has_cdi_kind(&self, kind: &str) -> bool {
         let prepared = self.0.iter().filter_map(|used| used.prepared.as_ref());

@@ -125,3 +125,13 @@ fn built_in_discovery_leaves_out_the_devices_of_dra_drivers() {
     ledger.allocate(&found.map(str::to_owned), std::iter::empty(), &[]);
     assert_eq!(Vec::from_iter(ledger.inventory().pools.into_keys()), ["a.b/c", "nvidia.com/nic"]);
 }
+
+#[test]
+fn devices_of_an_absent_dra_driver_are_left_out_while_a_pod_uses_one() {
+    let device = json!({"driver": "gpu.nvidia.com", "pool": "p", "device": "x", "admin_access": false});
+    let claim = json!({"namespace": "shop", "name": "c", "uid": "1", "devices": [device]});
+    let mut ledger = Ledger::default();
+    ledger.records.claims = serde_json::from_value(json!([{"pod": "p", "entry": "e", "claim": claim}])).unwrap();
+    ledger.allocate(&["nvidia.com/gpu=0", "a.b/c=x"].map(str::to_owned), std::iter::empty(), &[]);
+    assert_eq!(Vec::from_iter(ledger.inventory().pools.into_keys()), ["a.b/c"]);
+}
