@@ -399,7 +399,7 @@ fn request_encoding_is_stable() {
     golden.close();
 }
 
-fn status_updates() -> [(&'static str, StatusUpdate); 9] {
+fn status_updates() -> [(&'static str, StatusUpdate); 10] {
     let (namespace, name, uid) = ("shop".to_owned(), "web-1".to_owned(), "u-1".to_owned());
     let status = document("{\"phase\":\"Running\"}");
     let source = Some("docker.io/library/web@sha256:1b".to_owned());
