@@ -448,9 +448,14 @@ fn unschedulable_update(pod: &PodInfo, verdict: &Verdict, context: &ReconcileCon
         None => waiting.unset(&["status", NOMINATED]),
     }
     let txn = update(Txn::new(), &pod.stored, &waiting);
-    if pod.stored.object.condition("PodScheduled").is_some() {
-        // The reason changes with every node and pod that comes or goes. The condition has the latest.
-        return txn;
+    // Node counts change with every node and pod that comes or goes, so only the condition follows
+    // them. Any other change needs an event, because `kubectl describe` shows no condition's message.
+    let previous = pod.stored.object.condition("PodScheduled").and_then(|scheduled| scheduled["message"].as_str());
+    if let Some(previous) = previous {
+        let both_count_nodes = filter::counts_nodes(previous) && filter::counts_nodes(reason);
+        if both_count_nodes || previous == reason.as_str() {
+            return txn;
+        }
     }
     let event = Event { kind: "Warning", reason: "FailedScheduling", message: reason, component: COMPONENT };
     event::attach(txn, &pod.stored, event, context)

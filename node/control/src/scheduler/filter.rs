@@ -129,6 +129,14 @@ impl fmt::Display for FitError {
     }
 }
 
+/// The start of a displayed [`FitErrors`] that has at least one node.
+const COUNTS_PREFIX: &str = "0/";
+
+/// Returns whether the message of a pod's `PodScheduled` condition starts with counts of nodes.
+pub(super) fn counts_nodes(message: &str) -> bool {
+    message.starts_with(COUNTS_PREFIX)
+}
+
 /// Counts of infeasible nodes by reason. Displays as `0/2 nodes are available: 2 Insufficient
 /// memory`.
 #[derive(Debug, Clone, Default)]
@@ -154,7 +162,7 @@ impl fmt::Display for FitErrors {
         if all == 0 {
             return formatter.write_str("no nodes available to schedule pods");
         }
-        write!(formatter, "0/{all} nodes are available: ")?;
+        write!(formatter, "{COUNTS_PREFIX}{all} nodes are available: ")?;
         for (index, (error, count)) in self.0.iter().enumerate() {
             write!(formatter, "{}{count} {error}", if index == 0 { "" } else { ", " })?;
         }

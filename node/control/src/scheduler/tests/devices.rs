@@ -111,6 +111,22 @@ impl Fixture {
 }
 
 #[test]
+fn new_cause_gets_an_event_but_new_node_counts_do_not() {
+    let mut fixture = Fixture::new(1);
+    fixture.cluster.apply(using(pod("a"), "a"));
+    fixture.settle();
+    fixture.cluster.apply(claim("a", json!({})));
+    fixture.settle();
+    fixture.cluster.patch(&NODES.key(None, "n1").unwrap(), &json!({"spec": {"unschedulable": true}}));
+    fixture.settle();
+    assert_eq!(fixture.outcome("a"), "0/1 nodes are available: 1 node(s) were unschedulable");
+
+    let events = fixture.cluster.events("FailedScheduling");
+    let messages: Vec<&str> = events.iter().map(|event| event.text(&["message"]).unwrap()).collect();
+    assert_eq!(messages, ["the ResourceClaim a does not exist", NO_DEVICES]);
+}
+
+#[test]
 fn one_transaction_allocates_reserves_and_binds() {
     let mut fixture = Fixture::new(2);
     fixture.cluster.apply(slice("n2", &[0, 1]));
