@@ -115,14 +115,19 @@ impl Fence {
 
     /// Passes a write result through, raising the fence if the write failed.
     pub(crate) fn guard_write<T>(&self, result: io::Result<T>) -> io::Result<T> {
-        result.inspect_err(|error| match error.kind() {
-            // The engine is closing, which is not a fault.
-            io::ErrorKind::NotConnected => {}
+        result.inspect_err(|error| match error {
+            _ if is_closing(error) => {}
             _ if is_disk_full(error) => self.raise(Fault::Full(error.to_string())),
             _ if is_corruption(error) => self.raise(Fault::Corrupt(error.to_string())),
             _ => self.raise(Fault::Disk(error.to_string())),
         })
     }
+}
+
+/// Returns `true` if an operation failed only because the engine is closing, which is not a fault.
+pub(crate) fn is_closing(error: &io::Error) -> bool {
+    // The kernel's ENOTCONN has the same kind, but means that a FUSE file system has lost its daemon.
+    error.kind() == io::ErrorKind::NotConnected && error.raw_os_error().is_none()
 }
 
 /// Returns `true` if an error indicates corrupt stored data.
@@ -171,6 +176,13 @@ mod tests {
         }
         assert!(fence.guard_write::<()>(Err(io::ErrorKind::NotConnected.into())).is_err());
         assert_eq!(fence.fault(), None);
+    }
+
+    #[test]
+    fn disconnected_file_system_is_a_disk_fault() {
+        let fence = Fence::new();
+        assert!(fence.guard_write::<()>(Err(Errno::ENOTCONN.into())).is_err());
+        assert!(matches!(fence.fault(), Some(Fault::Disk(_))), "{:?}", fence.fault());
     }
 
     #[test]

@@ -1,14 +1,19 @@
-//! Tests of the tail cache, stalled disks and truncation during reads.
+//! Tests of the tail cache, stalled disks, truncation during reads, and shutdown.
 
-use std::{ops::Range, time::Duration};
+use std::{
+    ops::Range,
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use futures_util::FutureExt as _;
 use tokio::time::sleep;
+use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use super::*;
 use crate::{
     consensus::sync_latency::STALL_THRESHOLD,
-    storage::{Batch, MemoryEngine, Row},
+    storage::{Batch, DiskEngine, MemoryEngine, Row},
 };
 
 type Hook = Box<dyn FnOnce() + Send>;
@@ -162,4 +167,46 @@ fn truncation_during_read_is_not_corruption() {
         disk.write(batch).unwrap();
     }));
     assert_eq!(log.read_chunk(0, 9).unwrap().len(), 4);
+}
+
+/// Counts the errors that are logged.
+#[derive(Default)]
+struct LoggedErrors(AtomicUsize);
+
+impl Subscriber for LoggedErrors {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        *metadata.level() == Level::ERROR
+    }
+
+    fn event(&self, _: &Event<'_>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+
+    fn enter(&self, _: &span::Id) {}
+
+    fn exit(&self, _: &span::Id) {}
+}
+
+#[tokio::test]
+async fn shutdown_with_a_queued_entry_logs_no_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = Arc::new(DiskEngine::open(directory.path()).unwrap());
+    let (mut log, writer) = LogStore::open(Arc::clone(&engine) as _, None).unwrap();
+    let errors = Arc::new(LoggedErrors::default());
+    let _logged = tracing::subscriber::set_default(Arc::clone(&errors));
+
+    log.append(blanks(0..1), IOFlushed::noop()).await.unwrap();
+    engine.close();
+    writer.await;
+
+    assert_eq!(errors.0.load(Ordering::Relaxed), 0);
+    assert_eq!(log.durable_end.borrow().next, 0, "the entry must not count as durable");
 }

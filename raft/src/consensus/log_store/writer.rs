@@ -25,6 +25,7 @@ use tokio::{
 use super::{LogEnd, TAIL_CACHE_SIZE, Tail, high_water_mark::HighWaterMark};
 use crate::{
     consensus::{sync_latency::LocalLatency, type_config::TypeConfig},
+    fault::is_closing,
     record::{self, LogId, Vote},
     storage::{
         Batch, Engine,
@@ -75,7 +76,12 @@ impl LogWriter {
     /// Runs until all senders are dropped or the first error occurs.
     pub(super) async fn run(mut self) {
         if let Err(error) = self.serve().await {
-            tracing::error!(%error, "failed to write the Raft log: this node cannot continue");
+            if is_closing(&error) {
+                // A shutdown does not wait for queued jobs, none of which has been acknowledged.
+                tracing::debug!(%error, "stopped writing the Raft log");
+            } else {
+                tracing::error!(%error, "failed to write the Raft log: this node cannot continue");
+            }
             self.jobs.close();
             let mut pending = Vec::new();
             while let Ok(job) = self.jobs.try_recv() {
