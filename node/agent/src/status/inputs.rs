@@ -80,7 +80,10 @@ impl Waiting {
             ),
             // The pull itself reports the cause.
             WaitingReason::ImagePullBackOff { image } => ("BackOff", pull_backoff(image)),
-            WaitingReason::FailedMount | WaitingReason::ClaimPending => ("FailedMount", self.message.clone()),
+            // Volumes belong to the pod, so its containers and the failed mount share one event.
+            WaitingReason::FailedMount | WaitingReason::ClaimPending => {
+                return Some(Event::warning("FailedMount", self.message.clone()));
+            }
             WaitingReason::CreateContainerConfigError => ("Failed", format!("Error: {}", self.message)),
             _ => return None,
         };
@@ -134,6 +137,17 @@ mod tests {
         assert_eq!(event(&config).unwrap(), "Failed Error: MountVolume is not set");
         assert_eq!(mount.reason.as_str(), config.reason.as_str());
         assert_eq!(event(&Waiting::new(WaitingReason::ErrImagePull, "denied")), None);
+    }
+
+    #[test]
+    fn mount_failure_is_one_event_for_the_whole_pod() {
+        let pod = PodRef { namespace: "shop".into(), name: "web".into(), uid: "1".into() };
+        for reason in [WaitingReason::FailedMount, WaitingReason::ClaimPending] {
+            let waiting = Waiting::new(reason, "disk error");
+            for container in ["app", "sidecar"] {
+                assert_eq!(waiting.event(&pod, container), Some(Event::warning("FailedMount", "disk error")));
+            }
+        }
     }
 
     #[test]
