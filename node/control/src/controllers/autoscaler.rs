@@ -174,8 +174,12 @@ impl<'a> Pass<'a> {
         if let Some(limited) = verdict.limited {
             status::set_scaling_limited(&mut self.changed, limited, self.context.wall);
         }
-        // A target without replicas has turned its autoscaler off, so missing metrics are no fault.
-        let Some(newest) = newest.filter(|newest| newest.replicas > 0) else { return };
+        let Some(newest) = newest else { return };
+        if newest.replicas == 0 {
+            // Such a target has turned its autoscaler off: earlier values are stale, and missing ones are no fault.
+            status::set_current_metrics(&mut self.changed, &spec.metrics, &[]);
+            return;
+        }
         status::set_current_metrics(&mut self.changed, &spec.metrics, &newest.measured);
         // The last warning becomes the explanation, and the first failure is the one to explain.
         for failure in newest.measured.iter().rev().filter_map(|measured| measured.as_ref().err()) {

@@ -237,6 +237,20 @@ fn pods_without_metrics_are_estimated_conservatively() {
 }
 
 #[test]
+fn target_at_zero_has_no_current_metrics() {
+    let (mut cluster, key) = setup(2, &json!({}));
+    let reported = |cluster: &Cluster| cluster.get(&key).object.items(&["status", "currentMetrics"]).len();
+    assert_eq!(run_load(&mut cluster, 500, 1), [2]);
+    assert_eq!(reported(&cluster), 1);
+
+    let web = DEPLOYMENTS.key(None, WEB).unwrap();
+    cluster.patch(&web, &json!({"spec": {"replicas": 0}}));
+    cluster.run();
+    assert_eq!(run_load(&mut cluster, 0, 1), [0]);
+    assert_eq!(reported(&cluster), 0);
+}
+
+#[test]
 fn highest_metric_wins_and_container_metrics_work() {
     let value =
         |name: &str, value: &str| json!({"name": name, "target": {"type": "AverageValue", "averageValue": value}});
