@@ -133,6 +133,8 @@ pub enum FailureCause {
     UlimitTooHigh,
     /// A directory is mounted onto a file, or a file onto a directory.
     MountTypeMismatch,
+    /// A `subPath` cannot be mounted, for example because a link in it leaves the volume.
+    SubPathUnusable,
     /// The memory limit is too low to start the container.
     MemoryLimitTooLow,
 }
@@ -164,6 +166,7 @@ impl FailureCause {
             Self::DeviceNotFound => "connect the device, or run the pod on the node that has it",
             Self::UlimitTooHigh => "lower the ulimit, or raise the limits of the node's Docker Engine",
             Self::MountTypeMismatch => "set `subPath` to the file, or `mountPath` to a directory",
+            Self::SubPathUnusable => "check that the subPath leads to a file or directory inside the volume",
             Self::MemoryLimitTooLow => "increase the container's memory limit",
         }
     }

@@ -27,12 +27,10 @@ use crate::{
     device::{ClaimFailure, registry::DeviceManager},
     eviction::evictor::Eviction,
     image::ImageManager,
-    pod::{
-        MIN_GRACE,
-        run_as::{self, NonRootError},
-    },
+    pod::{MIN_GRACE, run_as},
     runtime::{
-        ContainerSpec, Limits, PodRef, ProbeResult, Runtime, RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage,
+        ContainerSpec, FailureCause, Limits, PodRef, ProbeResult, Runtime, RuntimeError, RuntimeInfo, SandboxSpec,
+        StorageUsage,
     },
     status::{
         event::Event,
@@ -424,7 +422,8 @@ impl ActionExecutor {
             // Look up the image by ID, because its name may now refer to another image.
             let user = self.runtime.image_user(&container.image_id).await.map_err(ActionError::without_event)?;
             if container.run_as_non_root {
-                run_as::check_not_root(&user).map_err(|error| ActionError::config(&error))?;
+                run_as::check_not_root(&user)
+                    .map_err(|error| ActionError::config(RuntimeError::Rejected(error.to_string())))?;
             }
             container.user = run_as::with_image_user(container.user.take(), &user);
         }
@@ -446,11 +445,11 @@ impl ActionExecutor {
         }
         let permit = self.in_flight.starts.acquire().await;
         let name = &container.name;
-        let id = self
-            .runtime
-            .create(&container)
-            .await
-            .map_err(|error| failed(WaitingReason::CreateContainerError, error))?;
+        let id = self.runtime.create(&container).await.map_err(|error| match error.cause() {
+            // The kubelet mounts subpaths while it builds the container's configuration.
+            Some(FailureCause::SubPathUnusable) => ActionError::config(error.with_hint()),
+            _ => failed(WaitingReason::CreateContainerError, error),
+        })?;
         self.record_event(pod, Event::normal("Created", format!("Created container: {name}")).with_field_path(field))
             .await;
         let (client, _permit) = if self.attach_gate.holds(pod, name) {
@@ -537,8 +536,7 @@ impl ActionError {
 
     /// Creates an error for an invalid pod configuration. It has no event, because the sync loop
     /// emits one for the waiting state.
-    fn config(error: &NonRootError) -> Self {
-        let error = RuntimeError::Rejected(error.to_string());
+    const fn config(error: RuntimeError) -> Self {
         Self { reason: WaitingReason::CreateContainerConfigError, error, event: None }
     }
 

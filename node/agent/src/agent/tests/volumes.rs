@@ -60,11 +60,13 @@ async fn docker_sub_path_follows_links_only_inside_volume() {
     assert_eq!(log_text(&running.agent, &logs("inside", "c")).await, "first\nsecond\n");
 
     store.pod("outside", pod("outside"));
-    let why = "failed to mount subPath `outside` of /part in container c: path escapes the volume";
+    let why = "failed to mount subPath `outside` of /part in container c: path escapes the volume; \
+               check that the subPath leads to a file or directory inside the volume";
     let output = |store: &FakeStore| {
         store.status("outside").unwrap_or_default()["containerStatuses"][0]["state"]["waiting"]["message"] == why
     };
     store.until("the pod reports the subPath error", output).await;
+    assert_eq!(waiting_reason(&store, "outside"), "CreateContainerConfigError");
     running.stop().await;
 }
 

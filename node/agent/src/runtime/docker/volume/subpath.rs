@@ -37,7 +37,7 @@ use super::{
     if_exists, pod_dir,
     submounts::{detach_stack, make_private, make_slave},
 };
-use crate::runtime::{ContainerSpec, Propagation, RuntimeError};
+use crate::runtime::{ContainerSpec, FailureCause, Propagation, RuntimeError};
 
 /// Root of all subpath mounts, by pod UID. It is cleared on reboot.
 const SUBPATH_ROOT: &str = "/run/quorate/parts";
@@ -61,9 +61,10 @@ pub(crate) fn mount(dir: &Path, container: &mut ContainerSpec, owner: RemappedRo
             bind(&opened, &mount_point, mount.propagation)?;
             Ok(mount_point)
         };
-        let mount_point = mounted().map_err(|error: io::Error| RuntimeError::Host {
-            what: format!("failed to mount subPath `{sub_path}` of {} in container {}", mount.target, container.name),
-            because: error.to_string(),
+        let mount_point = mounted().map_err(|error: io::Error| {
+            let what =
+                format!("failed to mount subPath `{sub_path}` of {} in container {}", mount.target, container.name);
+            RuntimeError::diagnosed(FailureCause::SubPathUnusable, format!("{what}: {error}"))
         })?;
         mount.source = mount_point.to_string_lossy().into_owned();
     }
