@@ -597,8 +597,7 @@ fn plan_start(
             context.backoff_until.get(name).is_none_or(|until| *until <= context.now)
         }
         Err(error) => {
-            let waiting = Waiting::new(WaitingReason::CreateContainerConfigError, error.to_string());
-            plan.waiting.insert(name.clone(), waiting);
+            plan.waiting.insert(name.clone(), error.waiting());
             false
         }
     }

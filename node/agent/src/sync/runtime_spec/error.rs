@@ -4,7 +4,10 @@
 use quorate_objects::{pod::container_options::OptionsError, pod_security::Violations};
 use thiserror::Error;
 
-use crate::pod::{run_as::NonRootError, source_error::SourceError};
+use crate::{
+    pod::{run_as::NonRootError, source_error::SourceError},
+    status::inputs::{Waiting, WaitingReason},
+};
 
 /// A container whose configuration is invalid or refers to something that is missing.
 #[derive(Debug, Error)]
@@ -24,12 +27,24 @@ pub(crate) enum ContainerConfigError {
     TargetNotRunning { target: String },
     #[error("{list} references unknown volume `{volume}`")]
     UnknownVolume { list: &'static str, volume: String },
-    #[error("volume `{volume}` has volumeMode Block; list it in volumeDevices instead of volumeMounts")]
+    #[error("volume `{volume}` has volumeMode Block, but is specified in volumeMounts; list it in volumeDevices")]
     BlockVolumeMounted { volume: String },
-    #[error("volume `{volume}` has volumeMode Filesystem; list it in volumeMounts instead of volumeDevices")]
+    #[error("volume `{volume}` has volumeMode Filesystem, but is specified in volumeDevices; list it in volumeMounts")]
     FileSystemAsDevice { volume: String },
     #[error("subPathExpr of {mount_path} references undefined variable `{variable}`")]
     UndefinedVariable { mount_path: String, variable: String },
     #[error("subPath `{sub_path}` escapes volume `{volume}`")]
     SubPathEscapes { sub_path: String, volume: String },
+}
+
+impl ContainerConfigError {
+    /// Returns the state in which the container waits.
+    pub(crate) fn waiting(&self) -> Waiting {
+        let reason = match self {
+            // Clients wait for the kubelet's `FailedMount` event, and match its message.
+            Self::BlockVolumeMounted { .. } | Self::FileSystemAsDevice { .. } => WaitingReason::FailedMount,
+            _ => WaitingReason::CreateContainerConfigError,
+        };
+        Waiting::new(reason, self.to_string())
+    }
 }

@@ -1,7 +1,7 @@
 //! Tests of claims, generic ephemeral volumes, block volumes and inline NFS volumes.
 
 use super::*;
-use crate::runtime::HostDevice;
+use crate::{runtime::HostDevice, status::inputs::WaitingReason};
 
 /// Returns node `n1` and the claim `web-data`, which is controlled by `owner` and bound to a volume
 /// with this `spec`.
@@ -77,9 +77,19 @@ fn only_a_block_volume_becomes_a_device() {
     }
     let refused = start(&pod(claim(false), as_device), &files);
     assert!(matches!(refused, Err(ContainerConfigError::FileSystemAsDevice { .. })));
+    let waiting = refused.unwrap_err().waiting();
+    assert_eq!(waiting.reason, WaitingReason::FailedMount);
+    assert!(
+        waiting.message.contains("has volumeMode Filesystem, but is specified in volumeDevices"),
+        "{}",
+        waiting.message
+    );
     let as_mount = json!({"volumeMounts": [{"name": "data", "mountPath": "/m"}]});
     let refused = start(&pod(claim(false), as_mount), &block);
     assert!(matches!(refused, Err(ContainerConfigError::BlockVolumeMounted { .. })));
+    let waiting = refused.unwrap_err().waiting();
+    assert_eq!(waiting.reason, WaitingReason::FailedMount);
+    assert!(waiting.message.contains("has volumeMode Block, but is specified in volumeMounts"), "{}", waiting.message);
 }
 
 #[test]
