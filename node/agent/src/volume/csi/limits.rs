@@ -4,6 +4,7 @@
 
 use quorate_objects::{
     csi::{MAX_DRIVERS, MAX_LABELS, is_driver_name},
+    disk,
     object::Object,
 };
 use quorate_plugins::registration::Refusal;
@@ -14,7 +15,9 @@ pub(super) fn check_driver<'a>(name: &str, registered: impl Iterator<Item = &'a 
     if !is_driver_name(name) {
         return Err(Refusal(format!("the driver's name `{name:.100}` is not a DNS subdomain of at most 63 bytes")));
     }
-    if registered.filter(|other| other.as_str() != name).count() >= MAX_DRIVERS {
+    // The CSINode does not list the built-in drivers.
+    let others = registered.filter(|other| other.as_str() != name && !disk::is_built_in(other));
+    if others.count() >= MAX_DRIVERS {
         return Err(Refusal(format!("the node already has {MAX_DRIVERS} CSI drivers, which is the limit")));
     }
     Ok(())
