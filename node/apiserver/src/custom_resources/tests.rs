@@ -57,7 +57,8 @@ pub(crate) struct Server {
 impl Server {
     fn new() -> Self {
         let store = MemoryStore::new(TestCluster::new().snapshot);
-        Self { api: api(&store), store, random: SeededRandom::default() }
+        // With the API server's seed, a client's request IDs would repeat the server's own.
+        Self { api: api(&store), store, random: SeededRandom::new(1) }
     }
 
     /// Creates a CRD, and establishes it as the CRD controller would.
