@@ -6,13 +6,17 @@
 
 use std::collections::BTreeMap;
 
+use kube_cel::cel::Value;
 use serde_json::Value as Json;
 
 use super::{
-    Budget, CompileError, EvaluationError, Program, Value, library, map,
+    budget::Budget,
+    error::{CompileError, EvaluationError, truncate},
+    library,
     operations::{failure, type_name},
     parser::{Access, Operation},
-    truncate,
+    program::Program,
+    value::map,
 };
 
 const VARIABLE: &str = "device";

@@ -5,14 +5,17 @@
 
 use std::{cmp::Ordering, collections::HashMap, sync::Arc};
 
-use kube_cel::cel::objects::{Key, Map};
+use kube_cel::cel::{
+    Value,
+    objects::{Key, Map},
+};
 
 use super::{
-    Budget, EvaluationError, Value,
+    budget::Budget,
+    error::{EvaluationError, truncate},
     operations::{Evaluated, arithmetic, as_optional, compare, entries, failure, no_overload, type_name},
-    optional,
     parser::{Access, Expression, Macro, Operation},
-    truncate, unescape,
+    value::{self, optional, unescape},
 };
 
 /// The state of one evaluation.
@@ -185,7 +188,7 @@ impl<'a> Interpreter<'a> {
         let empty: Value;
         let found = match (content.unwrap_or(Some(operand)), key) {
             (Some(Value::Map(map)), _) if self.is_open(map) => {
-                empty = super::map([]);
+                empty = value::map([]);
                 map.get(&to_key(key)?).or(Some(&empty))
             }
             (Some(Value::Map(map)), _) => map.get(&to_key(key)?),

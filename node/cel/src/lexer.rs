@@ -1,6 +1,8 @@
 //! The CEL lexer: splits an expression into literals, identifiers and symbols.
 
-use super::{CompileError, Value};
+use kube_cel::cel::Value;
+
+use super::error::CompileError;
 
 /// All symbols. A symbol comes before its prefixes.
 const SYMBOLS: [&str; 24] = [

@@ -13,7 +13,7 @@ use std::{
 use kube_cel::{
     KubeCelExt as _,
     cel::{
-        Context, IdedExpr,
+        Context, IdedExpr, Value,
         common::ast::{CallExpr, Expr},
         objects::Opaque,
     },
@@ -21,11 +21,11 @@ use kube_cel::{
 use quorate_objects::meta::quantity::Quantity;
 
 use super::{
-    Budget, EvaluationError, Value,
+    budget::Budget,
+    error::{EvaluationError, truncate},
     operations::{Evaluated, arithmetic, as_optional, compare, failure, no_overload, traverse, type_name},
-    optional,
     pattern::Pattern,
-    truncate,
+    value::optional,
 };
 
 /// The types that an expression can name.

@@ -3,9 +3,15 @@
 
 use std::cmp::Ordering;
 
-use kube_cel::cel::objects::{Key, Map, OptionalValue};
+use kube_cel::cel::{
+    Value,
+    objects::{Key, Map, OptionalValue},
+};
 
-use super::{Budget, EvaluationError, Value, truncate};
+use super::{
+    budget::Budget,
+    error::{EvaluationError, truncate},
+};
 
 /// Maximum nesting of a value. It exceeds that of any JSON document that the server parses.
 const MAX_DEPTH: usize = 160;

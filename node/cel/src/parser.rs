@@ -2,11 +2,12 @@
 //!
 //! Invariant: a tree is at most [`MAX_HEIGHT`] levels high, so walking it cannot overflow the stack.
 
+use kube_cel::cel::Value;
+
 use super::{
-    CompileError, Value,
+    error::{CompileError, truncate},
     lexer::{Token, tokenize},
     library::{self, Function},
-    truncate,
 };
 
 /// Maximum length of an expression in bytes, as in Kubernetes.

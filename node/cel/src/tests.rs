@@ -1,7 +1,7 @@
 use proptest::{prelude::*, test_runner::RngSeed};
 use serde_json::json;
 
-use super::*;
+use super::{limits::MAX_EXPRESSION_COST, *};
 
 fn run(source: &str) -> Result<Value, String> {
     let object = json!({"a": 1, "namespace": "x", "b-c": 2, "list": [3, 1, 2], "map": {"k": "v"}, "none": null});

@@ -11,7 +11,7 @@ use nix::{
     mount::{MntFlags, MsFlags},
 };
 
-use crate::{if_exists, mount_table};
+use crate::{mount_table, not_found::if_exists};
 
 /// Removes a directory recursively, detaching nested mounts instead of deleting their contents.
 ///

@@ -1,0 +1,36 @@
+//! The errors of compiling and evaluating an expression.
+
+use thiserror::Error;
+
+use super::limits::{MAX_EXPRESSION_COST, MAX_TOTAL_COST};
+
+/// Maximum number of characters of user input quoted in a message.
+const MAX_QUOTED_CHARS: usize = 128;
+
+/// The reason why an expression does not compile.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{message} at offset {offset}")]
+pub struct CompileError {
+    pub(super) message: String,
+    /// The position in the source, in bytes.
+    pub(super) offset: usize,
+}
+
+/// The reason why an expression has no value.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum EvaluationError {
+    /// The evaluation was stopped because it is too expensive.
+    #[error("the cost limit of {MAX_EXPRESSION_COST} per expression or {MAX_TOTAL_COST} per object was exceeded")]
+    CostLimit,
+    /// An operation failed, for the given reason.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Truncates user input for quoting in a message.
+pub(super) fn truncate(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
