@@ -2,6 +2,7 @@
 
 use std::{io, path::Path};
 
+use quorate_objects::disk::is_built_in;
 use quorate_plugins::grpc::{Code, Status};
 use thiserror::Error;
 
@@ -40,10 +41,14 @@ pub(super) enum CsiError {
     Token { account: String, because: String },
     #[error("{method} of driver {driver} failed: {code:?}: {message}")]
     Call { driver: String, method: &'static str, code: Code, message: String },
+    #[error("failed to {action} the volume: {message}")]
+    BuiltInCall { action: &'static str, code: Code, message: String },
     #[error("driver {driver} cannot expand volumes on the node")]
     CannotExpand { driver: String },
     #[error("still waiting for {operation} of the volume, which driver {driver} provides")]
     Pending { driver: String, operation: &'static str },
+    #[error("still waiting for the node to {action} the volume")]
+    BuiltInPending { action: &'static str },
     #[error("failed to {action} {path}: {because}")]
     Io { action: &'static str, path: String, because: String },
     #[error("failed to report to the cluster: {because}")]
@@ -58,9 +63,34 @@ pub(super) fn bounded(message: &str) -> String {
     message.chars().take(MAX_MESSAGE_LENGTH).collect()
 }
 
+/// Returns the verb for an operation that starts with the name of a CSI method. Users of the built-in
+/// drivers have installed no CSI driver, so its methods and status codes mean nothing to them.
+fn plain_action(operation: &str) -> &'static str {
+    match operation.split(' ').next() {
+        Some("NodeStageVolume") => "prepare",
+        Some("NodePublishVolume") => "mount",
+        Some("NodeExpandVolume") => "expand",
+        Some("NodeGetVolumeStats") => "measure",
+        Some("NodeUnpublishVolume") => "unmount",
+        Some("NodeUnstageVolume") => "release",
+        _ => "use",
+    }
+}
+
 impl CsiError {
     pub(super) fn call(driver: &str, method: &'static str, status: &Status) -> Self {
-        Self::Call { driver: driver.to_owned(), method, code: status.code, message: bounded(&status.message) }
+        let message = bounded(&status.message);
+        if is_built_in(driver) {
+            return Self::BuiltInCall { action: plain_action(method), code: status.code, message };
+        }
+        Self::Call { driver: driver.to_owned(), method, code: status.code, message }
+    }
+
+    pub(super) fn pending(driver: &str, operation: &'static str) -> Self {
+        if is_built_in(driver) {
+            return Self::BuiltInPending { action: plain_action(operation) };
+        }
+        Self::Pending { driver: driver.to_owned(), operation }
     }
 
     pub(super) fn io(action: &'static str, path: &Path, error: &io::Error) -> Self {
@@ -70,7 +100,7 @@ impl CsiError {
     /// Returns the status code of a failed call.
     pub(super) const fn code(&self) -> Option<Code> {
         match self {
-            Self::Call { code, .. } => Some(*code),
+            Self::Call { code, .. } | Self::BuiltInCall { code, .. } => Some(*code),
             _ => None,
         }
     }
@@ -87,5 +117,26 @@ impl CsiError {
     /// would be taken for a fault of the whole node.
     pub(super) fn to_runtime_error(&self, what: impl Into<String>) -> RuntimeError {
         RuntimeError::Host { what: what.into(), because: self.to_string() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_objects::{disk::LOCAL_DRIVER, flex_volume};
+
+    use super::*;
+
+    #[test]
+    fn only_errors_of_csi_drivers_name_csi_methods() {
+        let status = Status::new(Code::Unavailable, "no device".to_owned());
+        let built_in = CsiError::call(flex_volume::DRIVER, "NodePublishVolume", &status);
+        assert_eq!(built_in.to_string(), "failed to mount the volume: no device");
+        assert_eq!(built_in.code(), Some(Code::Unavailable));
+
+        let pending = CsiError::pending(LOCAL_DRIVER, "NodePublishVolume or the fsGroup change");
+        assert_eq!(pending.to_string(), "still waiting for the node to mount the volume");
+
+        let plugin = CsiError::call("example.com", "NodePublishVolume", &status);
+        assert_eq!(plugin.to_string(), "NodePublishVolume of driver example.com failed: Unavailable: no device");
     }
 }

@@ -220,7 +220,7 @@ pub(super) fn explain(state: &State, volume: &VolumeState, driver: &str, task: &
         return failure.error.clone();
     }
     let operation = volume.running.as_ref().unwrap_or(task).description();
-    CsiError::Pending { driver: driver.to_owned(), operation }
+    CsiError::pending(driver, operation)
 }
 
 /// Returns the record of a volume on which nothing has been called. Staging fills in the rest.
