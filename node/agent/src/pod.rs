@@ -18,7 +18,7 @@ use std::{
 
 use quorate_objects::{
     accessors::{self, PodStatus},
-    k8s::api::core::v1::{Container, Pod, PodSpec},
+    k8s::api::core::v1::{Container, Pod, PodSpec, Volume},
     k8s::apimachinery::pkg::apis::meta::v1::ObjectMeta,
     meta::resource_list::ResourceList,
     object::Object,
@@ -88,6 +88,13 @@ pub(crate) enum Stage {
     /// A debugging container that was added to the running pod. It never restarts, and affects
     /// neither the phase nor the readiness of the pod.
     Ephemeral,
+}
+
+/// Returns the names in a container's `volumeMounts` and `volumeDevices`.
+pub(crate) fn volume_names(container: &Container) -> impl Iterator<Item = &str> {
+    let mounts = container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str());
+    let devices = container.volume_devices.iter().flatten().map(|device| device.name.as_str());
+    mounts.chain(devices)
 }
 
 impl BoundPod {
@@ -184,6 +191,17 @@ impl BoundPod {
         });
         let ephemeral = self.ephemeral.iter().map(|(container, _)| (container, Stage::Ephemeral));
         init.chain(self.spec.containers.iter().map(|container| (container, Stage::Main))).chain(ephemeral)
+    }
+
+    /// Returns whether any container lists a volume in `volumeMounts` or `volumeDevices`.
+    pub(crate) fn uses_volume(&self, name: &str) -> bool {
+        self.containers().any(|(container, _)| volume_names(container).any(|used| used == name))
+    }
+
+    /// Returns the volumes that a container uses. The kubelet sets up no others, so a missing source of
+    /// an unused volume does not block the pod.
+    pub(crate) fn used_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.spec.volumes.iter().flatten().filter(|volume| self.uses_volume(&volume.name))
     }
 
     /// Returns whether a container is expected to exit. A restart policy alone does not say so, because

@@ -577,6 +577,13 @@ fn plan_start(
             machine: context.machine,
         },
     };
+    if stage == Stage::Ephemeral
+        && let Some(why) =
+            mount::wait_for_new_volume(bound, container, memory, context.snapshot, start_context.location)
+    {
+        plan.waiting.insert(name.clone(), why);
+        return false;
+    }
     match runtime_spec::container_spec(bound, container, context.snapshot, start_context) {
         Ok(spec) => {
             let list = match stage {

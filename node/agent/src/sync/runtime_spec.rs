@@ -400,7 +400,9 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
         |kind, name: &str| snapshot.find(kind, Some(&bound.reference.namespace), name).map(|stored| stored.modified);
     token::version(bound, snapshot).hash(&mut hasher);
     let fields = (&bound.metadata.labels, &bound.metadata.annotations);
-    for volume in bound.spec.volumes.iter().flatten() {
+    for volume in volumes_to_set_up(bound, snapshot) {
+        // A new ephemeral container may use a volume that no container has used so far.
+        volume.name.hash(&mut hasher);
         if let Some(map) = &volume.config_map {
             version(&CONFIGMAPS, &map.name).hash(&mut hasher);
         } else if let Some(name) = volume.secret.as_ref().and_then(|secret| secret.secret_name.as_deref()) {
@@ -424,7 +426,20 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     hasher.finish()
 }
 
-/// Returns a pod's volumes with their contents.
+/// Returns the volumes that a container uses, and the unused claims whose directory this node provides.
+///
+/// A lost claim is bound again only on a node that has its directory. Compose relies on that for the
+/// claim that keeps services on their node, which no container mounts.
+fn volumes_to_set_up<'a>(bound: &'a BoundPod, snapshot: &Snapshot) -> Vec<&'a core::Volume> {
+    let node = bound.spec.node_name.as_deref().unwrap_or_default();
+    let is_local_claim = |volume: &core::Volume| {
+        matches!(external_source(bound, snapshot, node, volume), Ok(VolumeSource::Persistent { .. }))
+    };
+    let declared = bound.spec.volumes.iter().flatten();
+    declared.filter(|volume| bound.uses_volume(&volume.name) || is_local_claim(volume)).collect()
+}
+
+/// Returns the volumes to set up for a pod, with their contents.
 ///
 /// # Errors
 /// Fails for the first volume whose source is missing or invalid.
@@ -433,16 +448,21 @@ pub(crate) fn volumes(
     snapshot: &Snapshot,
     location: PodLocation<'_>,
 ) -> Result<Vec<Volume>, MountError> {
-    bound.spec.volumes.iter().flatten().map(|volume| resolve_volume(bound, snapshot, location, volume)).collect()
+    let wanted = volumes_to_set_up(bound, snapshot).into_iter();
+    wanted.map(|volume| resolve_volume(bound, snapshot, location, volume)).collect()
 }
 
 /// Like [`volumes`], but leaves out those whose source is missing or invalid.
 pub(crate) fn available_volumes(bound: &BoundPod, snapshot: &Snapshot, location: PodLocation<'_>) -> Vec<Volume> {
-    let declared = bound.spec.volumes.iter().flatten();
-    declared.filter_map(|volume| resolve_volume(bound, snapshot, location, volume).ok()).collect()
+    let wanted = volumes_to_set_up(bound, snapshot).into_iter();
+    wanted.filter_map(|volume| resolve_volume(bound, snapshot, location, volume).ok()).collect()
 }
 
-fn resolve_volume(
+/// Returns one volume with its contents.
+///
+/// # Errors
+/// Fails if its source is missing or invalid.
+pub(crate) fn resolve_volume(
     bound: &BoundPod,
     snapshot: &Snapshot,
     location: PodLocation<'_>,

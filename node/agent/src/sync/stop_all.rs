@@ -59,7 +59,9 @@ mod tests {
         let store = FakeStore::new();
         let running = RunningAgent::start(Arc::new(Arc::clone(&runtime)), &store, clock);
         for name in ["db", "web"] {
-            store.pod(name, json!({"volumes": [{"name": "data", "emptyDir": {}}], "containers": [{"name": name, "image": "web:1"}]}));
+            let mounts = json!([{"name": "data", "mountPath": "/data"}]);
+            let container = json!({"name": name, "image": "web:1", "volumeMounts": mounts});
+            store.pod(name, json!({"volumes": [{"name": "data", "emptyDir": {}}], "containers": [container]}));
             store.until_ready(name).await;
         }
         running.stop().await;

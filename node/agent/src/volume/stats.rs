@@ -87,14 +87,14 @@ impl StatsCache {
         while state.tasks.try_join_next().is_some() {}
         let mut known = std::mem::take(&mut state.pods);
         let mut started = Vec::new();
-        for bound in pods.iter().filter(|bound| bound.spec.volumes.iter().flatten().any(has_usage)) {
+        for bound in pods.iter().filter(|bound| bound.used_volumes().any(has_usage)) {
             let unmeasured = || watch::Sender::new(Measurement { volumes: BTreeMap::new(), next_at: Some(now) });
             let result = known.remove(&bound.reference.uid).unwrap_or_else(unmeasured);
             let is_due = result.borrow().next_at.is_some_and(|at| at <= now);
             if is_due {
                 result.send_modify(|latest| latest.next_at = None);
                 started.push(result.subscribe());
-                let volumes = bound.spec.volumes.iter().flatten().filter(|volume| has_usage(volume));
+                let volumes = bound.used_volumes().filter(|volume| has_usage(volume));
                 let expected = volumes.map(|volume| volume.name.clone()).collect();
                 state.tasks.spawn(measure(plugins.to_vec(), bound.reference.clone(), expected, result.clone()));
             }
@@ -109,7 +109,7 @@ impl StatsCache {
         for bound in pods {
             let Some(result) = state.pods.get(&bound.reference.uid) else { continue };
             let latest = result.borrow();
-            for volume in bound.spec.volumes.iter().flatten() {
+            for volume in bound.used_volumes() {
                 let Some(stats) = latest.volumes.get(&volume.name) else { continue };
                 measured.push(MeasuredVolume {
                     pod: bound.reference.clone(),

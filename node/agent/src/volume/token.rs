@@ -144,7 +144,7 @@ pub(crate) fn version<'a>(bound: &BoundPod, snapshot: &'a Snapshot) -> Option<(&
 }
 
 fn projections(bound: &BoundPod) -> impl Iterator<Item = (&PodVolume, &ServiceAccountTokenProjection)> {
-    bound.spec.volumes.iter().flatten().flat_map(|volume| {
+    bound.used_volumes().flat_map(|volume| {
         let sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
         sources.filter_map(move |source| Some((volume, source.service_account_token.as_ref()?)))
     })

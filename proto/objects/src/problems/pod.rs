@@ -279,8 +279,11 @@ fn required_objects(pod: &Object) -> Vec<(&'static Kind, &str)> {
     let mut references: Vec<(&'static Kind, &Value, &str)> = Vec::new();
     for volume in spec.volumes().as_json() {
         references.push((&PERSISTENTVOLUMECLAIMS, &volume["persistentVolumeClaim"], "claimName"));
-        references.push((&CONFIGMAPS, &volume["configMap"], "name"));
-        references.push((&SECRETS, &volume["secret"], "secretName"));
+        // The scheduler waits for every claim, but the node sets up only the volumes that are used.
+        if volume::is_used(pod, volume) {
+            references.push((&CONFIGMAPS, &volume["configMap"], "name"));
+            references.push((&SECRETS, &volume["secret"], "secretName"));
+        }
     }
     for container in spec.all_containers() {
         for source in container.env_from() {

@@ -8,8 +8,9 @@ use super::{
     inspector::Lookup,
 };
 use crate::{
+    accessors::ephemeral_claim_name,
     csi, disk,
-    kinds::{CSINODES, NODES, PERSISTENTVOLUMES, VOLUMEATTACHMENTS},
+    kinds::{CSINODES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, VOLUMEATTACHMENTS},
     object::Object,
     single_writer::{self, ATTACH_HOLD},
 };
@@ -58,6 +59,26 @@ fn check_detach(attachment: &Object) -> Option<Finding> {
     Some(Finding::error("DetachFailed", cause).hint(ATTACHER_HINT).since(since, SHORT_GRACE))
 }
 
+/// Returns whether a container of `pod` uses an entry of its `volumes`. The node ignores the others.
+pub(super) fn is_used(pod: &Object, volume: &Value) -> bool {
+    let spec = pod.as_pod().spec();
+    spec.all_containers().chain(spec.ephemeral_containers()).any(|container| {
+        let lists = ["volumeMounts", "volumeDevices"].map(|list| container.as_json()[list].as_array());
+        lists.into_iter().flatten().flatten().any(|entry| entry["name"] == volume["name"])
+    })
+}
+
+/// Returns the CSI PersistentVolume behind an entry of a pod's `volumes`.
+fn bound_volume(inspector: Inspector<'_>, pod: &Object, volume: &Value) -> Option<Object> {
+    let name = if volume["ephemeral"].is_object() {
+        ephemeral_claim_name(pod.name(), volume["name"].as_str()?)
+    } else {
+        volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned()
+    };
+    let claim = inspector.snapshot.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), &name)?;
+    csi::bound_volume(inspector.snapshot, &claim.object.unparsed())
+}
+
 /// Returns the first CSI volume that keeps a bound pod from starting.
 #[must_use]
 pub fn check_pod(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
@@ -65,7 +86,8 @@ pub fn check_pod(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
         return None;
     }
     let node = pod.as_pod().node_name()?;
-    for volume in csi::bound_volumes(inspector.snapshot, pod) {
+    let used = || pod.items(&["spec", "volumes"]).iter().filter(|volume| is_used(pod, volume));
+    for volume in used().filter_map(|volume| bound_volume(inspector, pod, volume)) {
         let driver = csi::driver_of(&volume).unwrap_or_default();
         let held = check_hold_for(inspector, &volume, node).or_else(|| check_holder(inspector, &volume, node));
         if let Some(finding) = held.or_else(|| check_driver(inspector, driver, node)) {
@@ -75,7 +97,8 @@ pub fn check_pod(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
             return Some(finding);
         }
     }
-    let finding = csi::inline_drivers(pod).find_map(|driver| check_driver(inspector, driver, node))?;
+    let mut inline_drivers = used().filter_map(|volume| volume["csi"]["driver"].as_str());
+    let finding = inline_drivers.find_map(|driver| check_driver(inspector, driver, node))?;
     Some(finding.since(created(pod), START_GRACE))
 }
 

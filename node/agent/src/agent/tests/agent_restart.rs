@@ -5,7 +5,8 @@ use crate::runtime::docker::{self, tests::FakeTls};
 
 /// Returns a pod spec with an `emptyDir` volume.
 fn with_volume() -> serde_json::Value {
-    json!({"volumes": [{"name": "data", "emptyDir": {}}], "containers": [{"name": "web", "image": "web:1"}]})
+    let container = json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+    json!({"volumes": [{"name": "data", "emptyDir": {}}], "containers": [container]})
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,9 @@ async fn pod_over_ephemeral_storage_limit_is_evicted() {
     sim.runtime.set_behaviour("web:1", Behaviour { disk_usage: 20 << 20, ..Behaviour::default() });
     let limited = |limit: &str| {
         let resources = json!({"limits": {"ephemeral-storage": limit}});
-        json!({"containers": [{"name": "web", "image": "web:1", "resources": resources}], "volumes": [{"name": "v", "emptyDir": {}}]})
+        let mounts = json!([{"name": "v", "mountPath": "/v"}]);
+        let container = json!({"name": "web", "image": "web:1", "resources": resources, "volumeMounts": mounts});
+        json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]})
     };
     sim.store.pod("greedy", limited("10Mi"));
     sim.store.pod("modest", limited("30Mi"));

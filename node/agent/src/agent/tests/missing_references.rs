@@ -117,3 +117,41 @@ async fn fixing_image_name_or_pull_secret_resets_backoff() {
     let took = ready_after(&sim.store, "secret").await;
     assert!(took < WITHOUT_BACKOFF, "took {took:?} to start after the Secret was created");
 }
+
+/// Returns a pod spec with a Secret volume that no container mounts.
+fn with_unused_secret() -> Value {
+    let mut spec = web();
+    spec["volumes"] = json!([{"name": "keys", "secret": {"secretName": "keys"}}]);
+    spec
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_secret_of_an_unused_volume_does_not_block_the_pod() {
+    let sim = sim();
+    sim.store.pod("web", with_unused_secret());
+    sim.store.until_ready("web").await;
+    assert!(sim.runtime.pods_with_volumes().await.unwrap().is_empty());
+    assert!(!sim.store.events().iter().any(|event| event.starts_with("FailedMount ")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ephemeral_container_waits_for_a_previously_unused_volume() {
+    let sim = sim();
+    let mut spec = with_unused_secret();
+    sim.store.pod("web", spec.clone());
+    sim.store.until_ready("web").await;
+
+    let mounts = json!([{"name": "keys", "mountPath": "/keys"}]);
+    spec["ephemeralContainers"] = json!([{"name": "debug", "image": "web:1", "volumeMounts": mounts}]);
+    sim.store.pod("web", spec);
+    let state =
+        |store: &FakeStore| store.status("web").unwrap_or_default()["ephemeralContainerStatuses"][0]["state"].clone();
+    let why = "MountVolume.SetUp failed for volume \"keys\" : secret \"keys\" not found; \
+               create it, or set `optional: true`";
+    sim.store.until("the container reports the Secret", |store| state(store)["waiting"]["message"] == why).await;
+    assert_eq!(sim.store.status("web").unwrap()["containerStatuses"][0]["ready"], true);
+
+    sim.store.put(object("Secret", "keys", &json!({"token": "MQ=="})));
+    sim.store.until("the container runs", |store| state(store)["running"].is_object()).await;
+    assert_eq!(sim.store.status("web").unwrap()["containerStatuses"][0]["restartCount"], 0);
+}

@@ -4,7 +4,8 @@ use super::*;
 
 /// Starts a pod whose image has the pod's name.
 async fn start(sim: &Sim, name: &str, requests: serde_json::Value) {
-    let container = json!({"name": "c", "image": name, "resources": {"requests": requests}});
+    let mounts = json!([{"name": "v", "mountPath": "/v"}]);
+    let container = json!({"name": "c", "image": name, "resources": {"requests": requests}, "volumeMounts": mounts});
     sim.store.pod(name, json!({"containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}));
     sim.store.until_ready(name).await;
 }

@@ -168,6 +168,7 @@ async fn pod_that_waits_for_a_csi_driver_says_why_and_is_deleted_at_once() {
         "spec": {"volumeLifecycleModes": ["Ephemeral"]}}));
     let mut spec = web();
     spec["volumes"] = json!([{"name": "keys", "csi": {"driver": "absent"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "keys", "mountPath": "/keys"}]);
     sim.store.pod("waiting", spec);
     let has_event = |store: &FakeStore| store.events().iter().any(|event| event.starts_with("FailedMount "));
     sim.store.until("the mount failure is reported", has_event).await;

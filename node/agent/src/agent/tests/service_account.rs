@@ -11,6 +11,7 @@ async fn token_waits_for_its_account_and_rotates_without_restart() {
     let mut spec = web();
     let sources = json!([{"serviceAccountToken": {"path": "token", "expirationSeconds": 1000}}]);
     spec["volumes"] = json!([{"name": "api", "projected": {"sources": sources}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "api", "mountPath": "/api"}]);
     sim.store.pod("web", spec);
     let is_waiting = |store: &FakeStore| store.status("web").unwrap_or_default().to_string().contains("serviceaccount");
     sim.store.until("the pod reports its missing account", is_waiting).await;

@@ -3,9 +3,11 @@
 //! Invariant: once the volumes are mounted, a failure to update them neither stops a container nor
 //! keeps one from restarting.
 
+use quorate_objects::{k8s::api::core::v1 as core, snapshot::Snapshot};
+
 use super::{Action, Context, PodPlan};
 use crate::{
-    pod::{BoundPod, env::PodLocation, observed::pod_ip},
+    pod::{BoundPod, env::PodLocation, observed::pod_ip, volume_names},
     runtime::Container,
     status::inputs::{Waiting, WaitingReason},
     sync::{pod_state::PodState, runtime_spec},
@@ -68,4 +70,23 @@ pub(super) fn plan_mount(
         Err(error) => Some(Waiting::new(WaitingReason::FailedMount, error.to_string())),
     };
     if is_mounted { MountState::Mounted } else { MountState::Pending(why) }
+}
+
+/// Returns why an ephemeral container waits, if it is the first to use a volume that is not set up yet.
+pub(super) fn wait_for_new_volume(
+    bound: &BoundPod,
+    container: &core::Container,
+    memory: &PodState,
+    snapshot: &Snapshot,
+    location: PodLocation<'_>,
+) -> Option<Waiting> {
+    let paths = &memory.mounted.as_ref()?.paths;
+    let name = volume_names(container).find(|name| !paths.contains_key(*name))?;
+    let volume = bound.used_volumes().find(|volume| volume.name == name)?;
+    let why = match runtime_spec::resolve_volume(bound, snapshot, location, volume) {
+        Ok(_) => memory.mount_waiting.clone().unwrap_or_else(|| Waiting::new(WaitingReason::ContainerCreating, "")),
+        Err(error) if error.source.is_claim_pending() => Waiting::new(WaitingReason::ClaimPending, error.to_string()),
+        Err(error) => Waiting::new(WaitingReason::FailedMount, error.to_string()),
+    };
+    Some(why)
 }

@@ -32,6 +32,11 @@ fn location() -> PodLocation<'static> {
     PodLocation { node: "n1", host: "192.0.2.1", address: "10.214.0.2", ipv6, machine }
 }
 
+/// Returns a container that mounts a volume.
+fn user_of(volume: &str) -> Value {
+    json!({"name": "c", "volumeMounts": [{"name": volume, "mountPath": "/m"}]})
+}
+
 fn build_spec(spec: Value) -> Result<ContainerSpec, String> {
     let bound = bound("web", spec);
     let volumes = [("data".to_owned(), "/v/data".to_owned()), ("site".to_owned(), "/v/site".to_owned())].into();
@@ -232,7 +237,9 @@ fn mount_propagation_mode_is_converted() {
 #[test]
 fn memory_volume_is_capped_at_pod_memory_limit() {
     let size = |limits: [&str; 2], volume: Value| {
-        let container = |limit: &str| json!({"name": limit, "resources": {"limits": {"memory": limit}}});
+        let mounts = json!([{"name": "v", "mountPath": "/v"}]);
+        let container =
+            |limit: &str| json!({"name": limit, "resources": {"limits": {"memory": limit}}, "volumeMounts": mounts});
         let spec = json!({"volumes": [{"name": "v", "emptyDir": volume}], "containers": limits.map(container)});
         match volumes(&bound("web", spec), &Snapshot::default(), location()).unwrap().remove(0).source {
             VolumeSource::Empty { size, .. } => size.map(|size| size >> 20),
@@ -250,8 +257,8 @@ fn memory_volume_is_capped_at_pod_memory_limit() {
 #[test]
 fn fs_group_change_policy_is_converted() {
     let group = |security: Value| {
-        let spec =
-            json!({"securityContext": security, "volumes": [{"name": "data", "emptyDir": {}}], "containers": []});
+        let volume = json!({"name": "data", "emptyDir": {}});
+        let spec = json!({"securityContext": security, "volumes": [volume], "containers": [user_of("data")]});
         volumes(&bound("web", spec), &Snapshot::default(), location()).unwrap()[0].group
     };
     assert_eq!(group(json!({"fsGroup": 3000})), Some(FsGroup { id: 3000, always: true }));
@@ -309,7 +316,7 @@ fn config_map_volume_honours_optional_and_modes() {
     let site = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "site", "namespace": "shop"}, "data": {"a": "1", "b": "2"}});
     let snapshot = snapshot(&[site]);
     let files = |map: Value| {
-        let spec = json!({"volumes": [{"name": "v", "configMap": map}], "containers": []});
+        let spec = json!({"volumes": [{"name": "v", "configMap": map}], "containers": [user_of("v")]});
         volumes(&bound("web", spec), &snapshot, location()).map(|mut volumes| match volumes.remove(0).source {
             VolumeSource::Files { files, .. } => {
                 files.into_iter().map(|(path, file)| format!("{path} {:o}", file.mode)).collect::<Vec<_>>()
@@ -330,7 +337,7 @@ fn config_map_volume_honours_optional_and_modes() {
 
 #[test]
 fn invalid_size_limit_does_not_give_an_unlimited_volume() {
-    let spec = json!({"volumes": [{"name": "v", "emptyDir": {"sizeLimit": "lots"}}], "containers": []});
+    let spec = json!({"volumes": [{"name": "v", "emptyDir": {"sizeLimit": "lots"}}], "containers": [user_of("v")]});
     let error = volumes(&bound("web", spec), &Snapshot::default(), location()).unwrap_err();
     assert!(matches!(error.source, VolumeError::SizeLimit(_)), "{error}");
 }
@@ -338,7 +345,7 @@ fn invalid_size_limit_does_not_give_an_unlimited_volume() {
 #[test]
 fn label_change_updates_only_downward_api_volumes() {
     let version = |volume: &Value, app: &str| {
-        let spec = json!({"volumes": [volume], "containers": []});
+        let spec = json!({"volumes": [volume], "containers": [user_of("v")]});
         let stored = with_metadata("web", spec, &json!({"labels": {"app": app}}), &json!({}));
         volumes_version(&BoundPod::from_stored(&stored, "n1").unwrap(), &Snapshot::default())
     };

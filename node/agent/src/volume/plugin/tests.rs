@@ -70,7 +70,9 @@ async fn local_volumes_are_mounted_and_released_before_a_hanging_plugin() {
 #[tokio::test(start_paused = true)]
 async fn hanging_measurement_hides_only_its_pod_and_is_awaited_once() {
     let volumes = volumes();
-    let spec = json!({"containers": [], "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "rows"}}]});
+    let container = json!({"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+    let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "rows"}});
+    let spec = json!({"containers": [container], "volumes": [volume]});
     let pods = ["stuck", "web"].map(|name| bound(name, spec.clone()));
     let expected = [MeasuredVolume {
         pod: pods[1].reference.clone(),

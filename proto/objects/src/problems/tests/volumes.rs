@@ -5,7 +5,8 @@ use crate::csi;
 
 fn waiting_pod() -> Object {
     let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
-    let fields = json!({"spec": {"volumes": volumes}, "status": {"phase": "Pending"}});
+    let containers = json!([{"name": "app", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]);
+    let fields = json!({"spec": {"volumes": volumes, "containers": containers}, "status": {"phase": "Pending"}});
     with(pod("a", false, 90, &waiting("ContainerCreating")), &fields)
 }
 
@@ -49,6 +50,15 @@ fn missing_driver_is_named() {
     assert_eq!(problem_of_pod(&all).reason, "NotStarted");
     all.pop();
     assert_eq!(problem_of_pod(&all).cause.matches("the CSI driver d is not registered on node n1").count(), 1);
+}
+
+#[test]
+fn missing_driver_of_an_unused_volume_is_not_blamed() {
+    let mut all = objects(&json!({}));
+    all.pop();
+    all[0] = with(waiting_pod(), &json!({"spec": {"containers": [{"name": "app"}]}}));
+    assert_eq!(problem_of_pod(&all).reason, "NotStarted");
+    assert!(!problem_of_pod(&all).cause.contains("CSI driver"));
 }
 
 #[test]

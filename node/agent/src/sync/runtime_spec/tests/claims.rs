@@ -29,7 +29,7 @@ fn claim(read_only: bool) -> Value {
 }
 
 fn resolve(volume: Value, cluster: &Snapshot) -> Result<VolumeSource, VolumeError> {
-    let resolved = volumes(&pod(volume, json!({})), cluster, location());
+    let resolved = volumes(&pod(volume, user_of("data")), cluster, location());
     resolved.map(|mut all| all.remove(0).source).map_err(|error| error.source)
 }
 
