@@ -1,5 +1,7 @@
 //! Tests of claims, generic ephemeral volumes, block volumes and inline NFS volumes.
 
+use quorate_objects::persistent_volume::NODE_UID;
+
 use super::*;
 use crate::{runtime::HostDevice, status::inputs::WaitingReason};
 
@@ -48,6 +50,23 @@ fn ephemeral_volume_uses_only_a_claim_of_its_pod() {
     let VolumeSource::Local { path, device } = owned_by("uid-web").unwrap() else { panic!("not local") };
     assert_eq!([device.name, path, device.handle], ["pv-1", "/srv", "/srv"]);
     assert!(matches!(owned_by("uid-predecessor"), Err(VolumeError::ClaimNotOwned { .. })));
+}
+
+#[test]
+fn unused_claim_is_set_up_only_if_this_node_provides_its_directory() {
+    let unused = pod(claim(false), json!({}));
+    let exported = cluster("uid-web", json!({"nfs": {"server": "nas", "path": "/m"}}), &json!({}));
+    assert!(volumes(&unused, &exported, location()).unwrap().is_empty());
+
+    let provisioned = snapshot(&[
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "uid": "node"}}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "web-data", "namespace": "shop", "uid": "claim"}, "spec": {"volumeName": "pv-1"}}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolume",
+            "metadata": {"name": "pv-1", "annotations": {NODE_UID: "node"}}, "spec": {"claimRef": {"uid": "claim"}}}),
+    ]);
+    let set_up = volumes(&unused, &provisioned, location()).unwrap();
+    assert_eq!(set_up[0].source, VolumeSource::Persistent { volume: "pv-1".into() });
 }
 
 #[test]
