@@ -283,13 +283,16 @@ pub async fn receive<T: DeserializeOwned>(
     codec::decode(&receive_bytes(reader, cap).await?, cap).map_err(LinkError::Malformed)
 }
 
-/// Receives the bytes of a frame.
+/// Receives the bytes of a frame. Unlike an encoded value, they may be empty.
 ///
 /// # Errors
 /// As [`receive`].
 pub async fn receive_bytes(reader: &mut (impl AsyncRead + Unpin + ?Sized), cap: usize) -> Result<Bytes, LinkError> {
-    let length = receive_length(reader, cap).await?;
-    receive_body(reader, length).await
+    match receive_length(reader, cap).await {
+        Ok(length) => receive_body(reader, length).await,
+        Err(LinkError::Malformed(WireError::Empty)) => Ok(Bytes::new()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Receives a frame's length prefix.
@@ -362,6 +365,17 @@ mod tests {
             assert!(matches!(receive_bytes(&mut far, codec::cap::API).await, Err(LinkError::Ended)));
         };
         tokio::join!(sender, receiver);
+    }
+
+    #[tokio::test]
+    async fn empty_frame_is_valid_as_bytes_but_not_as_a_value() {
+        let (mut near, mut far) = tokio::io::duplex(64);
+        for _ in 0..2 {
+            send_bytes(&mut near, b"", codec::cap::API).await.unwrap();
+        }
+        assert_eq!(receive_bytes(&mut far, codec::cap::API).await.unwrap(), "");
+        let error = receive::<StreamHeader>(&mut far, codec::cap::API).await.unwrap_err();
+        assert!(matches!(error, LinkError::Malformed(WireError::Empty)), "{error}");
     }
 
     /// A transport that hands the remote end of each stream to the test.
