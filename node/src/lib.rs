@@ -35,6 +35,7 @@ mod task;
 mod testing;
 pub mod upgrade;
 mod version;
+pub mod volumes;
 pub mod worker;
 mod worker_sync;
 

@@ -21,6 +21,7 @@ pub mod storage;
 pub mod streaming;
 pub mod upgrade;
 pub mod user;
+pub mod volume;
 pub mod write;
 
 use bytes::Bytes;
@@ -33,6 +34,7 @@ use self::{
     storage::{CsiDriverReport, ExpansionStep},
     streaming::Connect,
     user::UserRequest,
+    volume::VolumeRequest,
     write::WriteRequest,
 };
 use crate::{
@@ -259,6 +261,9 @@ pub enum Request {
     /// Counts the nodes, for any user. Releases before 0.3 cannot decode it. Response: `Overview`, with
     /// a [`nodes::NodeSummary`].
     NodeSummary,
+    /// Lists, moves, backs up or restores volumes. Releases before 0.3 cannot decode it. Response:
+    /// `Volume`.
+    Volume(VolumeRequest),
 }
 
 /// The part of a list that [`Request::ListPage`] returns.
@@ -292,6 +297,7 @@ impl Request {
             | Self::Cluster(_)
             | Self::Leave { .. } => true,
             Self::Write(write) => !write.dry_run,
+            Self::Volume(request) => request.request_id().is_some(),
             Self::Store(request) => matches!(request, KvRequest::Execute(_)),
             Self::User(request) => !matches!(request, UserRequest::List),
             Self::Image(request) => !matches!(request, ImageRequest::List | ImageRequest::Resolve(_)),
@@ -585,6 +591,8 @@ pub enum Response {
     Uploaded(u64),
     /// A [`problem::ProblemList`] as JSON.
     Problems(Document),
+    /// The JSON that the [`VolumeRequest`] names.
+    Volume(Document),
 }
 
 /// Maximum number of nodes whose endpoints are returned. It is large enough that one of them stays

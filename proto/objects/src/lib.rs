@@ -8,6 +8,7 @@ pub mod address_conflict;
 pub mod address_request;
 pub mod addresses;
 pub mod admission;
+pub mod backup_target;
 pub mod claims;
 pub mod compose;
 pub mod csi;
@@ -48,6 +49,9 @@ pub mod security_settings;
 pub mod single_writer;
 pub mod snapshot;
 pub mod upgrade;
+pub mod volume_backup;
+pub mod volume_operation;
+pub mod volume_space;
 pub mod workload;
 
 pub mod image;

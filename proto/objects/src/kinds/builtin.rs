@@ -467,6 +467,13 @@ builtin_kinds! {
         namespaced: false, access: Internal,
     }
 
+    /// Moves, backups, restores and clones of volumes. See [`crate::volume_operation`].
+    VOLUMEOPERATIONS {
+        group: "quorate.dev", version: "v1", kind: "VolumeOperation",
+        plural: "volumeoperations", singular: "volumeoperation", short: [],
+        namespaced: false, access: Internal,
+    }
+
     /// Images loaded by users. Each maps a name to an image ID, so that all nodes resolve the name
     /// identically.
     IMAGES {

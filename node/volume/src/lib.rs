@@ -1,0 +1,10 @@
+//! The data paths of local volumes: copies with rsync, and backups with restic.
+//!
+//! A volume can hang any process that touches it, so only child processes read or write its contents.
+
+pub mod capture;
+pub mod files;
+pub mod layout;
+pub mod repository;
+pub mod rsync;
+pub mod space;

@@ -1,0 +1,327 @@
+//! Requests about local volumes: their list, their operations, and their backups.
+//!
+//! Responses are JSON, so that fields can be added.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{codec::bounded_vec, ids::RequestId, kv::txn::Document};
+
+/// Maximum number of volumes in one operation, all of which one transaction writes.
+pub const MAX_VOLUMES: usize = 16;
+
+/// A request about volumes. Each variant names the JSON of its `Response::Volume`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VolumeRequest {
+    /// Lists the claims of the built-in class. Response: a [`VolumeList`].
+    List {
+        /// `None` selects all namespaces.
+        namespace: Option<String>,
+    },
+    /// Starts an operation. Response: its [`OperationStatus`].
+    Start {
+        /// The idempotency key.
+        request: RequestId,
+        /// The namespace of the claims.
+        namespace: String,
+        /// The claims. A move or a backup adds those that share a pod with them.
+        #[serde(deserialize_with = "bounded_vec::at_most::<MAX_VOLUMES, _, _>")]
+        claims: Vec<String>,
+        /// The operation.
+        intent: Intent,
+    },
+    /// Cancels an operation that has not yet replaced any data. Response: its [`OperationStatus`].
+    Cancel {
+        /// The idempotency key.
+        request: RequestId,
+        /// The operation's namespace. `None` for a backup of the site.
+        namespace: Option<String>,
+        /// The operation's ID.
+        id: String,
+    },
+    /// Lists running and recent operations, oldest first. Response: an array of [`OperationStatus`].
+    Operations {
+        /// `None` selects all, including backups of the site.
+        namespace: Option<String>,
+        /// Selects one operation.
+        id: Option<String>,
+    },
+    /// Lists a namespace's complete backups, oldest first. Response: an array of [`BackupSnapshot`].
+    Snapshots {
+        /// The namespace, which need not exist any more.
+        namespace: String,
+        /// Selects the backups that contain this claim.
+        claim: Option<String>,
+    },
+    /// Shows the backup target. Response: a [`TargetStatus`], or `null`.
+    Target,
+    /// Opens or initialises a backup target, and stores it. Response: a [`TargetStatus`], or `null`.
+    SetTarget {
+        /// The idempotency key.
+        request: RequestId,
+        /// `None` removes the target, and leaves the backups in it.
+        target: Option<TargetSettings>,
+    },
+    /// Sets the schedule of the site, which also applies to claims without another one. Response: a
+    /// [`TargetStatus`].
+    SetSchedule {
+        /// The idempotency key.
+        request: RequestId,
+        /// `None` ends the schedule.
+        schedule: Option<Schedule>,
+    },
+    /// Starts a backup of the cluster's objects and loaded images. Response: its [`OperationStatus`].
+    BackUpSite {
+        /// The idempotency key.
+        request: RequestId,
+    },
+}
+
+impl VolumeRequest {
+    /// Returns the idempotency key of a request that changes state.
+    #[must_use]
+    pub const fn request_id(&self) -> Option<RequestId> {
+        match self {
+            Self::Start { request, .. }
+            | Self::Cancel { request, .. }
+            | Self::SetTarget { request, .. }
+            | Self::SetSchedule { request, .. }
+            | Self::BackUpSite { request } => Some(*request),
+            Self::List { .. } | Self::Operations { .. } | Self::Snapshots { .. } | Self::Target => None,
+        }
+    }
+}
+
+/// The operation that a user requests.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Intent {
+    /// Moves the volumes.
+    Move {
+        /// The new node. `None` selects one that the volumes' pods can run on.
+        node: Option<String>,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
+    /// Backs up the volumes.
+    Backup,
+    /// Replaces the volumes' contents with a backup. A claim that does not exist is created.
+    Restore {
+        /// The ID of a backup, or its start. `None` selects the latest that has all claims.
+        snapshot: Option<String>,
+        /// The claim in the backup, if one claim is restored under another name.
+        from: Option<String>,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
+}
+
+/// The phase of an operation. Each kind of operation passes through some of them, in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// Waits for its claims, its nodes, or its turn.
+    Pending,
+    /// The leader prepares the backup repository.
+    Opening,
+    /// Data is copied while the pods run.
+    Copying,
+    /// The pods stop, and their node confirms that nothing uses the volumes.
+    Stopping,
+    /// The new copy is completed, made durable and put in place.
+    Finishing,
+    /// The new copy is authoritative, and the old one is deleted.
+    Cleaning,
+    /// The leader deletes the backups beyond their retention.
+    Pruning,
+    /// The operation has failed or was cancelled, and its unfinished copy is deleted.
+    Aborting,
+    /// The operation is complete.
+    Succeeded,
+    /// The operation has ended without effect.
+    Failed,
+}
+
+impl Phase {
+    /// Returns whether the operation has ended.
+    #[must_use]
+    pub const fn is_final(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed)
+    }
+}
+
+/// The progress of a phase.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Progress {
+    /// The bytes that are done.
+    pub done_bytes: u64,
+    /// All bytes, or 0 if unknown.
+    pub total_bytes: u64,
+}
+
+/// An operation, as users see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OperationStatus {
+    /// The ID.
+    pub id: String,
+    /// `Move`, `Backup`, `Restore`, `Clone` or `SiteBackup`.
+    pub action: String,
+    /// `None` for a backup of the site.
+    pub namespace: Option<String>,
+    /// The claims.
+    pub claims: Vec<String>,
+    /// The node that had the volumes at the start.
+    pub node: Option<String>,
+    /// The node to which a move copies.
+    pub target_node: Option<String>,
+    /// The phase.
+    pub phase: Phase,
+    /// The progress of the phase.
+    pub progress: Option<Progress>,
+    /// What the operation waits for.
+    pub waiting: Option<String>,
+    /// The reason why it has failed.
+    pub error: Option<String>,
+    /// The backup that was written or is restored.
+    pub snapshot: Option<String>,
+    /// How long the pods were frozen, in milliseconds.
+    pub frozen_millis: Option<u64>,
+    /// The start, as a Unix timestamp.
+    pub created: i64,
+    /// The start of the phase, as a Unix timestamp.
+    pub phase_started: i64,
+}
+
+/// One complete backup of the volumes that share a pod.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupSnapshot {
+    /// restic's ID of the snapshot.
+    pub id: String,
+    /// The time of the backup, as a Unix timestamp.
+    pub time: i64,
+    /// Whether a schedule started it. Retention deletes no other backup.
+    pub is_scheduled: bool,
+    /// The volumes.
+    pub volumes: Vec<BackedUpVolume>,
+}
+
+/// A volume in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackedUpVolume {
+    /// The name of the claim.
+    pub claim: String,
+    /// The top-level directory in the snapshot, which is the name of the PersistentVolume.
+    pub directory: String,
+    /// The claim's storage request, in bytes.
+    pub requested_bytes: u64,
+}
+
+/// The claims of the built-in class.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeList {
+    /// The claims, by namespace and name.
+    pub items: Vec<VolumeSummary>,
+}
+
+/// One claim and its data.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct VolumeSummary {
+    /// The claim's namespace.
+    pub namespace: String,
+    /// The claim's name.
+    pub claim: String,
+    /// The claim's phase.
+    pub phase: String,
+    /// The claim's storage class.
+    pub class: String,
+    /// The PersistentVolume, once the claim is bound.
+    pub volume: Option<String>,
+    /// The node that has the data.
+    pub node: Option<String>,
+    /// The claim's storage request, in bytes.
+    pub requested_bytes: u64,
+    /// The disk space that the data uses. `None` if its node did not answer.
+    pub used_bytes: Option<u64>,
+    /// The number of current copies on existing nodes.
+    pub copies: u32,
+    /// The time of the last backup, as a Unix timestamp.
+    pub last_backup: Option<i64>,
+    /// The schedule that applies to the claim.
+    pub schedule: Option<Schedule>,
+    /// The action of the operation that is running.
+    pub operation: Option<String>,
+}
+
+/// The interval and the retention of scheduled backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Schedule {
+    /// The interval.
+    pub every_seconds: u64,
+    /// The number of scheduled backups that are kept of each claim.
+    pub keep: u32,
+}
+
+/// A backup target with its credentials.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetSettings {
+    /// An absolute path, an `sftp:` location or an `s3:` location, in restic's notation.
+    pub location: String,
+    /// The JSON of a [`TargetCredentials`], so that kinds of credentials can be added.
+    pub credentials: SecretDocument,
+}
+
+/// A document that `Debug` does not print.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretDocument(pub Document);
+
+impl fmt::Debug for SecretDocument {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("SecretDocument(..)")
+    }
+}
+
+/// The credentials of a backup target.
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct TargetCredentials {
+    /// The password that encrypts the backups.
+    pub password: String,
+    /// The access key ID for S3.
+    pub s3_access_key: Option<String>,
+    /// The secret access key for S3.
+    pub s3_secret_key: Option<String>,
+    /// The region for S3.
+    pub s3_region: Option<String>,
+    /// The CA certificates of an S3 server, in PEM.
+    pub ca_certificates: Option<String>,
+    /// The private key for SFTP, without a passphrase.
+    pub ssh_key: Option<String>,
+    /// The host keys of the SFTP server, in the format of `known_hosts`.
+    pub ssh_known_hosts: Option<String>,
+}
+
+impl fmt::Debug for TargetCredentials {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("TargetCredentials(..)")
+    }
+}
+
+/// The backup target, without its credentials.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TargetStatus {
+    /// The location.
+    pub location: String,
+    /// The schedule of the site.
+    pub schedule: Option<Schedule>,
+    /// The time of the last backup of the site, as a Unix timestamp.
+    pub last_site_backup: Option<i64>,
+    /// The reason why the last backup of the site has failed.
+    pub site_backup_error: Option<String>,
+}
