@@ -1,0 +1,1 @@
+//! Replicated volumes on DRBD 8.4.
