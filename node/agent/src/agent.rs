@@ -4,6 +4,7 @@
 //! streaming connections. Only the sync loop creates and removes containers.
 
 mod plugins;
+pub(crate) mod volume_users;
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
@@ -49,8 +50,9 @@ use crate::{
     sync::{
         self, SyncLoop,
         attach_gate::{AttachGate, HeldContainer},
+        claim_gate::{ClaimGate, ClaimLocks},
         endpoint_drain::EndpointDrain,
-        execute::{ActionExecutor, InFlight},
+        execute::{ActionExecutor, InFlight, SyncMessage},
         network_gate::NetworkGate,
         node_shutdown::NodeShutdown,
         plan_cache::PlanCache,
@@ -84,6 +86,9 @@ struct Shared {
     attach_gate: Arc<AttachGate>,
     volumes: Volumes,
     device_manager: Arc<DeviceManager>,
+    claim_gate: ClaimGate,
+    messages: mpsc::Sender<SyncMessage>,
+    tasks: TaskTracker,
     /// Wakes the sync loop.
     changed: Arc<Notify>,
     /// Cancelled when the agent stops.
@@ -212,6 +217,9 @@ impl Agent {
             attach_gate: Arc::clone(&attach_gate),
             volumes: volumes.clone(),
             device_manager: Arc::clone(&device_manager),
+            claim_gate: ClaimGate::default(),
+            messages: messages.clone(),
+            tasks: tasks.clone(),
             changed: Arc::clone(&changed),
             stopped: shutdown.clone(),
         };
@@ -251,6 +259,8 @@ impl Agent {
             messages,
             sandbox_suspected: Arc::default(),
             in_flight: Arc::new(InFlight::new(config.parallel_starts)),
+            claim_gate: shared.claim_gate.clone(),
+            claims: ClaimLocks::default(),
         };
         spawn_monitors(&executor, &config.node, &task_registry, tasks, shutdown);
         let now = clock.now();

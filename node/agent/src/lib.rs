@@ -29,6 +29,7 @@ mod sync;
 mod testing;
 mod volume;
 
+pub use agent::volume_users::{Frozen, VolumeUserError};
 pub use agent::{Agent, AgentDependencies};
 pub use config::{Config, Ipv6Config};
 pub use device::fuzz::{device_checkpoint_seeds, restore_device_checkpoint};

@@ -23,6 +23,7 @@ pub mod docker;
 mod error;
 #[cfg(test)]
 pub(crate) mod faulty;
+mod freezer;
 mod hostname;
 mod image;
 mod ipam;
@@ -39,6 +40,7 @@ pub use archive::ArchivedImage;
 pub use csi_volume::CsiVolume;
 pub(crate) use csi_volume::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret};
 pub use error::{FailureCause, RuntimeError};
+pub use freezer::FreezerState;
 pub(crate) use image::OWNERSHIP_TAG_REPOSITORY;
 pub use image::{Archive, Credentials, Image, LocalImage, PullProgress};
 pub(crate) use limits::SANDBOX_OOM_SCORE;
@@ -62,8 +64,8 @@ pub trait Runtime: Send + Sync + 'static {
     /// Creates the pod network and the sandbox image. Idempotent.
     async fn prepare(&self) -> Result<(), RuntimeError>;
 
-    /// Discards what interrupted operations have left, such as incomplete images. The agent calls
-    /// this at startup, concurrently with other calls.
+    /// Discards what interrupted operations have left, such as incomplete images, and thaws frozen
+    /// containers. The agent calls this at startup, concurrently with other calls.
     async fn recover(&self) -> Result<(), RuntimeError> {
         Ok(())
     }
@@ -189,6 +191,12 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Limits a running container's huge pages, in bytes by page size. It gets none of other sizes.
     async fn limit_huge_pages(&self, _id: &str, _limits: &BTreeMap<u64, u64>) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    /// Freezes or thaws a running container. Fails if it is in that state already. The default suits
+    /// a runtime whose containers have no processes.
+    async fn set_freezer(&self, _id: &str, _state: FreezerState) -> Result<(), RuntimeError> {
         Ok(())
     }
 

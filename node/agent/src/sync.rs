@@ -10,6 +10,8 @@
 mod admission;
 pub(crate) mod attach_gate;
 pub(crate) mod backoff;
+pub(crate) mod claim_gate;
+pub(crate) mod claim_users;
 pub(crate) mod endpoint_drain;
 pub(crate) mod engine_times;
 pub(crate) mod execute;
@@ -519,7 +521,9 @@ impl SyncLoop {
                     let check = probe.begin(now);
                     let ids = (name.clone(), container.id.clone());
                     let uid = bound.reference.uid.clone();
-                    self.spawn_background(self.executor.clone().run_probe(uid, ids, address, kind, check));
+                    self.spawn_background(
+                        self.executor.for_pod(Some(&bound)).run_probe(uid, ids, address, kind, check),
+                    );
                 }
             }
             wake_at = [wake_at, next].into_iter().flatten().min();
@@ -536,7 +540,8 @@ impl SyncLoop {
                 let (pod, namespace) = (&worker.reference.name, &worker.reference.namespace);
                 tracing::debug!(%pod, %namespace, action = %action.name(), slot = action.slot(), "starting action");
                 let cancellation = worker.cancellation_for(&action);
-                self.spawn_background(self.executor.clone().execute(worker.reference.clone(), action, cancellation));
+                let executor = self.executor.for_pod(worker.bound.as_deref());
+                self.spawn_background(executor.execute(worker.reference.clone(), action, cancellation));
             }
         }
     }
@@ -546,9 +551,14 @@ impl SyncLoop {
         let now = self.clock.now();
         match message.pod_uid() {
             Some(uid) => self.plans.invalidate(uid),
+            None if matches!(message, SyncMessage::ClaimQuery(_)) => {}
             None => self.plans.invalidate_all(),
         }
         match message {
+            SyncMessage::ClaimQuery(query) => {
+                self.answer(query);
+                return false;
+            }
             SyncMessage::PodEvent { pod, event } => {
                 if let Some(mut worker) = self.pods.remove(&pod.uid) {
                     self.emit_event(&mut worker, &event);

@@ -44,6 +44,7 @@ mod service_account;
 mod shared_namespaces;
 mod sidecars;
 mod termination;
+mod volume_users;
 mod volumes;
 
 const SERVE: &str = "trap 'exit 0' TERM; busybox httpd -f -p 8080 -h / & wait";

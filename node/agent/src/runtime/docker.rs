@@ -40,12 +40,13 @@ use super::{
     DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Runtime, RuntimeError,
     RuntimeInfo, SandboxSpec, StorageUsage, Volume, name,
 };
-use crate::runtime::{Limits, ProbeHandler, ProbeResult, Tls, VolumeExtent, VolumeStats};
+use crate::runtime::{FreezerState, Limits, ProbeHandler, ProbeResult, Tls, VolumeExtent, VolumeStats};
 
 mod client;
 mod container;
 mod device;
 mod diagnose;
+mod freezer;
 mod image;
 pub mod maintenance;
 mod node_stats;
@@ -349,6 +350,7 @@ impl Runtime for Docker {
     }
 
     async fn recover(&self) -> Result<(), RuntimeError> {
+        self.thaw_all().await?;
         self.remove_sandbox_probe().await?;
         self.check_unconfirmed_images().await
     }
@@ -555,6 +557,10 @@ impl Runtime for Docker {
 
     async fn limit_huge_pages(&self, id: &str, limits: &BTreeMap<u64, u64>) -> Result<(), RuntimeError> {
         self.write_huge_page_limits(id, limits.clone()).await
+    }
+
+    async fn set_freezer(&self, id: &str, state: FreezerState) -> Result<(), RuntimeError> {
+        self.change_freezer(id, state).await
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {

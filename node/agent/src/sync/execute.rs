@@ -27,7 +27,7 @@ use crate::{
     device::{ClaimFailure, registry::DeviceManager},
     eviction::evictor::Eviction,
     image::ImageManager,
-    pod::{MIN_GRACE, run_as},
+    pod::{BoundPod, MIN_GRACE, run_as},
     runtime::{
         ContainerSpec, FailureCause, Limits, PodRef, ProbeResult, Runtime, RuntimeError, RuntimeInfo, SandboxSpec,
         StorageUsage,
@@ -38,6 +38,8 @@ use crate::{
     },
     sync::{
         attach_gate::AttachGate,
+        claim_gate::{ClaimGate, ClaimLocks},
+        claim_users::ClaimQuery,
         endpoint_drain::EndpointDrain,
         lifecycle_hook::{Hook, HookCall, HookFailure},
         network_gate::NetworkGate,
@@ -46,6 +48,7 @@ use crate::{
         runtime_spec::ImageSource,
     },
     volume::{
+        persistent,
         plugin::{Published, Volumes},
         token::TokenSource,
     },
@@ -116,6 +119,8 @@ pub(crate) enum SyncMessage {
     RuntimeInfo(RuntimeInfo),
     /// A pod must be evicted because the node is short of a resource.
     Evict(Eviction),
+    /// A volume operation asks which pods use its claims.
+    ClaimQuery(ClaimQuery),
 }
 
 impl From<Eviction> for SyncMessage {
@@ -162,6 +167,9 @@ pub(crate) struct ActionExecutor {
     pub(crate) attach_gate: Arc<AttachGate>,
     pub(crate) device_manager: Arc<DeviceManager>,
     pub(crate) in_flight: Arc<InFlight>,
+    pub(crate) claim_gate: ClaimGate,
+    /// The locks of the claims of the pod that [`Self::for_pod`] has selected.
+    pub(crate) claims: ClaimLocks,
 }
 
 /// The state by which concurrent actions coordinate.
@@ -185,6 +193,13 @@ impl InFlight {
 }
 
 impl ActionExecutor {
+    /// Returns an executor that waits while one of the pod's claims is frozen.
+    pub(crate) fn for_pod(&self, bound: Option<&BoundPod>) -> Self {
+        let claims =
+            bound.map(|bound| self.claim_gate.locks(&bound.reference.namespace, &persistent::all_claims(bound)));
+        Self { claims: claims.unwrap_or_default(), ..self.clone() }
+    }
+
     /// Waits until no node routes new connections to endpoints that `revision` removed, then
     /// notifies the sync loop.
     pub(crate) async fn drain_endpoint(self, uid: String, revision: Revision) {
@@ -260,6 +275,7 @@ impl ActionExecutor {
                 if self.runtime.is_post_start_done(pod, &name, &id).await.map_err(ActionError::without_event)? {
                     return Ok(Outcome::PostStartFinished { name, id, failed: None });
                 }
+                let _thawed = self.claims.share().await;
                 let hook_result = tokio::select! {
                     hook_result = self.run_hook(&id, call, POST_START_TIMEOUT) => hook_result,
                     // The hook may run for an hour, which must not delay the pod's termination.
@@ -294,6 +310,7 @@ impl ActionExecutor {
                 let field = format!("spec.containers{{{name}}}");
                 self.record_event(pod, Event::normal("Killing", why).with_field_path(&field)).await;
                 let stopped = async {
+                    let _thawed = self.claims.share().await;
                     let left = self.run_pre_stop(pod, &id, call, grace, &field).await?;
                     self.runtime.stop(&id, left).await.map_err(ActionError::without_event)
                 };
@@ -443,6 +460,8 @@ impl ActionExecutor {
             None | Some(Err(ClaimFailure::PodGone)) => return Ok(Outcome::Done),
             Some(Err(failure)) => return Err(ActionError::claim(&failure)),
         }
+        // This precedes the permit, so that a frozen pod delays no other.
+        let _thawed = self.claims.share().await;
         let permit = self.in_flight.starts.acquire().await;
         let name = &container.name;
         let id = self.runtime.create(&container).await.map_err(|error| match error.cause() {
@@ -506,7 +525,9 @@ impl ActionExecutor {
         (check, timeout): (crate::runtime::ProbeHandler, Duration),
     ) {
         let (name, id) = container;
+        let thawed = self.claims.share().await;
         let result = self.runtime.check(&id, address, &check, timeout).await;
+        drop(thawed);
         let _ = self.messages.send(SyncMessage::ProbeFinished { uid, name, id, purpose, result }).await;
     }
 }

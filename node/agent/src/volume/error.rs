@@ -59,11 +59,19 @@ pub(crate) enum VolumeError {
     UnsupportedPersistentVolume { volume: String },
     #[error("the data of persistentvolumeclaim {claim:?} is on node {node}")]
     DataOnOtherNode { claim: String, node: String },
+    #[error("persistentvolumeclaim {claim:?} is on hold: {reason}")]
+    ClaimHeld { claim: String, reason: String },
 }
 
 impl VolumeError {
-    /// Returns whether the claim is yet to be created or bound.
+    /// Returns whether the claim is yet to be created, bound or released by an operation.
     pub(crate) const fn is_claim_pending(&self) -> bool {
-        matches!(self, Self::ClaimNotFound { .. } | Self::ClaimUnbound { .. } | Self::ClaimMismatch { .. })
+        matches!(
+            self,
+            Self::ClaimNotFound { .. }
+                | Self::ClaimUnbound { .. }
+                | Self::ClaimMismatch { .. }
+                | Self::ClaimHeld { .. }
+        )
     }
 }

@@ -19,6 +19,7 @@ use quorate_objects::{
     object::Object,
     persistent_volume,
     snapshot::{Snapshot, Stored},
+    volume_operation::HOLD,
 };
 
 use crate::{
@@ -33,6 +34,11 @@ pub(crate) fn claim_name(bound: &BoundPod, volume: &core::Volume) -> Option<Stri
         return Some(ephemeral_claim_name(&bound.reference.name, &volume.name));
     }
     volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone())
+}
+
+/// Returns the names of all of a pod's claims, including those of `ephemeral` volumes.
+pub(crate) fn all_claims(bound: &BoundPod) -> BTreeSet<String> {
+    bound.spec.volumes.iter().flatten().filter_map(|volume| claim_name(bound, volume)).collect()
 }
 
 /// Returns the claim of a pod's volume.
@@ -63,6 +69,9 @@ pub(crate) fn resolve_claim(
     // The name is predictable, so the claim may hold another pod's data.
     if pod_volume.ephemeral.is_some() && claim.controller().is_none_or(|owner| owner.uid != bound.reference.uid) {
         return Err(VolumeError::ClaimNotOwned { claim: name.to_owned() });
+    }
+    if let Some(reason) = claim.annotation(HOLD) {
+        return Err(VolumeError::ClaimHeld { claim: name.to_owned(), reason: reason.to_owned() });
     }
     let Some(volume_name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
         return Err(VolumeError::ClaimUnbound { claim: name.to_owned() });

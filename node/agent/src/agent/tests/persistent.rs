@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::*;
 
 /// Stores a node, a claim and its volume on the node `on`.
-fn volume(store: &FakeStore, on: &str, deleted: bool) {
+pub(super) fn volume(store: &FakeStore, on: &str, deleted: bool) {
     store.put(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "uid": "node-n1"}}));
     store.put(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": "data", "namespace": "shop", "uid": "claim"}, "spec": {"volumeName": "kept"}}));
