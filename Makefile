@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long deny test-vm test-upgrade nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network build package install fmt lint clean help
+.PHONY: demo check test test-long deny test-vm test-upgrade nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes build package install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -117,6 +117,9 @@ bench-deploy: install ## Benchmark deployments against Docker Swarm: up to 40 mi
 bench-network: install ## Benchmark the pod network, Services, Ingress and DNS, or ONLY=local,dns: 6 minutes; needs root
 	@tools/install network
 	tools/bench-network
+
+bench-volumes: install ## Benchmark volume moves and backups against rsync and restic by hand: 10 minutes; needs root
+	@tools/bench-volumes $(ARGS)
 
 build: install ## Build the release binary
 	@. tools/env

@@ -59,5 +59,6 @@ mod setup;
 mod stateful;
 mod streaming;
 mod upgrade;
+mod volumes;
 mod workers;
 mod workloads;

@@ -99,6 +99,14 @@ pub fn sample_machine() -> Result<MachineSample, BoxError> {
 }
 
 impl MachineSample {
+    /// Returns the CPU time that the whole machine has used since this sample.
+    ///
+    /// # Errors
+    /// If `/proc/stat` cannot be read.
+    pub fn cpu_since(&self) -> Result<Duration, BoxError> {
+        Ok(sample_machine()?.busy.saturating_sub(self.busy))
+    }
+
     /// Returns the fraction of the machine (0 to 1) that other processes used since this sample,
     /// given the benchmark's own CPU time `ours`.
     ///

@@ -1,0 +1,68 @@
+//! Volume benchmark: moves against a stop, copy and start, and backups against plain restic.
+//!
+//! `make bench-volumes` runs it on two `quorate dev` hosts. Both sides of a row use the same data and
+//! disks, and alternate. A failed command ends the run with its output.
+
+mod backups;
+mod data;
+mod memory;
+mod moves;
+
+use std::process::ExitCode;
+
+use quorate_bench::measure::{machine, parts::PartSelection, report::Report};
+use quorate_tests::{e2e::cluster::DevCluster, error::BoxError, launch, progress::print_progress};
+
+const USAGE: &str = "usage: bench-volumes [--only NAME,NAME...] [--pairs N]\n\
+    --only         Run only these parts: move, backup, memory\n\
+    --pairs        Set the number of measurement pairs";
+
+struct Plan {
+    parts: PartSelection,
+    pairs: u32,
+}
+
+fn parse_args(mut args: impl Iterator<Item = String>) -> Result<Plan, String> {
+    let mut plan = Plan { parts: PartSelection::new(&["memory", "move", "backup"]), pairs: 3 };
+    while let Some(word) = args.next() {
+        let mut value = || args.next().ok_or(format!("{word} needs a value"));
+        match word.as_str() {
+            "--only" => plan.parts.select(&value()?)?,
+            "--pairs" => plan.pairs = value()?.parse::<u32>().map_err(|error| format!("--pairs: {error}"))?.max(1),
+            other => return Err(format!("unknown option `{other}`")),
+        }
+    }
+    Ok(plan)
+}
+
+fn main() -> ExitCode {
+    let plan = match parse_args(std::env::args().skip(1)) {
+        Ok(plan) => plan,
+        Err(error) => {
+            print_progress(&format!("{error}\n{USAGE}"));
+            return ExitCode::from(2);
+        }
+    };
+    if let Err(error) = run(&plan) {
+        print_progress(&format!("error: failed to complete the benchmark\n  because: {error}"));
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn run(plan: &Plan) -> Result<(), BoxError> {
+    let cluster = DevCluster::without_hosts();
+    let _ = cluster.run_ok("dev up --nodes 2");
+    cluster.load_images();
+    print_progress(&format!("{}, load {:.2}", launch::version()?, machine::load()));
+    let mut report = Report::against("by hand");
+    for part in plan.parts.selected() {
+        match part {
+            "move" => moves::compare(&cluster, plan.pairs, &mut report)?,
+            "backup" => backups::compare(&cluster, plan.pairs, &mut report)?,
+            _ => memory::measure(&cluster, &mut report)?,
+        }
+        print_progress(&report.end_part());
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! Backups to real SFTP and S3 servers, both of which rclone provides.
+
+use std::{
+    fs,
+    net::TcpStream,
+    process::{Child, Command, Stdio},
+};
+
+use quorate_tests::e2e::{
+    cluster::{DevCluster, WAIT_TIMEOUT},
+    wait::wait_for,
+};
+
+use super::{PASSWORD, directory, files, shell};
+
+/// The address of this machine on the hosts' network.
+const ADDRESS: &str = "10.99.0.254:9000";
+
+/// A server that ends when it is dropped.
+struct Server(Child);
+
+impl Server {
+    fn start(cluster: &DevCluster, arguments: &[&str]) -> Self {
+        fs::create_dir_all(cluster.directory().join("served/bucket")).unwrap();
+        let mut rclone = cluster.isolate(Command::new("rclone"));
+        rclone.arg("serve").args(arguments).args(["--addr", ADDRESS, "served"]);
+        let server = Self(rclone.stdin(Stdio::null()).spawn().unwrap());
+        wait_for("the server", WAIT_TIMEOUT, || TcpStream::connect(ADDRESS).map_err(|error| error.to_string()));
+        server
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+fn start_cluster() -> DevCluster {
+    let cluster = DevCluster::single_node();
+    cluster.load_images();
+    fs::write(cluster.directory().join("password"), PASSWORD).unwrap();
+    cluster
+}
+
+fn check_round_trip(cluster: &DevCluster) {
+    let expected = files::deploy_filled(cluster, "files");
+    let _ = cluster.run_ok("volume backup files");
+    let _ = cluster.run_ok("volume restore copy --from files");
+    assert_eq!(files::describe(&directory(cluster, "copy")), expected);
+    assert!(cluster.directory().join("served/bucket/namespaces/default/config").exists());
+}
+
+#[test]
+fn sftp_target_needs_its_host_key_and_restores_files() {
+    let cluster = start_cluster();
+    shell(
+        cluster.directory(),
+        "for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key; done
+         for key in host user; do echo \"[10.99.0.254]:9000 $(cat $key.pub)\" >$key.known; done",
+    );
+    let _server = Server::start(&cluster, &["sftp", "--key", "host", "--authorized-keys", "user.pub"]);
+    let set = format!("volume target set sftp://backup@{ADDRESS}//bucket --password-file password --ssh-key-file user");
+    assert_eq!(cluster.run(&format!("{set} --ssh-known-hosts-file user.known")).code, Some(1));
+    let _ = cluster.run_ok(&format!("{set} --ssh-known-hosts-file host.known"));
+    check_round_trip(&cluster);
+}
+
+/// It needs rclone 1.65 or later, which Debian 12 lacks.
+#[test]
+fn long_s3_target_needs_its_key_and_restores_files() {
+    let cluster = start_cluster();
+    let _server = Server::start(&cluster, &["s3", "--auth-key", "access,secret"]);
+    shell(cluster.directory(), "for key in access secret; do echo $key >$key; done");
+    let set =
+        format!("volume target set s3:http://{ADDRESS}/bucket --password-file password --s3-access-key-file access");
+    assert_eq!(cluster.run(&format!("{set} --s3-secret-key-file access")).code, Some(1));
+    let _ = cluster.run_ok(&format!("{set} --s3-secret-key-file secret"));
+    check_round_trip(&cluster);
+}
