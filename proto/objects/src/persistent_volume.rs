@@ -3,8 +3,8 @@
 //!
 //! A static volume is written by a user or an external provisioner, and Quorate never removes its
 //! data. A provisioned volume is a directory on a node. It is created when the first pod that uses
-//! its claim is bound, and stays on that node. The node removes the data itself, and only when
-//! instructed to.
+//! its claim is bound, and stays on that node until it is moved. The node removes the data itself,
+//! and only when instructed to.
 //!
 //! Invariant: a volume refers to its node by UID, because another machine with the same name does
 //! not have the data.
@@ -12,7 +12,7 @@
 use serde_json::{Value, json};
 
 use crate::{
-    kinds::{PERSISTENTVOLUMES, STORAGECLASSES},
+    kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STORAGECLASSES},
     meta::selector::Requirement,
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -35,6 +35,11 @@ pub const DATA_FINALIZER: &str = "quorate.dev/data";
 pub const MAX_CLAIMS: usize = 16;
 /// The annotation of a volume with the uid of the node that has it.
 pub const NODE_UID: &str = "quorate.dev/node-uid";
+/// The annotation of a volume with the markers of the copies that a move has left behind, separated
+/// by commas and oldest first. No node may adopt such a copy.
+pub const STALE_COPIES: &str = "quorate.dev/stale-copies";
+/// Maximum number of [`STALE_COPIES`]. Only the entries of deleted nodes stay for good.
+const MAX_STALE_COPIES: usize = 64;
 
 /// The end of the warning about the size of a claim that the built-in provisioner serves.
 pub const SIZE_NOT_ENFORCED: &str = "is stored but not honoured: the size is recorded and displayed but not \
@@ -134,6 +139,84 @@ pub fn should_remove_data(volume: &Object) -> bool {
         && volume.text(&["spec", "persistentVolumeReclaimPolicy"]) == Some("Delete")
 }
 
+/// Points a provisioned volume at a node.
+pub fn assign(volume: &mut Object, node: &Object) {
+    let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node.name()]});
+    volume.merge(&json!({
+        "metadata": {"annotations": {NODE_UID: node.uid()}},
+        "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}}},
+    }));
+}
+
+/// Returns the marker of the copy that a move takes its data from.
+#[must_use]
+pub fn source_marker(operation: &str) -> String {
+    format!("{operation}-source")
+}
+
+/// Returns the marker of the copy that a move creates.
+#[must_use]
+pub fn target_marker(operation: &str) -> String {
+    format!("{operation}-target")
+}
+
+/// Returns whether the copy of a volume with this marker is known to be outdated.
+#[must_use]
+pub fn is_stale_copy(volume: &Object, marker: &str) -> bool {
+    stale_copies(volume).any(|stale| stale == marker.trim())
+}
+
+/// Records that the copy with this marker is outdated.
+pub fn add_stale_copy(volume: &mut Object, marker: &str) {
+    let mut markers: Vec<&str> = stale_copies(volume).filter(|stale| *stale != marker).collect();
+    markers.push(marker);
+    let listed = markers[markers.len().saturating_sub(MAX_STALE_COPIES)..].join(",");
+    volume.set(&["metadata", "annotations", STALE_COPIES], listed);
+}
+
+/// Records that the copy with this marker has been deleted.
+pub fn remove_stale_copy(volume: &mut Object, marker: &str) {
+    let markers: Vec<&str> = stale_copies(volume).filter(|stale| *stale != marker).collect();
+    let listed = markers.join(",");
+    if listed.is_empty() {
+        volume.unset(&["metadata", "annotations", STALE_COPIES]);
+    } else {
+        volume.set(&["metadata", "annotations", STALE_COPIES], listed);
+    }
+}
+
+fn stale_copies(volume: &Object) -> impl Iterator<Item = &str> {
+    volume.annotation(STALE_COPIES).into_iter().flat_map(|listed| listed.split(','))
+}
+
+/// Returns the newest of the classes that are marked as the default.
+#[must_use]
+pub fn default_class(snapshot: &Snapshot) -> Option<&Stored> {
+    let classes = snapshot.list(&STORAGECLASSES).map(AsRef::as_ref);
+    let defaults = classes.filter(|class: &&Stored| class.object.annotation(DEFAULT_CLASS) == Some("true"));
+    defaults.max_by_key(|class| (class.created, class.key.clone()))
+}
+
+/// Returns the class of an unbound claim, if the built-in provisioner can create its volume.
+#[must_use]
+pub fn builtin_class<'a>(snapshot: &'a Snapshot, claim: &Object) -> Option<&'a Stored> {
+    let class: &Stored = match claim.text(&["spec", "storageClassName"]) {
+        Some(name) => &**snapshot.find(&STORAGECLASSES, None, name)?,
+        None => default_class(snapshot)?,
+    };
+    let is_builtin = class.object.text(&["provisioner"]).is_none_or(|name| name == PROVISIONER);
+    let needs_static_volume = is_shared(claim) || is_block(claim) || claim.at(&["spec", "selector"]).is_some();
+    (is_builtin && !needs_static_volume).then_some(class)
+}
+
+/// Returns the name of the claim that a claim's `dataSource` or `dataSourceRef` refers to, if it
+/// refers to a claim.
+#[must_use]
+pub fn cloned_claim(source: &Value) -> Option<&str> {
+    let is_core = source["apiGroup"].as_str().is_none_or(str::is_empty);
+    source["name"].as_str().filter(|_| is_core && source["kind"] == PERSISTENTVOLUMECLAIMS.kind)
+}
+
 /// Iterates over the volumes stored on `node`.
 pub fn on_node<'a>(snapshot: &'a Snapshot, node: &'a Object) -> impl Iterator<Item = &'a Stored> {
     let volumes = snapshot.list(&PERSISTENTVOLUMES).map(AsRef::as_ref);
@@ -157,6 +240,25 @@ mod tests {
         assert!(is_bound("shop", "data"));
         assert!(!is_bound("lab", "data"));
         assert!(!is_bound("shop", "other"));
+    }
+
+    #[test]
+    fn stale_copies_are_bounded_and_removed_one_by_one() {
+        let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"}});
+        let mut volume = Object::from_value(volume).unwrap();
+        assert!(!is_stale_copy(&volume, ""));
+        for number in 0..=MAX_STALE_COPIES {
+            add_stale_copy(&mut volume, &source_marker(&number.to_string()));
+        }
+        assert!(!is_stale_copy(&volume, "0-source"));
+        assert!(is_stale_copy(&volume, "1-source\n"));
+        assert!(!is_stale_copy(&volume, "1-target"));
+        for number in 1..=MAX_STALE_COPIES {
+            let marker = source_marker(&number.to_string());
+            assert!(is_stale_copy(&volume, &marker));
+            remove_stale_copy(&mut volume, &marker);
+        }
+        assert_eq!(volume.annotation(STALE_COPIES), None);
     }
 
     #[test]

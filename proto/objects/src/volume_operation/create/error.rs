@@ -1,0 +1,174 @@
+//! The reasons why an operation cannot be created or continued.
+
+use quorate_proto::{error::Reason, kv::key::KeyError, rpc::volume::MAX_VOLUMES};
+use thiserror::Error;
+
+/// A refused operation. Each message says what to do.
+#[derive(Debug, Error)]
+pub enum CreateError {
+    /// The request is empty.
+    #[error("no claim is named")]
+    NoClaims,
+    /// A claim does not exist.
+    #[error("claim {claim:.253} not found")]
+    ClaimNotFound {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim is terminating.
+    #[error("claim {claim} is being deleted")]
+    Terminating {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim has, or would get, another kind of volume.
+    #[error("claim {claim} is not a directory of the built-in provisioner: use the tools of its storage system")]
+    NotBuiltIn {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim has no volume.
+    #[error("claim {claim} has no volume yet: it gets one when its first pod is scheduled")]
+    Unbound {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim's node no longer exists.
+    #[error("claim {claim} is lost: join a machine that has its data, or restore it from a backup")]
+    Lost {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim's PersistentVolume is missing or belongs to another claim.
+    #[error("claim {claim} is not bound to the volume that it names: see `quorate describe pvc {claim}`")]
+    Misbound {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim waits for a restore or a clone.
+    #[error("claim {claim} has no data, because its restore or clone has not completed")]
+    Unfilled {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim would be deleted with the pod that must be stopped.
+    #[error("claim {claim} is an ephemeral volume, which is deleted when pod {pod} stops")]
+    Ephemeral {
+        /// The claim.
+        claim: String,
+        /// The pod.
+        pod: String,
+    },
+    /// The claims are on several nodes.
+    #[error("claims {first} and {second} are on different nodes: start one operation for each node")]
+    DifferentNodes {
+        /// One claim.
+        first: String,
+        /// A claim on another node.
+        second: String,
+    },
+    /// The target does not exist.
+    #[error("node {node:.253} not found: see `quorate get nodes`")]
+    NodeNotFound {
+        /// The node.
+        node: String,
+    },
+    /// The target has the volumes.
+    #[error("the volumes are already on node {node}")]
+    SameNode {
+        /// The node.
+        node: String,
+    },
+    /// The target is a witness.
+    #[error("node {node} is a witness, which has no volumes: choose another node")]
+    Witness {
+        /// The node.
+        node: String,
+    },
+    /// The target is terminating.
+    #[error("node {node} is leaving the cluster: choose another node")]
+    LeavingNode {
+        /// The node.
+        node: String,
+    },
+    /// A member, or a node with a part in the operation, is too old.
+    #[error("node {node} runs a release before 0.3, which cannot move, back up or clone volumes: upgrade it")]
+    OldNode {
+        /// The node.
+        node: String,
+    },
+    /// A pod would not be replaced.
+    #[error("pod {pod} has no controller, so nothing would start it again: delete it, or pass `--force`")]
+    BarePod {
+        /// The pod.
+        pod: String,
+    },
+    /// A pod's replacement would return to the same node.
+    #[error("pod {pod} is tied to its node by its {owner}: change or delete that first")]
+    PinnedPod {
+        /// The pod.
+        pod: String,
+        /// The kind of its controller.
+        owner: String,
+    },
+    /// A pod's `nodeSelector` excludes the target.
+    #[error("pod {pod} cannot run on node {node}, which does not match its `nodeSelector`: choose another node")]
+    NodeSelector {
+        /// The pod.
+        pod: String,
+        /// The node.
+        node: String,
+    },
+    /// A pod has another volume that the target cannot mount.
+    #[error("pod {pod} also uses claim {claim}, which is not available on node {node} and is not part of the move")]
+    TiedClaim {
+        /// The pod.
+        pod: String,
+        /// The other claim.
+        claim: String,
+        /// The node.
+        node: String,
+    },
+    /// No backup target is set.
+    #[error("the cluster has no backup target: an administrator must set one")]
+    NoBackupTarget,
+    /// The operation has too many volumes.
+    #[error("the claims, with those that share a pod with them, exceed the limit of {MAX_VOLUMES} for one operation")]
+    TooManyVolumes,
+    /// The namespace has too many unfinished operations.
+    #[error(
+        "the namespace has reached the limit of {limit} unfinished volume operations: wait for some, or cancel them"
+    )]
+    TooManyOperations {
+        /// The limit.
+        limit: usize,
+    },
+    /// The same request is unfinished.
+    #[error("operation {id} ({action}) is already doing this: wait for it, or cancel it")]
+    Duplicate {
+        /// The name of its action.
+        action: &'static str,
+        /// Its ID.
+        id: String,
+    },
+    /// The cluster has no identity yet.
+    #[error("the cluster is still starting: try again")]
+    NoCluster,
+    /// The operation's ID is invalid.
+    #[error("the operation's ID is invalid: {0}")]
+    InvalidId(#[from] KeyError),
+}
+
+impl CreateError {
+    /// Returns the reason that the API reports.
+    #[must_use]
+    pub const fn reason(&self) -> Reason {
+        match self {
+            Self::ClaimNotFound { .. } | Self::NodeNotFound { .. } => Reason::NotFound,
+            Self::Duplicate { .. } => Reason::AlreadyExists,
+            Self::NoCluster => Reason::Unavailable,
+            Self::InvalidId(_) => Reason::Internal,
+            _ => Reason::Invalid,
+        }
+    }
+}
