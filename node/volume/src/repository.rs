@@ -1,0 +1,193 @@
+//! Client for one restic repository, for restic 0.14 and later.
+//!
+//! restic saves a snapshot even if it could not read every file, if its input ended early, or if the
+//! files changed meanwhile. A snapshot therefore counts as a backup only after its writer has
+//! checked it and added the tag [`COMPLETE`].
+//!
+//! Every call of restic derives a key with scrypt, which takes up to half a second. Calls that only
+//! read take no lock, so a stale lock never blocks a restore.
+
+mod cache;
+mod command;
+mod error;
+mod key;
+mod locks;
+mod read;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate_objects::backup_target::location::Location;
+use quorate_proto::rpc::volume::{BackupSnapshot, TargetCredentials};
+use serde::Deserialize;
+
+use self::{cache::Cache, command::Limit};
+pub use self::{
+    error::RepositoryError,
+    key::namespace_password,
+    snapshot::{COMPLETE, SelectError, Snapshot, SnapshotId, backup_tags, operation_tag, select},
+    write::Source,
+};
+
+/// Deadline for opening a repository. A user may be waiting for it.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Deadline for a call that reads or writes only small files.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A transfer fails when it has made no progress for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Deadline for a program whose output shows no progress.
+const UNOBSERVED_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// A repository, which need not exist yet.
+#[derive(Debug, Clone)]
+pub struct Repository {
+    location: Location,
+    credentials: TargetCredentials,
+    cache: Cache,
+    program: String,
+    process_lock: Option<PathBuf>,
+}
+
+/// An entry of `restic key list`.
+#[derive(Deserialize)]
+struct ListedKey {
+    id: String,
+    current: bool,
+}
+
+impl Repository {
+    /// Refers to the repository at `location`. All repositories can share the directory `cache`, which
+    /// is created on demand.
+    #[must_use]
+    pub fn new(location: Location, credentials: TargetCredentials, cache: &Path) -> Self {
+        let cache = Cache::new(cache, &location);
+        Self { location, credentials, cache, program: "restic".to_owned(), process_lock: None }
+    }
+
+    /// Makes restic hold a shared `flock` on `file`. See [`crate::program::Program::lock`].
+    #[must_use]
+    pub fn with_process_lock(self, file: PathBuf) -> Self {
+        Self { process_lock: Some(file), ..self }
+    }
+
+    /// Returns the location.
+    #[must_use]
+    pub const fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// Checks that the repository exists and accepts the password.
+    ///
+    /// # Errors
+    /// Fails if it does not, or does not answer within 20 s.
+    pub async fn open(&self) -> Result<(), RepositoryError> {
+        let output = self.run(&["key", "list", "--no-lock", "--json"], Limit::Total(OPEN_TIMEOUT)).await?;
+        let keys: Vec<ListedKey> = serde_json::from_str(&output)?;
+        // Later calls try this key first, which saves a derivation for each other key.
+        if let Some(key) = keys.iter().find(|key| key.current) {
+            self.cache.set_key_hint(&key.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::open`], but does nothing if this machine has opened the repository before.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open`].
+    pub async fn open_once(&self) -> Result<(), RepositoryError> {
+        if self.cache.key_hint().await?.is_some() { Ok(()) } else { self.open().await }
+    }
+
+    /// Opens the repository, and creates it if there is none.
+    ///
+    /// # Errors
+    /// Fails if it has another password, or cannot be reached or written.
+    pub async fn initialize(&self) -> Result<(), RepositoryError> {
+        match self.open().await {
+            Err(RepositoryError::NoRepository { .. }) => self.create().await,
+            opened => opened,
+        }
+    }
+
+    /// Creates the repository.
+    ///
+    /// # Errors
+    /// Fails if one exists, or the target cannot be reached or written.
+    pub async fn create(&self) -> Result<(), RepositoryError> {
+        self.run(&["init"], Limit::Total(METADATA_TIMEOUT)).await.map(drop)
+    }
+
+    /// Lets another password open the repository.
+    ///
+    /// # Errors
+    /// Fails if the repository cannot be opened, locked or written.
+    pub async fn add_key(&self, password: &str) -> Result<(), RepositoryError> {
+        let mut call = self.call(&["key", "add", "--user", "node", "--host", "quorate"]).await?;
+        call.add_secret_option("--new-password-file", password)?;
+        call.run(Limit::Total(METADATA_TIMEOUT)).await.map(drop)
+    }
+
+    /// Lists all snapshots, oldest first, including those that are not complete.
+    ///
+    /// # Errors
+    /// Fails if the repository cannot be opened or read.
+    pub async fn snapshots(&self) -> Result<Vec<Snapshot>, RepositoryError> {
+        let output = self.run(&["snapshots", "--no-lock", "--json"], Limit::Total(METADATA_TIMEOUT)).await?;
+        Ok(snapshot::parse_list(&output)?)
+    }
+
+    /// Lists the complete backups of volumes, oldest first.
+    ///
+    /// # Errors
+    /// Fails like [`Self::snapshots`].
+    pub async fn backups(&self) -> Result<Vec<BackupSnapshot>, RepositoryError> {
+        Ok(self.snapshots().await?.iter().filter_map(Snapshot::to_backup).collect())
+    }
+
+    /// Deletes snapshots. Their data remains until [`Self::prune`].
+    ///
+    /// # Errors
+    /// Fails if the repository cannot be opened, locked or written.
+    pub async fn forget(&self, ids: &[SnapshotId]) -> Result<(), RepositoryError> {
+        /// Keeps the arguments far below the kernel's limit.
+        const BATCH: usize = 500;
+        for batch in ids.chunks(BATCH) {
+            let mut arguments = vec!["forget", "--"];
+            arguments.extend(batch.iter().map(SnapshotId::as_str));
+            self.run(&arguments, Limit::Total(STALL_TIMEOUT)).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the data that no snapshot uses.
+    ///
+    /// # Errors
+    /// Fails if the repository cannot be opened, locked or written.
+    pub async fn prune(&self) -> Result<(), RepositoryError> {
+        // Repacking writes before it deletes. The limit bounds that space, and the time for which the
+        // namespace's backups wait.
+        let call = self.call(&["prune", "--max-repack-size", "1G"]).await?;
+        let mut previous = String::new();
+        let on_line = |line: &str| {
+            // A progress line starts with the elapsed time, which also advances while restic hangs.
+            let state = line.split_once("] ").map_or(line, |(_elapsed, state)| state);
+            let has_changed = state != previous;
+            state.clone_into(&mut previous);
+            has_changed
+        };
+        call.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await
+    }
+
+    async fn run(&self, arguments: &[&str], limit: Limit) -> Result<String, RepositoryError> {
+        self.call(arguments).await?.run(limit).await
+    }
+}

@@ -1,0 +1,228 @@
+//! One call of restic: its environment, its credentials and its deadline.
+//!
+//! Invariant: secrets reach restic only in its environment, or in private files in memory that are
+//! deleted when the call ends. Nothing is inherited that could select other credentials.
+
+use std::{
+    env, fs,
+    io::{self, Write as _},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    path::PathBuf,
+    time::Duration,
+};
+
+use quorate_objects::backup_target::location::Backend;
+use tempfile::TempDir;
+
+use super::{Repository, RepositoryError};
+use crate::program::{Exit, Program, ProgramError, is_installed};
+
+/// The time that an interrupted restic gets to remove its lock.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Maximum size of restic's standard output, which is enough for 20,000 snapshots.
+const MAX_OUTPUT: usize = 32 << 20;
+
+/// Maximum size of one line of a transfer's output.
+const MAX_LINE: usize = 64 << 10;
+
+/// The exit codes of restic and `timeout`, which [`RepositoryError::from_exit`] classifies.
+const EXIT_CODES: &[i32] = &[1, 2, 3, 10, 11, 12, 124, 130];
+
+/// The variables that describe the machine's network.
+const INHERITED: [&str; 8] =
+    ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"];
+
+/// Options that make `ssh` use only the given key and host keys, never ask, and notice a dead server.
+const SSH_OPTIONS: &str = "-F /dev/null -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking=yes \
+    -o GlobalKnownHostsFile=/dev/null -o UpdateHostKeys=no -o ConnectTimeout=15 -o ServerAliveInterval=15 \
+    -o ServerAliveCountMax=8";
+
+/// The deadline of a call.
+#[derive(Clone, Copy)]
+pub(super) enum Limit {
+    /// For the whole call.
+    Total(Duration),
+    /// For the time between two lines that show progress.
+    Stall(Duration),
+}
+
+/// A prepared call.
+pub(super) struct Call<'a> {
+    repository: &'a Repository,
+    pub(super) program: Program<'a>,
+    secrets: Option<TempDir>,
+}
+
+impl Repository {
+    /// Prepares a call of restic.
+    pub(super) async fn call(&self, arguments: &[&str]) -> Result<Call<'_>, RepositoryError> {
+        if !is_installed(&self.program) {
+            return Err(RepositoryError::NotInstalled { program: "restic", package: "restic" });
+        }
+        self.cache.create().await?;
+        let mut program = Program::new(&self.program, arguments)
+            .env("RESTIC_REPOSITORY", self.location.as_str())
+            .env("RESTIC_PASSWORD", &self.credentials.password)
+            .env("RESTIC_CACHE_DIR", self.cache.restic_directory())
+            .env("RESTIC_PROGRESS_FPS", "1")
+            .env("TMPDIR", self.cache.temporary_directory())
+            // Go collects garbage more often as the heap approaches this size.
+            .env("GOMEMLIMIT", "1GiB");
+        let optional = [
+            ("RESTIC_KEY_HINT", self.cache.key_hint().await?),
+            ("AWS_ACCESS_KEY_ID", self.credentials.s3_access_key.clone()),
+            ("AWS_SECRET_ACCESS_KEY", self.credentials.s3_secret_key.clone()),
+            ("AWS_DEFAULT_REGION", self.credentials.s3_region.clone()),
+        ];
+        for (name, value) in optional.into_iter().chain(INHERITED.map(|name| (name, env::var(name).ok()))) {
+            if let Some(value) = value {
+                program = program.env(name, value);
+            }
+        }
+        program.inherits_environment = false;
+        program.accepted = EXIT_CODES;
+        program.grace = GRACE;
+        program.is_background = true;
+        program.lock.clone_from(&self.process_lock);
+
+        let mut call = Call { repository: self, program, secrets: None };
+        if let Some(certificates) = &self.credentials.ca_certificates {
+            call.add_secret_option("--cacert", certificates)?;
+        }
+        if self.location.backend() == Backend::Sftp {
+            call.add_ssh_command()?;
+        }
+        Ok(call)
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Passes `contents` as the file that `option` names.
+    pub(super) fn add_secret_option(&mut self, option: &str, contents: &str) -> io::Result<()> {
+        let path = self.write_secret(option.trim_start_matches('-'), contents)?;
+        self.program.arguments.insert(0, format!("{option}={}", path.display()).into());
+        Ok(())
+    }
+
+    fn add_ssh_command(&mut self) -> Result<(), RepositoryError> {
+        if !is_installed("ssh") {
+            return Err(RepositoryError::NotInstalled { program: "ssh", package: "openssh-client" });
+        }
+        let repository = self.repository;
+        let credentials = &repository.credentials;
+        let key = self.write_secret("key", credentials.ssh_key.as_deref().unwrap_or_default())?;
+        let hosts = self.write_secret("known_hosts", credentials.ssh_known_hosts.as_deref().unwrap_or_default())?;
+        let SshServer { destination, port } = SshServer::parse(repository.location.as_str());
+        // restic splits this at spaces, without a shell. A valid location has none in these parts.
+        let option = format!(
+            "--option=sftp.command=ssh {SSH_OPTIONS} -i {} -o UserKnownHostsFile={} -p {port} -s -- {destination} sftp",
+            key.display(),
+            hosts.display()
+        );
+        self.program.arguments.insert(0, option.into());
+        Ok(())
+    }
+
+    fn write_secret(&mut self, name: &str, contents: &str) -> io::Result<PathBuf> {
+        let directory = self.secrets.take().map_or_else(create_secret_directory, Ok)?;
+        let path = self.secrets.insert(directory).path().join(name);
+        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+        file.write_all(contents.as_bytes())?;
+        Ok(path)
+    }
+
+    /// Runs restic through another program, which takes restic's command line after `arguments`.
+    pub(super) fn wrap(&mut self, name: &'a str, arguments: &[&str]) {
+        let prefix = arguments.iter().copied().chain([self.program.name]).map(std::ffi::OsString::from);
+        self.program.arguments = prefix.chain(self.program.arguments.drain(..)).collect();
+        self.program.name = name;
+    }
+
+    /// Runs restic, and returns its standard output.
+    pub(super) async fn run(mut self, limit: Limit) -> Result<String, RepositoryError> {
+        self.set_limit(limit);
+        self.program.max_output = MAX_OUTPUT;
+        let outcome = Box::pin(self.program.run()).await;
+        classify(self.repository, outcome)
+    }
+
+    /// Runs restic, and passes each line to `on_line`, which returns whether it shows progress.
+    pub(super) async fn run_lines(
+        mut self,
+        limit: Limit,
+        on_line: impl FnMut(&str) -> bool + Send,
+    ) -> Result<(), RepositoryError> {
+        self.set_limit(limit);
+        self.program.max_output = MAX_LINE;
+        let outcome = Box::pin(self.program.run_lines(on_line)).await;
+        classify(self.repository, outcome).map(drop)
+    }
+
+    fn set_limit(&mut self, limit: Limit) {
+        match limit {
+            Limit::Stall(limit) => self.program.limit = limit,
+            Limit::Total(limit) => {
+                // Since 0.17, restic retries even a wrong S3 key for 15 minutes. When `timeout`
+                // interrupts it, its messages still reach the error.
+                self.wrap("timeout", &["-s", "INT", &limit.as_secs().to_string()]);
+                self.program.limit = limit + GRACE;
+            }
+        }
+    }
+}
+
+fn classify(repository: &Repository, outcome: Result<Exit, ProgramError>) -> Result<String, RepositoryError> {
+    match outcome {
+        Ok(exit) if exit.code == 0 => Ok(exit.stdout),
+        Ok(exit) => Err(RepositoryError::from_exit(repository.location.as_str(), exit.code, &exit.stderr)),
+        Err(ProgramError::Timeout { seconds, .. }) => Err(RepositoryError::stalled(seconds)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Creates a private directory in memory. Pods with `hostIPC` see `/dev/shm`, so only users who
+/// cannot write to `/run` use it.
+fn create_secret_directory() -> io::Result<TempDir> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("quorate-restic-").permissions(fs::Permissions::from_mode(0o700));
+    builder.tempdir_in("/run").or_else(|_| builder.tempdir_in("/dev/shm"))
+}
+
+/// The server of an SFTP location.
+#[derive(Debug, PartialEq, Eq)]
+struct SshServer {
+    /// `USER@HOST`.
+    destination: String,
+    port: u16,
+}
+
+impl SshServer {
+    fn parse(location: &str) -> Self {
+        let rest = location.trim_start_matches("sftp:");
+        let authority = match rest.strip_prefix("//") {
+            Some(url) => url.split_once('/').map_or(url, |(authority, _path)| authority),
+            None => rest.split_once(':').map_or(rest, |(authority, _path)| authority),
+        };
+        let with_port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        let (destination, port) = with_port.unwrap_or((authority, 22));
+        Self { destination: destination.replace(['[', ']'], ""), port }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ssh_server_is_taken_from_both_notations() {
+        for (location, destination, port) in [
+            ("sftp:me@nas:/a:1/site", "me@nas", 22),
+            ("sftp://me@nas:2222//a/site", "me@nas", 2222),
+            ("sftp://me@[fd00::1]//a", "me@fd00::1", 22),
+            ("sftp://me@[fd00::1]:23/a", "me@fd00::1", 23),
+        ] {
+            assert_eq!(SshServer::parse(location), SshServer { destination: destination.to_owned(), port });
+        }
+    }
+}

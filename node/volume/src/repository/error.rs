@@ -1,0 +1,207 @@
+//! Errors of a repository, and their classification from restic's exit code and messages.
+//!
+//! restic has distinct exit codes only since 0.17, and none for a full disk or a network failure, so
+//! this module is the one place that reads its messages.
+
+use std::io;
+
+use serde::Deserialize;
+use thiserror::Error;
+
+use crate::program::{ProgramError, one_line};
+
+/// Maximum length of restic's messages in an error, in bytes.
+const MAX_DETAIL: usize = 600;
+
+/// The exit code of `timeout` when the deadline has passed.
+const TIMED_OUT: i32 = 124;
+
+/// Messages that mean that the target has no repository, after "unable to open config file".
+const ABSENT: [&str; 4] =
+    ["no such file or directory", "file does not exist", "key does not exist", "bucket does not exist"];
+
+const FULL: [&str; 4] =
+    ["no space left on device", "disk quota exceeded", "storage backend has reached", "quotaexceeded"];
+
+const DENIED: [&str; 8] = [
+    "access denied",
+    "access key id",
+    "request signature",
+    "permission denied",
+    "read-only file system",
+    "host key verification failed",
+    "x509:",
+    "invalid format",
+];
+
+const UNREACHABLE: [&str; 9] = [
+    "connection refused",
+    "connection reset",
+    "connection lost",
+    "no such host",
+    "no route to host",
+    "network is unreachable",
+    "timeout",
+    "timed out",
+    "unable to start the sftp session",
+];
+
+/// A failed operation on a repository. No message contains a credential.
+#[derive(Debug, Error)]
+pub enum RepositoryError {
+    /// restic or `ssh` is not installed.
+    #[error("the program `{program}` is not installed; install the package {package}")]
+    NotInstalled {
+        /// The program.
+        program: &'static str,
+        /// Its Debian package.
+        package: &'static str,
+    },
+    /// No key of the repository has this password.
+    #[error("the password does not open the backup repository {location}; use the one that it was created with")]
+    WrongPassword {
+        /// The repository.
+        location: String,
+    },
+    /// The location has no repository.
+    #[error("there is no backup repository at {location}")]
+    NoRepository {
+        /// The repository.
+        location: String,
+    },
+    /// The target does not answer.
+    #[error("the backup target is unreachable: {detail}")]
+    Unreachable {
+        /// restic's messages.
+        detail: String,
+    },
+    /// The target refuses the credentials, or is not the server that they name.
+    #[error("access to the backup target failed: {detail}; check its credentials and permissions")]
+    Denied {
+        /// restic's messages.
+        detail: String,
+    },
+    /// Another restic holds a conflicting lock, or has died with it.
+    #[error("the backup repository is locked: {detail}")]
+    Locked {
+        /// restic's messages.
+        detail: String,
+    },
+    /// The target or this machine has no free space.
+    #[error("the backup target or the local disk is full: {detail}; free some space")]
+    DiskFull {
+        /// restic's messages.
+        detail: String,
+    },
+    /// restic could not read all files. The snapshot that it has saved is not a backup.
+    #[error("some files could not be read: {detail}")]
+    Incomplete {
+        /// restic's messages.
+        detail: String,
+    },
+    /// A snapshot does not exist.
+    #[error("the backup does not exist in the repository: {detail}")]
+    NoSnapshot {
+        /// restic's messages, or the ID.
+        detail: String,
+    },
+    /// A snapshot lacks a directory that its tags name.
+    #[error("the backup has no directory `{0}`; restore another backup")]
+    NoDirectory(String),
+    /// restic has failed for another reason.
+    #[error("restic failed with exit code {code}: {detail}")]
+    Failed {
+        /// Its exit code.
+        code: i32,
+        /// Its messages.
+        detail: String,
+    },
+    /// restic's output is not what it documents.
+    #[error("failed to parse the output of restic: {0}")]
+    Output(#[from] serde_json::Error),
+    /// The cache, a temporary file or a stream has failed.
+    #[error("failed to exchange data with restic: {0}")]
+    Io(#[from] io::Error),
+    /// A program could not be run.
+    #[error(transparent)]
+    Program(#[from] ProgramError),
+}
+
+/// A message of restic in JSON: the reason of its exit, or a file that it could not read.
+#[derive(Deserialize)]
+struct JsonMessage {
+    message: String,
+}
+
+impl RepositoryError {
+    /// Returns whether the same call can succeed later without anybody's action.
+    #[must_use]
+    pub const fn is_transient(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::Locked { .. })
+    }
+
+    pub(super) fn stalled(seconds: u64) -> Self {
+        Self::Unreachable { detail: format!("restic made no progress for {seconds} s") }
+    }
+
+    /// Classifies a failed call of restic.
+    pub(super) fn from_exit(location: &str, code: i32, stderr: &str) -> Self {
+        let text = plain_text(stderr);
+        // The location is the administrator's text, and could contain any of the phrases.
+        let lowercase = text.replace(location, "").to_lowercase();
+        let has = |phrases: &[&str]| phrases.iter().any(|phrase| lowercase.contains(phrase));
+        let detail = text[..text.floor_char_boundary(MAX_DETAIL)].to_owned();
+        let location = location.to_owned();
+        match code {
+            3 => Self::Incomplete { detail },
+            10 => Self::NoRepository { location },
+            11 => Self::Locked { detail },
+            12 => Self::WrongPassword { location },
+            _ if has(&["wrong password or no key found"]) => Self::WrongPassword { location },
+            _ if has(&["repository is already locked"]) => Self::Locked { detail },
+            _ if has(&["unable to open config file"]) && has(&ABSENT) => Self::NoRepository { location },
+            _ if has(&["no matching id found", "failed to load snapshot"]) => Self::NoSnapshot { detail },
+            _ if has(&FULL) => Self::DiskFull { detail },
+            _ if has(&DENIED) => Self::Denied { detail },
+            TIMED_OUT => Self::Unreachable { detail: format!("restic got no answer in time: {detail}") },
+            _ if has(&UNREACHABLE) => Self::Unreachable { detail },
+            _ => Self::Failed { code, detail },
+        }
+    }
+}
+
+/// Returns restic's messages on one line, without JSON framing and control characters.
+fn plain_text(stderr: &str) -> String {
+    let unframe =
+        |line: &str| serde_json::from_str::<JsonMessage>(line).map_or_else(|_| line.to_owned(), |json| json.message);
+    let lines: Vec<String> = stderr.lines().map(unframe).collect();
+    one_line(&lines.join(" ").replace(char::is_control, " "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_of_old_and_new_releases_are_classified() {
+        let cases = [
+            (1, "Fatal: unable to open config file: Stat: The specified key does not exist.", "NoRepository"),
+            (1, "Fatal: unable to open config file: Lstat: file does not exist", "NoRepository"),
+            (1, "Fatal: unable to open config file: Stat: The Access Key Id you provided does not exist", "Denied"),
+            (1, "Fatal: unable to open config file: dial tcp: connect: connection refused", "Unreachable"),
+            (124, "Stat(<config/>) returned error, retrying after 1s: Stat: The request signature we", "Denied"),
+            (124, "", "Unreachable"),
+            (1, "Host key verification failed.\nFatal: unable to start the sftp session", "Denied"),
+            (1, "unable to create lock in backend: repository is already locked exclusively by PID 7", "Locked"),
+            (1, "Fatal: unable to save snapshot: write /timeout/data: no space left on device", "DiskFull"),
+            (1, r#"{"message_type":"exit_error","code":1,"message":"failed to load snapshot 888d4f75"}"#, "NoSnapshot"),
+            (3, "open a/f: permission denied", "Incomplete"),
+            (12, "", "WrongPassword"),
+            (1, "Fatal: /timeout is damaged", "Failed"),
+        ];
+        for (code, stderr, expected) in cases {
+            let error = format!("{:?}", RepositoryError::from_exit("/timeout", code, stderr));
+            assert!(error.starts_with(expected), "{stderr}: {error}");
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Removal of the locks that a killed restic has left in a repository.
+//!
+//! `restic unlock` removes a lock that has not been refreshed for 30 minutes, or whose process on this
+//! host has ended. It tests for the process by sending it `SIGHUP`. After a reboot, the process ID can
+//! belong to a database, which must not get that signal, and which would keep the lock alive.
+
+use std::io;
+
+use quorate_fs::not_found::if_exists;
+use serde::Deserialize;
+
+use super::{METADATA_TIMEOUT, Repository, RepositoryError, command::Limit};
+
+/// Maximum number of locks that are read. Each takes a call of restic.
+const MAX_LOCKS: usize = 64;
+
+/// The output of `restic cat lock`.
+#[derive(Deserialize)]
+struct Lock {
+    hostname: String,
+    pid: u32,
+}
+
+/// The process that a lock names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Holder {
+    OtherHost,
+    Running,
+    Ended,
+    /// The process has ended, and another program has its ID.
+    Replaced,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Removal {
+    Nothing,
+    Unlock,
+    /// Runs `restic unlock` in a PID namespace, where every process of this host appears to have ended.
+    UnlockIsolated,
+}
+
+fn choose_removal(holders: &[Holder]) -> Removal {
+    if holders.iter().all(|holder| *holder == Holder::Running) {
+        return Removal::Nothing;
+    }
+    if !holders.contains(&Holder::Replaced) {
+        return Removal::Unlock;
+    }
+    if holders.contains(&Holder::Running) { Removal::Nothing } else { Removal::UnlockIsolated }
+}
+
+impl Repository {
+    /// Removes the locks of ended processes on this host, and those that are 30 minutes old.
+    ///
+    /// # Errors
+    /// Fails if the repository cannot be opened or written.
+    pub async fn remove_stale_locks(&self) -> Result<(), RepositoryError> {
+        let limit = Limit::Total(METADATA_TIMEOUT);
+        let ids = self.run(&["list", "locks", "--no-lock", "--quiet"], limit).await?;
+        let ids: Vec<&str> = ids.lines().take(MAX_LOCKS).collect();
+        let mut holders = Vec::new();
+        for id in ids {
+            match self.run(&["cat", "lock", "--no-lock", "--quiet", "--", id], limit).await {
+                Ok(output) => holders.push(find_holder(&serde_json::from_str(&output)?).await?),
+                Err(error) if error.is_transient() => return Err(error),
+                // Its holder has removed or refreshed it since the listing.
+                Err(error) => tracing::debug!(%error, "failed to read a lock of a backup repository"),
+            }
+        }
+        let mut unlock = self.call(&["unlock"]).await?;
+        match choose_removal(&holders) {
+            Removal::Nothing => return Ok(()),
+            Removal::Unlock => {}
+            Removal::UnlockIsolated => unlock.wrap("unshare", &["--pid", "--fork", "--kill-child"]),
+        }
+        unlock.run(limit).await.map(drop)
+    }
+}
+
+async fn find_holder(lock: &Lock) -> io::Result<Holder> {
+    if tokio::fs::read_to_string("/proc/sys/kernel/hostname").await?.trim() != lock.hostname {
+        return Ok(Holder::OtherHost);
+    }
+    Ok(match if_exists(tokio::fs::read(format!("/proc/{}/comm", lock.pid)).await)? {
+        None => Holder::Ended,
+        Some(name) if name.starts_with(b"restic") => Holder::Running,
+        Some(_) => Holder::Replaced,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removal_spares_running_holders_and_other_programs() {
+        let cases: [(&[Holder], Removal); 6] = [
+            (&[], Removal::Nothing),
+            (&[Holder::Running], Removal::Nothing),
+            (&[Holder::OtherHost], Removal::Unlock),
+            (&[Holder::Ended, Holder::Running], Removal::Unlock),
+            (&[Holder::Replaced, Holder::OtherHost], Removal::UnlockIsolated),
+            (&[Holder::Replaced, Holder::Running], Removal::Nothing),
+        ];
+        for (holders, expected) in cases {
+            assert_eq!(choose_removal(holders), expected, "{holders:?}");
+        }
+    }
+}

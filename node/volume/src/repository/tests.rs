@@ -1,0 +1,85 @@
+//! Tests of the client against the installed restic and a directory.
+
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink},
+    slice,
+};
+
+use quorate_proto::rpc::volume::BackedUpVolume;
+use tempfile::TempDir;
+
+use super::*;
+
+fn repository(root: &TempDir, password: &str) -> Repository {
+    let location = Location::parse(root.path().join("repository").to_str().unwrap()).unwrap();
+    let credentials = TargetCredentials { password: password.to_owned(), ..TargetCredentials::default() };
+    Repository::new(location, credentials, &root.path().join("cache"))
+}
+
+#[tokio::test]
+async fn keys_open_the_repository_and_failures_are_typed() {
+    let root = tempfile::tempdir().unwrap();
+    let (administrator, node) = (repository(&root, "secret"), repository(&root, "derived"));
+    let without_restic = Repository { program: "restic-absent".to_owned(), ..node.clone() };
+    assert!(matches!(without_restic.open().await, Err(RepositoryError::NotInstalled { .. })));
+    assert!(matches!(node.open().await, Err(RepositoryError::NoRepository { .. })));
+    administrator.initialize().await.unwrap();
+    assert!(matches!(node.initialize().await, Err(RepositoryError::WrongPassword { .. })));
+    administrator.add_key("derived").await.unwrap();
+    node.open().await.unwrap();
+
+    let id = node.back_up_stream("objects", &[], &b"contents"[..], &|_| {}).await.unwrap();
+    let mut dumped = Vec::new();
+    administrator.dump(&id, "objects", &mut dumped).await.unwrap();
+    assert_eq!(dumped, b"contents");
+    assert!(administrator.dump(&id, "absent", &mut dumped).await.is_err());
+
+    administrator.remove_stale_locks().await.unwrap();
+    administrator.forget(&[id]).await.unwrap();
+    administrator.prune().await.unwrap();
+    assert_eq!(node.snapshots().await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn marked_snapshot_is_listed_and_restores_metadata() {
+    let root = tempfile::tempdir().unwrap();
+    let repository = repository(&root, "secret");
+    repository.create().await.unwrap();
+    let volume = root.path().join("pvc-1");
+    fs::create_dir(&volume).unwrap();
+    fs::set_permissions(&volume, fs::Permissions::from_mode(0o750)).unwrap();
+    fs::write(volume.join("file"), "contents").unwrap();
+    fs::hard_link(volume.join("file"), volume.join("link")).unwrap();
+    fs::File::create(volume.join("sparse")).unwrap().set_len(4 << 20).unwrap();
+    symlink("/etc", root.path().join("pvc-2")).unwrap();
+
+    let described = BackedUpVolume { claim: "data".to_owned(), directory: "pvc-1".to_owned(), requested_bytes: 5 };
+    let tags = backup_tags("op1", true, slice::from_ref(&described));
+    let directories = ["pvc-1".to_owned(), "pvc-2".to_owned()];
+    let deleted_parent = SnapshotId::parse("deadbeef");
+    let source = Source { root: root.path(), directories: &directories, tags: &tags, parent: deleted_parent.as_ref() };
+    let written = repository.back_up(source, &|_| {}).await.unwrap();
+    assert_eq!(repository.backups().await.unwrap(), []);
+    let id = repository.mark_complete(&written).await.unwrap();
+    let backups = repository.backups().await.unwrap();
+    assert_eq!(backups.len(), 1);
+    assert_eq!(backups[0].id, id.as_str());
+    assert_eq!(backups[0].volumes, [described]);
+
+    let target = root.path().join("restored");
+    fs::create_dir(&target).unwrap();
+    assert!(repository.restore_size(&id, &directories[..1]).await.unwrap() >= 4 << 20);
+    repository.restore(&id, &directories[..1], &target, &|_| {}).await.unwrap();
+    let restored = |name: &str| fs::metadata(target.join("pvc-1").join(name)).unwrap();
+    assert_eq!(restored(".").mode() & 0o777, 0o750);
+    assert_eq!(restored("file").ino(), restored("link").ino());
+    assert!(restored("sparse").blocks() < 1024);
+    assert_eq!(
+        restored("sparse").modified().unwrap(),
+        fs::metadata(volume.join("sparse")).unwrap().modified().unwrap()
+    );
+
+    let link_as_volume = repository.restore(&id, &directories[1..], &target, &|_| {}).await;
+    assert!(matches!(link_as_volume, Err(RepositoryError::NoDirectory(_))));
+}

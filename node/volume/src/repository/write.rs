@@ -1,0 +1,169 @@
+//! Writing of snapshots from directories and from streams.
+
+use std::path::Path;
+
+use quorate_proto::rpc::volume::Progress;
+use serde::Deserialize;
+use tokio::{io::AsyncRead, net::unix::pipe};
+
+use super::{
+    COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId,
+    command::{Call, Limit},
+};
+
+/// The directories that a snapshot is made of.
+#[derive(Debug, Clone, Copy)]
+pub struct Source<'a> {
+    /// The directory that contains them.
+    pub root: &'a Path,
+    /// Their names, which become the snapshot's top-level directories.
+    pub directories: &'a [String],
+    /// The snapshot's tags.
+    pub tags: &'a [String],
+    /// restic does not read a file whose inode, size, mtime and ctime are as in this snapshot.
+    pub parent: Option<&'a SnapshotId>,
+}
+
+/// A line of `restic backup --json` or `restic tag --json`.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+struct Message {
+    total_files: u64,
+    files_done: u64,
+    total_bytes: u64,
+    bytes_done: u64,
+    snapshot_id: Option<SnapshotId>,
+    new_snapshot_id: Option<SnapshotId>,
+}
+
+impl Repository {
+    /// Writes a snapshot of directories. It is not a backup before [`Self::mark_complete`].
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, or the repository cannot be opened, locked or written.
+    pub async fn back_up(
+        &self,
+        source: Source<'_>,
+        on_progress: &(dyn Fn(Progress) + Sync),
+    ) -> Result<SnapshotId, RepositoryError> {
+        match self.back_up_once(source, on_progress).await {
+            // Retention or a user has deleted the parent.
+            Err(RepositoryError::NoSnapshot { .. }) if source.parent.is_some() => {
+                self.back_up_once(Source { parent: None, ..source }, on_progress).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn back_up_once(
+        &self,
+        source: Source<'_>,
+        on_progress: &(dyn Fn(Progress) + Sync),
+    ) -> Result<SnapshotId, RepositoryError> {
+        // Without `--force`, restic would choose a parent, which may hold half-written files. Never add
+        // `--ignore-inode`: it also ignores ctime, and so misses changes that keep size and mtime.
+        let parent = source.parent.map_or_else(|| "--force".to_owned(), |id| format!("--parent={id}"));
+        let mut call = self.backup_call(source.tags).await?;
+        call.program = call.program.args(["--one-file-system", parent.as_str(), "--"]).args(source.directories);
+        call.program.directory = Some(source.root.to_owned());
+        run_backup(call, on_progress).await
+    }
+
+    /// Writes a stream as the file `name` of a new snapshot, marks that as complete, and returns its full ID.
+    ///
+    /// # Errors
+    /// Fails if the stream fails or is empty, or the repository cannot be opened, locked or written.
+    pub async fn back_up_stream(
+        &self,
+        name: &str,
+        tags: &[String],
+        mut input: impl AsyncRead + Unpin + Send,
+        on_progress: &(dyn Fn(Progress) + Sync),
+    ) -> Result<SnapshotId, RepositoryError> {
+        let (mut sender, receiver) = pipe::pipe()?;
+        let mut call = self.backup_call(tags).await?;
+        call.program = call.program.arg("--stdin").arg(format!("--stdin-filename={name}"));
+        call.program.stdin = Some(receiver.into_blocking_fd()?);
+        let feed = async move {
+            let copied = tokio::io::copy(&mut input, &mut sender).await;
+            drop(sender);
+            copied
+        };
+        // If the stream fails, restic sees its end and saves a snapshot, which is never marked.
+        let (fed, written) = tokio::join!(feed, run_backup(call, on_progress));
+        let id = match (fed, written) {
+            (Ok(_), written) => written?,
+            (Err(error), Err(cause)) if error.kind() == std::io::ErrorKind::BrokenPipe => return Err(cause),
+            (Err(error), _) => return Err(error.into()),
+        };
+        self.mark_complete(&id).await
+    }
+
+    async fn backup_call(&self, tags: &[String]) -> Result<Call<'_>, RepositoryError> {
+        self.cache.trim().await?;
+        let mut call = self.call(&["backup", "--json", "--host=quorate"]).await?;
+        call.program.arguments.extend(tags.iter().map(|tag| std::ffi::OsString::from(format!("--tag={tag}"))));
+        Ok(call)
+    }
+
+    /// Adds the tag [`COMPLETE`] to a snapshot. That changes its ID, so this returns the new, full one.
+    ///
+    /// # Errors
+    /// Fails if the snapshot does not exist, or the repository cannot be written. Current releases of
+    /// restic also fail while another one holds any lock.
+    pub async fn mark_complete(&self, id: &SnapshotId) -> Result<SnapshotId, RepositoryError> {
+        // The change touches no data, so it needs no lock in the releases that can do without.
+        let arguments = ["tag", "--no-lock", "--json", "--add", COMPLETE, id.as_str()];
+        let output = self.run(&arguments, Limit::Total(METADATA_TIMEOUT)).await?;
+        if let Some(marked) = output.lines().find_map(|line| parse_message(line)?.new_snapshot_id) {
+            return Ok(marked);
+        }
+        // Releases before 0.18 do not print the new ID.
+        let is_original = |original: &str| original.starts_with(id.as_str());
+        let mut snapshots = self.snapshots().await?.into_iter();
+        let marked = snapshots.find(|found| found.is_complete() && found.original.as_deref().is_some_and(is_original));
+        marked.map(|snapshot| snapshot.id).ok_or_else(|| RepositoryError::NoSnapshot { detail: id.to_string() })
+    }
+
+    /// Returns the snapshot that [`Self::remember_parent`] has stored on this machine for `directories`.
+    ///
+    /// # Errors
+    /// Fails if the cache cannot be read.
+    pub async fn parent(&self, directories: &[String]) -> Result<Option<SnapshotId>, RepositoryError> {
+        Ok(self.cache.parent(&directories.join("/")).await?.as_deref().and_then(SnapshotId::parse))
+    }
+
+    /// Stores the parent for the next snapshot of `directories`.
+    ///
+    /// # Errors
+    /// Fails if the cache cannot be written.
+    pub async fn remember_parent(&self, directories: &[String], id: &SnapshotId) -> Result<(), RepositoryError> {
+        Ok(self.cache.set_parent(&directories.join("/"), id.as_str()).await?)
+    }
+}
+
+async fn run_backup(call: Call<'_>, on_progress: &(dyn Fn(Progress) + Sync)) -> Result<SnapshotId, RepositoryError> {
+    let mut latest = Message::default();
+    let mut written = None;
+    let on_line = |line: &str| {
+        let Some(message) = parse_message(line) else { return false };
+        if message.snapshot_id.is_some() {
+            written = message.snapshot_id;
+            return true;
+        }
+        // restic repeats its status while it hangs.
+        if message == latest {
+            return false;
+        }
+        on_progress(Progress { done_bytes: message.bytes_done, total_bytes: message.total_bytes });
+        latest = message;
+        true
+    };
+    call.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await?;
+    written.ok_or_else(|| RepositoryError::Failed { code: 0, detail: "it has reported no snapshot".to_owned() })
+}
+
+/// Returns `None` for the plain text that restic mixes into its JSON.
+fn parse_message(line: &str) -> Option<Message> {
+    serde_json::from_str(line).ok()
+}
