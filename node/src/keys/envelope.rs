@@ -8,6 +8,8 @@
 //!  "sealed": {"key": DATA KEY ID, "deflated": BOOLEAN, "data": BASE64}}
 //! ```
 //!
+//! The credentials of the backup target are stored in the same way.
+//!
 //! Invariant: a Secret is written only together with a compare on the `Cluster` object, so a node
 //! that has missed a key change cannot write with the wrong key, or with none.
 
@@ -15,7 +17,11 @@ use std::borrow::Cow;
 
 use data_encoding::BASE64;
 use quorate_mesh::SealError;
-use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
+use quorate_objects::{
+    backup_target,
+    kinds::{CLUSTERS, SECRETS},
+    snapshot::Snapshot,
+};
 use quorate_proto::kv::{
     key::Key,
     txn::{Change, Document, MAX_TXN, Txn, Versioned, Write},
@@ -50,6 +56,11 @@ fn parse(document: &Document) -> Option<Sealed<'_>> {
     serde_json::from_slice::<Envelope<'_>>(&document.0).ok().map(|envelope| envelope.sealed)
 }
 
+/// Returns whether the store encrypts the object with this key.
+fn is_confidential(key: &Key) -> bool {
+    SECRETS.matches_key(key) || backup_target::is_credentials_key(key)
+}
+
 /// Returns the ID of the data key of a stored Secret, or `None` if it is in clear text.
 pub(crate) fn key_id(document: &Document) -> Option<&str> {
     parse(document).map(|sealed| sealed.key)
@@ -57,7 +68,7 @@ pub(crate) fn key_id(document: &Document) -> Option<&str> {
 
 /// Encrypts the Secrets that a transaction writes, as the state in `snapshot` calls for.
 pub(crate) fn seal_writes(mut txn: Txn, snapshot: &Snapshot, sealer: &SecretSealer) -> Result<Txn, SecretError> {
-    let is_secret = |write: &Write| matches!(write, Write::Put(key, _) if SECRETS.matches_key(key));
+    let is_secret = |write: &Write| matches!(write, Write::Put(key, _) if is_confidential(key));
     let Some(cluster) = state::cluster(snapshot).filter(|_| txn.writes.iter().any(is_secret)) else { return Ok(txn) };
     if cluster.object.at(&["spec", "encryption"]).is_some() {
         let state = KeyState::of(&cluster.object)?;
@@ -83,14 +94,17 @@ pub(crate) fn seal(key: &Key, document: &Document, id: &str, sealer: &SecretSeal
     let data = data_key.seal(key.as_str(), deflated.as_deref().unwrap_or(&document.0), &**sealer.random());
     let data = BASE64.encode(&data.map_err(|source| SecretError::Sealed { name: "Secret", source })?);
     let sealed = Sealed { key: id, deflated: deflated.is_some(), data: data.into() };
-    let metadata = json!({"name": key.name(), "namespace": key.namespace()});
-    let envelope = json!({"apiVersion": "v1", "kind": SECRETS.kind, "metadata": metadata, "sealed": sealed});
+    let (kind, metadata) = match key.namespace() {
+        Some(namespace) => (&SECRETS, json!({"name": key.name(), "namespace": namespace})),
+        None => (&CLUSTERS, json!({"name": key.name()})),
+    };
+    let envelope = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata, "sealed": sealed});
     Ok(Document(envelope.to_string().into()))
 }
 
 /// Decrypts a stored document in place, if it is an encrypted Secret.
 pub(crate) fn open(key: &Key, document: &mut Document, sealer: &SecretSealer) -> Result<(), SecretError> {
-    let Some(sealed) = Some(&*document).filter(|_| SECRETS.matches_key(key)).and_then(parse) else { return Ok(()) };
+    let Some(sealed) = Some(&*document).filter(|_| is_confidential(key)).and_then(parse) else { return Ok(()) };
     let failed = |source| SecretError::Sealed { name: "Secret", source };
     let data_key = sealer.data_key(sealed.key).ok_or(SecretError::Missing("data key"))?;
     let opened = data_key.open(key.as_str(), &decode("Secret", &sealed.data)?).map_err(failed)?;
@@ -106,7 +120,7 @@ pub(crate) fn open(key: &Key, document: &mut Document, sealer: &SecretSealer) ->
 /// Returns a change with its Secret decrypted.
 pub(crate) fn open_change<'a>(change: &'a Change, sealer: &SecretSealer) -> Result<Cow<'a, Change>, SecretError> {
     let mut change = Cow::Borrowed(change);
-    if SECRETS.matches_key(&change.key)
+    if is_confidential(&change.key)
         && let Change { key, now: Some(Versioned { document, .. }), .. } = change.to_mut()
     {
         open(key, document, sealer)?;
@@ -142,6 +156,17 @@ mod tests {
         assert!(!String::from_utf8_lossy(&sealed.0).contains("hunter2"));
         assert_eq!(Object::from_document(&sealed).unwrap().name(), "a", "release 0.1 must be able to parse it");
         assert!(open(&secret("b", b"").0, &mut sealed.clone(), &cluster.sealer).is_err());
+        open(&key, &mut sealed, &cluster.sealer).unwrap();
+        assert_eq!(sealed, plain);
+    }
+
+    #[test]
+    fn credentials_of_the_backup_target_are_encrypted() {
+        let (cluster, key) = (KeyedCluster::new(), backup_target::credentials_key().unwrap());
+        let plain = secret("a", b"").1;
+        let (_, mut sealed) = stored(&cluster, (key.clone(), plain.clone()));
+        assert!(!String::from_utf8_lossy(&sealed.0).contains("hunter2"));
+        assert_eq!(Object::from_document(&sealed).unwrap().kind(), CLUSTERS.kind);
         open(&key, &mut sealed, &cluster.sealer).unwrap();
         assert_eq!(sealed, plain);
     }

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
+use quorate_objects::{backup_target, kinds::SECRETS, snapshot::Snapshot};
 use quorate_offload::offload;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -75,7 +75,10 @@ async fn reencrypt(leader: &LeaderTasks, snapshot: &Snapshot, wanted: Option<&st
         return Err(SecretError::Missing("cluster key").into());
     }
     let (revision, writes) = offload(|| {
-        let (revision, rows) = leader.store.rows(&SECRETS.prefix(None)).map_err(|error| unavailable(&error))?;
+        let credentials = backup_target::credentials_key().map_err(|error| unavailable(&error))?;
+        let (_, mut rows) = leader.store.rows(credentials.as_str()).map_err(|error| unavailable(&error))?;
+        let (revision, secrets) = leader.store.rows(&SECRETS.prefix(None)).map_err(|error| unavailable(&error))?;
+        rows.extend(secrets);
         let mut writes = Vec::new();
         for (key, mut row) in rows.into_iter().filter(|(_, row)| envelope::key_id(&row.document) != wanted) {
             match envelope::open(&key, &mut row.document, &leader.sealer) {
