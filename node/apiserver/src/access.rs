@@ -12,6 +12,7 @@ mod id_tokens;
 mod key_refresh;
 pub(crate) mod request_attributes;
 mod revocation;
+pub(crate) mod volume_attributes;
 
 use std::{
     net::IpAddr,
@@ -162,7 +163,7 @@ impl AccessControl {
         self.objects.latest()
     }
 
-    /// Starts the audit record of a request. `uri` is that of a REST request.
+    /// Starts the audit record of a request. `uri` is that of a REST request or a volume request.
     pub(crate) fn audit(&self, user: &Arc<User>, attributes: &Attributes, uri: Option<&str>) -> RequestRecord {
         RequestRecord::new(self.audit_sink.get(), &self.budgets, user, attributes, uri, &self.clock, &self.random)
     }

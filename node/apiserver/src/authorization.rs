@@ -65,6 +65,7 @@ pub(crate) fn authorize(
         | Request::User(_)
         | Request::Cluster(_)
         | Request::Problems { .. }
+        | Request::Volume(_)
         | Request::Certify { .. } => only_users(caller),
         Request::Store(request) => {
             only_users(caller)?;
@@ -174,7 +175,10 @@ fn authorize_status_update(
         | StatusUpdate::PodTerminated { namespace, name, uid }
         | StatusUpdate::Image { namespace, name, uid, .. }
         | StatusUpdate::ImageReplaced { namespace, name, uid, .. } => pod(namespace, name, uid),
-        StatusUpdate::Node { .. } | StatusUpdate::CsiDrivers { .. } | StatusUpdate::DraDriverRemoved { .. } => Ok(()),
+        StatusUpdate::Node { .. }
+        | StatusUpdate::CsiDrivers { .. }
+        | StatusUpdate::DraDriverRemoved { .. }
+        | StatusUpdate::VolumeSpace(_) => Ok(()),
         // The claim's pod may just have been removed, so planning refuses this update alone.
         StatusUpdate::ClaimExpansion { .. } => Ok(()),
         StatusUpdate::VolumeRemoved { volume, uid } => {

@@ -7,6 +7,7 @@ mod caller;
 mod destination;
 mod id_token;
 mod node_report;
+mod volumes;
 
 use std::{io, net::Ipv4Addr, pin::Pin, sync::Arc, time::Duration};
 
@@ -37,6 +38,7 @@ pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
 pub use self::destination::{Connection, Destination, Security};
 pub use self::id_token::IdToken;
 pub use self::node_report::NodeReport;
+pub use self::volumes::VolumeBackend;
 
 /// A stream of changes with one item per revision.
 pub type ChangeStream = BoxStream<'static, Result<Arc<[Change]>, ApiError>>;
@@ -306,6 +308,9 @@ pub trait ClusterBackend: Send + Sync + 'static {
 
     /// Returns the key that signs service account tokens.
     fn token_key(&self) -> Arc<dyn TokenKey>;
+
+    /// Returns this node's access to volumes and backups.
+    fn volumes(&self) -> &dyn VolumeBackend;
 }
 
 /// The result of a successful write.

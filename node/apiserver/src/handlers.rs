@@ -23,6 +23,7 @@ mod shared_revision;
 mod status_report;
 mod upstream;
 mod users;
+mod volumes;
 mod watch;
 mod write;
 
@@ -42,6 +43,7 @@ use quorate_proto::{
         query::ReadConsistency,
         txn::{Document, Outcome, Revision},
     },
+    limits::fair_share::FairShareLimiter,
     random::Random,
     rpc::{
         ListPage, Logs, Reference, Request, Response, Selection, StatusUpdate,
@@ -64,6 +66,7 @@ use crate::{
     access::AccessControl,
     authorization,
     backend::{ApiSettings, Attributes, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
+    budgets::Party,
     custom_resources::Header,
     dynamic_admission::RulesCache,
     errors::{StatusError, Verb, contention_error},
@@ -102,6 +105,8 @@ struct Shared {
     access: Arc<AccessControl>,
     admission_rules: Arc<RulesCache>,
     report_permits: Arc<Semaphore>,
+    /// Counts the requests that read a backup repository.
+    repository_reads: FairShareLimiter<Party>,
 }
 
 pub(crate) type ResponseStream = BoxStream<'static, Response>;
@@ -140,6 +145,7 @@ impl Api {
                 access,
                 admission_rules: Arc::default(),
                 report_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REPORTS)),
+                repository_reads: volumes::repository_read_limiter(),
             }),
         }
     }
@@ -361,6 +367,7 @@ impl Shared {
                     Ok(single_response(Box::pin(self.renew_certificate(&caller, &signing_request)).await?))
                 }
                 Request::Cluster(request) => Ok(single_response(self.cluster.administer(request).await?)),
+                Request::Volume(request) => Ok(single_response(Box::pin(self.serve_volumes(&caller, request)).await?)),
                 Request::User(request) => Ok(single_response(Box::pin(self.manage_users(&caller, request)).await?)),
             }
         })

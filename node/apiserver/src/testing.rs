@@ -19,6 +19,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_objects::{
+    backup_target::location::Location,
     kinds::{Kind, Registry},
     object::Object,
     snapshot::Snapshot,
@@ -38,6 +39,7 @@ use quorate_proto::{
     rpc::{
         ClusterStatus, Logs, Reference, TokenInfo,
         image::{ImageRequest, ImageResponse, LoadedImage},
+        volume::{BackedUpVolume, BackupSnapshot, TargetCredentials, VolumeList},
         write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
     },
     testing::{FakeClock, SeededRandom},
@@ -48,7 +50,7 @@ use tokio::{net::TcpStream, sync::watch};
 use crate::{
     backend::{
         ApiSettings, Caller, ChangeStream, ClusterBackend, Connection, DeliveryStream, Destination, KeyValue,
-        ObjectStore, QueryError, WatchEnd,
+        ObjectStore, QueryError, VolumeBackend, WatchEnd,
     },
     handlers::Api,
     pipeline::{RequestContext, WritePlan},
@@ -550,6 +552,37 @@ impl ClusterBackend for StubBackend {
 
     fn token_key(&self) -> Arc<dyn quorate_objects::identity::token::TokenKey> {
         Arc::new(crate::access::tests::TestKey::generate())
+    }
+
+    fn volumes(&self) -> &dyn VolumeBackend {
+        self
+    }
+}
+
+#[async_trait]
+impl VolumeBackend for StubBackend {
+    fn is_simulated(&self) -> bool {
+        false
+    }
+
+    async fn list(&self, _snapshot: &Snapshot, _namespace: Option<&str>) -> VolumeList {
+        VolumeList::default()
+    }
+
+    async fn check_target(&self, _target: &Location, _credentials: &TargetCredentials) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    async fn snapshots(&self, _: &Location, _: &TargetCredentials, _: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
+        let volume = |claim: &str| BackedUpVolume {
+            claim: claim.to_owned(),
+            directory: claim.to_owned(),
+            requested_bytes: 1 << 30,
+        };
+        let volumes = vec![volume("db"), volume("wal")];
+        let backup =
+            |id: &str| BackupSnapshot { id: id.to_owned(), time: 0, is_scheduled: false, volumes: volumes.clone() };
+        Ok(vec![backup("aa01"), backup("aa02")])
     }
 }
 

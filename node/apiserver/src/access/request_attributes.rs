@@ -2,7 +2,7 @@
 //!
 //! Requests without a Kubernetes equivalent are resources in the API group `quorate.dev`.
 //!
-//! Invariant: the matches here have no wildcard arm, so a new request does not compile until it
+//! Invariant: [`attributes`] has no wildcard arm, so a new request does not compile until it
 //! has attributes.
 
 use quorate_objects::{
@@ -26,6 +26,7 @@ use quorate_proto::{
 use serde::Deserialize;
 
 use crate::{
+    access::volume_attributes,
     backend::Attributes,
     errors::{ErrorSubject, Verb, unknown_kind},
     pipeline::{decode, subresources::Part},
@@ -143,6 +144,7 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             // A pod in that namespace can use the same pull secrets and the same local images.
             ImageRequest::Resolve(query) => on_object("create", &PODS, "", &query.namespace, ""),
         },
+        Request::Volume(request) => volume_attributes::attributes(request),
         Request::User(request) => match request {
             UserRequest::Add(user) => own("create", "users").on("", &user.name),
             UserRequest::List => own("list", "users"),
@@ -172,18 +174,24 @@ fn upgrade(request: &UpgradeRequest) -> Attributes {
     }
 }
 
-/// Returns the permission that a request needs in addition to that for its [`attributes`].
+/// Returns the permissions that a request needs in addition to that for its [`attributes`], each with
+/// the hint for its denial.
 ///
 /// An upgrade runs code as root on every node, so no role short of full control may allow it. Only
 /// those who could create a pod with another user may run a command as another user.
-pub(crate) fn additional_permission(request: &Request) -> Option<Attributes> {
-    if let Request::Connect(connect) = request {
-        let changes_user = connect.purpose.requested_user().is_some();
-        return changes_user.then(|| Attributes::new("create", "", "pods").on(&connect.namespace, ""));
+pub(crate) fn additional_permissions(request: &Request) -> Vec<(Attributes, &'static str)> {
+    match request {
+        Request::Connect(connect) if connect.purpose.requested_user().is_some() => {
+            let hint = "running a command as another user needs the right to create pods";
+            vec![(Attributes::new("create", "", "pods").on(&connect.namespace, ""), hint)]
+        }
+        // Only a rule with a wildcard matches a wildcard.
+        Request::Cluster(ClusterRequest::Upgrade(request)) if *request != UpgradeRequest::Status => {
+            vec![(Attributes::new("*", "*", "*"), "only a cluster administrator may do this")]
+        }
+        Request::Volume(request) => volume_attributes::additional_permissions(request),
+        _ => Vec::new(),
     }
-    let Request::Cluster(ClusterRequest::Upgrade(request)) = request else { return None };
-    // Only a rule with a wildcard matches a wildcard.
-    (*request != UpgradeRequest::Status).then(|| Attributes::new("*", "*", "*"))
 }
 
 /// Returns the name that a field selector restricts a list or watch to, or an empty string.

@@ -132,7 +132,7 @@ impl Fixture {
         self.api.access().authenticate(credential.clone(), None).await
     }
 
-    async fn caller_with_role(&self, name: &str, role: &str, namespace: Option<&str>) -> Caller {
+    pub(crate) async fn caller_with_role(&self, name: &str, role: &str, namespace: Option<&str>) -> Caller {
         self.caller(&self.add_user(name, role, namespace).await).await.unwrap()
     }
 
@@ -171,7 +171,7 @@ pub(crate) const USERS: [(&str, &str, Option<&str>); 5] = [
 async fn every_quic_request_needs_the_listed_role() {
     let table = [
         ("any", "Endpoints Status Certify NodeSummary Problems"),
-        ("view", "Get List Watch WatchFrom Logs LogsSince Overview Usage Reasons Image"),
+        ("view", "Get List Watch WatchFrom Logs LogsSince Overview Usage Reasons Image Volume"),
         ("edit", "Apply Create Replace Patch Delete Evict Scale Connect"),
         ("cluster-admin", "CreateToken ListTokens RevokeToken Leave Backup Store Write User Cluster"),
         ("node", "Heartbeat Report"),

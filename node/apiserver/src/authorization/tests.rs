@@ -57,6 +57,7 @@ pub(crate) fn requests() -> Vec<Request> {
         | Request::Usage { .. }
         | Request::Reasons { .. }
         | Request::Problems { .. }
+        | Request::Volume(_)
         | Request::Image(_)
         | Request::User(_)
         | Request::Cluster(_)
@@ -124,6 +125,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Request::User(UserRequest::List),
         Request::Cluster(quorate_proto::rpc::cluster::ClusterRequest::RotateDataKey),
         Request::Problems { namespace: None },
+        Request::Volume(quorate_proto::rpc::volume::VolumeRequest::List { namespace: None }),
     ];
     all.iter().for_each(named);
     all
@@ -156,7 +158,7 @@ fn every_request_is_authorized_for_users_and_nodes() {
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints NodeSummary Apply Create Replace Patch Delete Evict Scale Logs LogsSince \
          Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify \
-         Write User Cluster Problems"
+         Write User Cluster Problems Volume"
     );
     assert_eq!(
         allowed(&caller(1)),

@@ -12,7 +12,8 @@ use quorate_proto::{
 use crate::{
     access::{
         RequestRecord,
-        request_attributes::{additional_permission, attributes},
+        request_attributes::{additional_permissions, attributes},
+        volume_attributes,
     },
     backend::{Attributes, Caller, User},
     handlers::{ResponseStream, Shared},
@@ -58,22 +59,20 @@ impl Shared {
         };
         let Some(attributes) = attributes else { return Ok((caller, RequestRecord::default())) };
         let mut decision = self.access.authorize(&user.info, &attributes).await;
-        if decision.is_ok()
-            && let Some(additional) = additional_permission(request)
-        {
-            let denial = Box::pin(self.access.authorize(&user.info, &additional)).await;
-            let hint = match request {
-                Request::Connect(_) => "running a command as another user needs the right to create pods",
-                _ => "only a cluster administrator may do this",
-            };
-            decision = denial.map_err(|error| error.hint(hint));
+        for (additional, hint) in additional_permissions(request) {
+            if decision.is_ok() {
+                let denial = Box::pin(self.access.authorize(&user.info, &additional)).await;
+                decision = denial.map_err(|error| error.hint(hint));
+            }
         }
+        let uri =
+            if let Request::Volume(request) = request { Some(volume_attributes::audit_uri(request)) } else { None };
         if let Err(error) = decision {
-            self.access.audit(user, &attributes, None).complete(Some(&error));
+            self.access.audit(user, &attributes, uri.as_deref()).complete(Some(&error));
             return Err(error);
         }
         let user = Arc::new(User { authorized: Some(attributes), ..User::clone(user) });
-        let audit = user.authorized.as_ref().map(|attributes| self.access.audit(&user, attributes, None));
+        let audit = user.authorized.as_ref().map(|attributes| self.access.audit(&user, attributes, uri.as_deref()));
         Ok((Caller::User(user), audit.unwrap_or_default().require_room()?))
     }
 }

@@ -13,7 +13,9 @@ use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
     kv::txn::Command,
-    rpc::{Request, cluster::ClusterRequest, image::ImageRequest, kv::KvRequest, user::UserRequest},
+    rpc::{
+        Request, cluster::ClusterRequest, image::ImageRequest, kv::KvRequest, user::UserRequest, volume::VolumeRequest,
+    },
 };
 use ring::digest::{Context, SHA256};
 
@@ -69,6 +71,13 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         | Request::Cluster(ClusterRequest::CreateWorkerToken { request, .. })
         | Request::User(UserRequest::Revoke { request, .. })
         | Request::Image(ImageRequest::Load { request, .. } | ImageRequest::Remove { request, .. })
+        | Request::Volume(
+            VolumeRequest::Start { request, .. }
+            | VolumeRequest::Cancel { request, .. }
+            | VolumeRequest::SetTarget { request, .. }
+            | VolumeRequest::SetSchedule { request, .. }
+            | VolumeRequest::BackUpSite { request },
+        )
         | Request::Store(KvRequest::Execute(
             Command::Apply { request, .. }
             | Command::Conditional { request, .. }
@@ -110,6 +119,12 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         | Request::Problems { .. }
         | Request::Certify { .. }
         | Request::User(UserRequest::List)
+        | Request::Volume(
+            VolumeRequest::List { .. }
+            | VolumeRequest::Operations { .. }
+            | VolumeRequest::Snapshots { .. }
+            | VolumeRequest::Target,
+        )
         | Request::Image(
             ImageRequest::Upload { .. } | ImageRequest::Fetch { .. } | ImageRequest::List | ImageRequest::Resolve(_),
         )

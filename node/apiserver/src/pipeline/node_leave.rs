@@ -75,8 +75,8 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
     if let [first, rest @ ..] = volumes.as_slice() {
         let others = if rest.is_empty() { String::new() } else { format!(" and {} others", rest.len()) };
         let because = format!("it holds the data of persistent volume {first}{others}, which would be lost");
-        let hint = "run `quorate cordon` on the node, then delete the claims of these volumes and the pods that use \
-            them";
+        let hint = "add --move-volumes to `quorate leave` to move them to other nodes, or run `quorate cordon` on the \
+            node, then delete the claims of these volumes and the pods that use them";
         return Err(subject.error(Reason::Conflict, because).hint(hint));
     }
     let mut object = stored.object.clone();

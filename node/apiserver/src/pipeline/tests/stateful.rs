@@ -116,7 +116,7 @@ fn node_with_volume_data_cannot_leave() {
     };
     assert_eq!(
         leave(&mut world, "n1").unwrap_err().to_string(),
-        "error: failed to decommission node/n1\n  because: it holds the data of persistent volume v, which would be lost\n  hint: run `quorate cordon` on the node, then delete the claims of these volumes and the pods that use them"
+        "error: failed to decommission node/n1\n  because: it holds the data of persistent volume v, which would be lost\n  hint: add --move-volumes to `quorate leave` to move them to other nodes, or run `quorate cordon` on the node, then delete the claims of these volumes and the pods that use them"
     );
     leave(&mut world, "n2").unwrap();
 }

@@ -1,0 +1,78 @@
+//! The permissions of volume requests, and their names in the audit log (pure).
+//!
+//! A tenant's requests need verbs on claims, so the default roles of Kubernetes cover them.
+
+use quorate_proto::rpc::volume::{Intent, VolumeRequest};
+
+use crate::backend::Attributes;
+
+/// The API group of Quorate's own resources.
+const GROUP: &str = "quorate.dev";
+
+/// Returns the attributes by which a request is authorized and audited.
+pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
+    // No claim is named, because an operation extends to the claims that share a pod.
+    let on_claims = |verb, namespace: &str| Attributes::new(verb, "", "persistentvolumeclaims").on(namespace, "");
+    match request {
+        VolumeRequest::List { namespace } | VolumeRequest::Operations { namespace, .. } => {
+            on_claims("list", namespace.as_deref().unwrap_or_default())
+        }
+        VolumeRequest::Snapshots { namespace, .. } => on_claims("list", namespace),
+        VolumeRequest::Start { namespace, .. } | VolumeRequest::Cancel { namespace: Some(namespace), .. } => {
+            on_claims("update", namespace)
+        }
+        VolumeRequest::BackUpSite { .. } | VolumeRequest::Cancel { namespace: None, .. } => site_backups(),
+        VolumeRequest::Target => Attributes::new("get", GROUP, "backuptargets"),
+        VolumeRequest::SetTarget { .. } | VolumeRequest::SetSchedule { .. } => {
+            Attributes::new("update", GROUP, "backuptargets")
+        }
+    }
+}
+
+/// Returns the permission to start, see and cancel backups of the site.
+pub(crate) fn site_backups() -> Attributes {
+    Attributes::new("create", GROUP, "backups")
+}
+
+/// Returns the permissions that a request needs besides its [`attributes`], each with a hint.
+pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes, &'static str)> {
+    let mut permissions = Vec::new();
+    if let VolumeRequest::Start { namespace, intent: Intent::Move { .. } | Intent::Restore { .. }, .. } = request {
+        let hint = "a move or a restore deletes the pods that use the claims";
+        permissions.push((Attributes::new("delete", "", "pods").on(namespace, ""), hint));
+    }
+    if let VolumeRequest::Start { intent: Intent::Move { node: Some(_), .. }, .. } = request {
+        let hint = "only an administrator may choose the node; omit it to let the cluster choose";
+        permissions.push((Attributes::new("update", "", "persistentvolumes"), hint));
+    }
+    if let VolumeRequest::SetTarget { .. } = request {
+        let hint = "the target receives all volumes and Secrets, so only a cluster administrator may set it";
+        permissions.push((Attributes::new("*", "*", "*"), hint));
+    }
+    permissions
+}
+
+/// Returns the `requestURI` of a request's audit event, which tells apart requests with the same
+/// attributes. It omits a target's location, which is not validated yet and may contain a password.
+pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
+    let path = match request {
+        VolumeRequest::List { .. } => "list".to_owned(),
+        VolumeRequest::Operations { .. } => "operations".to_owned(),
+        VolumeRequest::Snapshots { .. } => "snapshots".to_owned(),
+        VolumeRequest::Start { claims, intent, .. } => {
+            let action = match intent {
+                Intent::Move { .. } => "move",
+                Intent::Backup => "backup",
+                Intent::Restore { .. } => "restore",
+            };
+            format!("{action}/{}", claims.join(","))
+        }
+        VolumeRequest::Cancel { id, .. } => format!("cancel/{id}"),
+        VolumeRequest::Target => "target".to_owned(),
+        VolumeRequest::SetTarget { target: Some(_), .. } => "target/set".to_owned(),
+        VolumeRequest::SetTarget { target: None, .. } => "target/remove".to_owned(),
+        VolumeRequest::SetSchedule { .. } => "schedule".to_owned(),
+        VolumeRequest::BackUpSite { .. } => "site-backup".to_owned(),
+    };
+    format!("/volume/{path}")
+}

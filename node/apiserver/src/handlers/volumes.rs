@@ -1,0 +1,314 @@
+//! Serves volume requests: starts, lists and cancels operations.
+//!
+//! The handlers only write records. The leader's controller and the nodes do the work.
+//!
+//! Invariant: a request that was authorized for one namespace neither sees nor changes an operation of
+//! another.
+
+mod restore;
+mod target;
+
+use std::sync::Arc;
+
+use quorate_objects::{
+    backup_target::BackupTarget,
+    feature_gate,
+    release::Release,
+    snapshot::Snapshot,
+    volume_operation::{
+        Action, Operation,
+        create::{self, CreateError, NewOperation},
+    },
+};
+use quorate_proto::{
+    codec::cap,
+    error::{ApiError, Reason, chain},
+    ids::RequestId,
+    kv::{
+        query::ReadConsistency,
+        txn::{Document, Outcome, Txn},
+    },
+    limits::fair_share::FairShareLimiter,
+    rpc::{
+        Response,
+        volume::{Intent, OperationStatus, Phase, VolumeRequest},
+    },
+};
+use serde::Serialize;
+
+use self::restore::RestoreRequest;
+use super::{
+    Shared,
+    idempotency::{self, MAX_WRITE_ATTEMPTS},
+};
+use crate::{
+    access::volume_attributes,
+    authorization::rbac,
+    backend::Caller,
+    budgets::Party,
+    errors::{contention_error, truncate},
+    validation::names,
+};
+
+/// Maximum size of a response's JSON, which leaves room for the rest of its frame.
+const MAX_RESPONSE: usize = cap::API - 1024;
+
+const NOT_MOVED: &str = "failed to start the move";
+const NOT_BACKED_UP: &str = "failed to start the backup";
+const NOT_CANCELLED: &str = "failed to cancel the operation";
+
+/// A transaction, and the result of its request once it is applied.
+type Planned<T> = Result<(Txn, T), ApiError>;
+
+/// Creates the limiter of the requests that read a backup repository.
+pub(super) fn repository_read_limiter() -> FairShareLimiter<Party> {
+    FairShareLimiter::new(target::MAX_REPOSITORY_READS).with_max_per_client(target::MAX_REPOSITORY_READS_PER_USER)
+}
+
+impl Shared {
+    /// Serves an authorized request, whose ID is already scoped to its user.
+    pub(super) async fn serve_volumes(&self, caller: &Caller, request: VolumeRequest) -> Result<Response, ApiError> {
+        match request {
+            VolumeRequest::List { namespace } => {
+                let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+                respond(&self.cluster.volumes().list(&snapshot, namespace.as_deref()).await)
+            }
+            VolumeRequest::Start { request, namespace, claims, intent } => {
+                check_namespace(&namespace)?;
+                respond(&Box::pin(self.start(caller, request, &namespace, &claims, intent)).await?)
+            }
+            VolumeRequest::BackUpSite { request } => {
+                let construct = |new: NewOperation, snapshot: &Snapshot| new.site_backup(snapshot, false);
+                respond(&self.create_operation(NOT_BACKED_UP, request, None, construct).await?)
+            }
+            VolumeRequest::Cancel { request, namespace, id } => {
+                let plan = |snapshot: &Snapshot| plan_cancel(snapshot, namespace.as_deref(), &id);
+                respond(&self.commit_planned(NOT_CANCELLED, request, plan).await?)
+            }
+            VolumeRequest::Operations { namespace, id } => {
+                let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+                respond(&list_operations(caller, &snapshot, namespace.as_deref(), id.as_deref())?)
+            }
+            VolumeRequest::Snapshots { namespace, claim } => {
+                check_namespace(&namespace)?;
+                let mut backups = self.list_backups(caller, &namespace).await?;
+                if let Some(claim) = claim {
+                    backups.retain(|backup| backup.volumes.iter().any(|volume| volume.claim == claim));
+                }
+                respond(&backups)
+            }
+            VolumeRequest::Target => {
+                let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+                respond(&BackupTarget::read(&snapshot).as_ref().map(BackupTarget::status))
+            }
+            VolumeRequest::SetTarget { request, target: Some(settings) } => {
+                respond(&self.set_target(request, &settings).await?)
+            }
+            VolumeRequest::SetTarget { request, target: None } => {
+                self.remove_target(request).await?;
+                respond(&serde_json::Value::Null)
+            }
+            VolumeRequest::SetSchedule { request, schedule } => respond(&self.set_schedule(request, schedule).await?),
+        }
+    }
+
+    async fn start(
+        &self,
+        caller: &Caller,
+        request: RequestId,
+        namespace: &str,
+        claims: &[String],
+        intent: Intent,
+    ) -> Result<OperationStatus, ApiError> {
+        match intent {
+            Intent::Move { node, force } => {
+                let construct = |new: NewOperation, snapshot: &Snapshot| {
+                    new.move_volumes(snapshot, namespace, claims, node.as_deref(), force)
+                };
+                self.create_operation(NOT_MOVED, request, Some(namespace), construct).await
+            }
+            Intent::Backup => {
+                let construct = |new: NewOperation, snapshot: &Snapshot| new.backup(snapshot, namespace, claims, false);
+                self.create_operation(NOT_BACKED_UP, request, Some(namespace), construct).await
+            }
+            Intent::Restore { snapshot, from, force } => {
+                let (backup, from) = (snapshot.as_deref(), from.as_deref());
+                self.restore(caller, RestoreRequest { request, namespace, claims, backup, from, force }).await
+            }
+        }
+    }
+
+    /// Stores the operation that `construct` returns, unless an earlier attempt of the request has.
+    async fn create_operation(
+        &self,
+        what: &str,
+        request: RequestId,
+        namespace: Option<&str>,
+        construct: impl Fn(NewOperation, &Snapshot) -> Result<Operation, CreateError>,
+    ) -> Result<OperationStatus, ApiError> {
+        self.check_real_volumes(what)?;
+        let plan = |snapshot: &Snapshot| {
+            if let Some(earlier) = earlier_attempt(what, snapshot, request, namespace)? {
+                return Ok((Txn::new(), earlier));
+            }
+            plan_operation(what, snapshot, construct(self.new_operation(request), snapshot))
+        };
+        self.commit_planned(what, request, plan).await
+    }
+
+    fn new_operation(&self, request: RequestId) -> NewOperation {
+        NewOperation { id: short_id(request), now: self.clock.wall().as_second() }
+    }
+
+    fn check_real_volumes(&self, what: &str) -> Result<(), ApiError> {
+        if !self.cluster.volumes().is_simulated() {
+            return Ok(());
+        }
+        Err(ApiError::new(Reason::Invalid, what, "this node simulates its pods, so volumes have no data")
+            .hint("use a cluster that runs containers, such as that of `quorate dev`"))
+    }
+
+    /// Plans on the latest state and proposes, again after each conflict.
+    async fn commit_planned<T>(
+        &self,
+        what: &str,
+        request: RequestId,
+        plan: impl Fn(&Snapshot) -> Planned<T>,
+    ) -> Result<T, ApiError> {
+        self.commit_with(what, request, |snapshot| std::future::ready(plan(&snapshot))).await
+    }
+
+    /// Like [`Self::commit_planned`], for a plan that waits for admission.
+    async fn commit_with<T, Planning: Future<Output = Planned<T>>>(
+        &self,
+        what: &str,
+        request: RequestId,
+        plan: impl Fn(Arc<Snapshot>) -> Planning,
+    ) -> Result<T, ApiError> {
+        let mut attempt = 0;
+        loop {
+            let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+            let (txn, result) = plan(snapshot).await?;
+            if txn.writes.is_empty() {
+                return Ok(result);
+            }
+            match self.objects.propose(idempotency::attempt_id(request, attempt), txn).await? {
+                Outcome::Applied(_) => return Ok(result),
+                Outcome::Stale(_) if attempt + 1 < MAX_WRITE_ATTEMPTS => attempt += 1,
+                Outcome::Stale(key) => return Err(contention_error(what, &key, MAX_WRITE_ATTEMPTS)),
+            }
+        }
+    }
+}
+
+/// Returns the ID of the operation or the target that a request creates. A retry gets the same one.
+fn short_id(request: RequestId) -> String {
+    format!("{:016x}", request.0 >> 64)
+}
+
+/// Returns the operation that an earlier attempt of a request has created.
+fn earlier_attempt(
+    what: &str,
+    snapshot: &Snapshot,
+    request: RequestId,
+    namespace: Option<&str>,
+) -> Result<Option<OperationStatus>, ApiError> {
+    // A request ID is scoped to its user only once all members are upgraded.
+    check_release(what, snapshot)?;
+    match Operation::find(snapshot, &short_id(request)) {
+        Some((_, operation)) if operation.namespace.as_deref() == namespace => Ok(Some(operation.status())),
+        Some(_) => Err(ApiError::new(Reason::Conflict, what, "the operation's ID is taken").hint("try again")),
+        None => Ok(None),
+    }
+}
+
+fn plan_operation(
+    what: &str,
+    snapshot: &Snapshot,
+    constructed: Result<Operation, CreateError>,
+) -> Planned<OperationStatus> {
+    let refused = |error: CreateError| ApiError::new(error.reason(), what, error.to_string());
+    let operation = constructed.map_err(refused)?;
+    let mut txn = create::transaction(&operation).map_err(refused)?;
+    if uses_target(&operation) {
+        txn = BackupTarget::expect_unchanged(snapshot, txn).map_err(|error| internal(what, &error))?;
+    }
+    Ok((txn, operation.status()))
+}
+
+const fn uses_target(operation: &Operation) -> bool {
+    !matches!(operation.action, Action::Move { .. } | Action::Clone { .. })
+}
+
+fn plan_cancel(snapshot: &Snapshot, namespace: Option<&str>, id: &str) -> Planned<OperationStatus> {
+    let found = Operation::find(snapshot, id).filter(|(_, operation)| operation.namespace.as_deref() == namespace);
+    let (stored, mut operation) = found.ok_or_else(|| operation_not_found(NOT_CANCELLED, id))?;
+    if operation.is_cancelled || operation.phase == Phase::Aborting {
+        return Ok((Txn::new(), operation.status()));
+    }
+    let too_late = match operation.phase {
+        Phase::Succeeded | Phase::Failed => Some("it has already ended"),
+        Phase::Cleaning | Phase::Pruning => Some("it has taken effect, and only deletes old data"),
+        Phase::Finishing if operation.target().is_none() => Some("it is already replacing the data"),
+        _ => None,
+    };
+    if let Some(because) = too_late {
+        return Err(ApiError::new(Reason::Conflict, NOT_CANCELLED, because));
+    }
+    operation.is_cancelled = true;
+    Ok((Txn::new().update(stored.key.clone(), stored.modified, operation.to_document()), operation.status()))
+}
+
+fn list_operations(
+    caller: &Caller,
+    snapshot: &Snapshot,
+    namespace: Option<&str>,
+    id: Option<&str>,
+) -> Result<Vec<OperationStatus>, ApiError> {
+    let may_see_site = rbac::is_allowed(&caller.user(), &volume_attributes::site_backups(), snapshot);
+    let is_selected = |operation: &Operation| {
+        let is_visible = match namespace {
+            Some(_) => operation.namespace.as_deref() == namespace,
+            None => operation.namespace.is_some() || may_see_site,
+        };
+        is_visible && id.is_none_or(|id| operation.id == id)
+    };
+    let mut selected: Vec<_> = Operation::list(snapshot).filter(|(_, operation)| is_selected(operation)).collect();
+    if let Some(id) = id.filter(|_| selected.is_empty()) {
+        return Err(operation_not_found("failed to read the operation", id));
+    }
+    selected.sort_by_key(|(stored, _)| stored.created);
+    Ok(selected.iter().map(|(_, operation)| operation.status()).collect())
+}
+
+fn operation_not_found(what: &str, id: &str) -> ApiError {
+    ApiError::new(Reason::NotFound, what, format!("operation `{}` not found", truncate(id)))
+        .hint("`quorate volume operations` lists those of a namespace")
+}
+
+fn check_namespace(namespace: &str) -> Result<(), ApiError> {
+    names::label(namespace)
+        .map_err(|error| ApiError::new(Reason::Invalid, "failed to handle the request", format!("namespace: {error}")))
+}
+
+fn check_release(what: &str, snapshot: &Snapshot) -> Result<(), ApiError> {
+    let Some(node) = feature_gate::member_before(snapshot, Release::V0_3) else { return Ok(()) };
+    Err(ApiError::new(Reason::Invalid, what, CreateError::OldNode { node: node.to_owned() }.to_string()))
+}
+
+fn respond(result: &impl Serialize) -> Result<Response, ApiError> {
+    const NOT_SENT: &str = "failed to send the response";
+    let encoded = serde_json::to_vec(result).map_err(|error| internal(NOT_SENT, &error))?;
+    if encoded.len() > MAX_RESPONSE {
+        let because = format!("it has {} bytes, and the limit is {MAX_RESPONSE}", encoded.len());
+        return Err(ApiError::new(Reason::TooLarge, NOT_SENT, because).hint("name one namespace or one claim"));
+    }
+    Ok(Response::Volume(Document(encoded.into())))
+}
+
+fn internal(what: &str, error: &dyn std::error::Error) -> ApiError {
+    ApiError::new(Reason::Internal, what, chain(error))
+}
+
+#[cfg(test)]
+mod tests;
