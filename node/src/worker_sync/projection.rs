@@ -143,6 +143,14 @@ pub(super) fn template_owner(owner: &Object) -> Object {
     )
 }
 
+/// Returns a volume operation without its progress, for which the worker would rewrite its local copy.
+pub(super) fn volume_operation(record: &Object) -> Object {
+    let mut part = only(record, &[&["spec", "operation"]]);
+    part.unset(&["spec", "operation", "progress"]);
+    part.unset(&["spec", "operation", "waiting"]);
+    part
+}
+
 /// Returns an object without the records of its writers, which are often most of its size.
 pub(super) fn without_history(object: &Object) -> Object {
     let mut object = object.clone();

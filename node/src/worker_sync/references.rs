@@ -1,4 +1,4 @@
-//! The objects that a pod, a claim, a volume or an Ingress refers to by name (pure).
+//! The objects that a pod, a claim, a volume, its operation or an Ingress refers to by name (pure).
 
 use quorate_objects::{
     csi, disk, flex_volume,
@@ -10,6 +10,7 @@ use quorate_objects::{
     },
     object::Object,
     resource_claim::{self, ClaimSource},
+    volume_operation::Operation,
 };
 use quorate_proto::kv::key::Key;
 use serde_json::Value;
@@ -82,6 +83,12 @@ pub(super) fn of_pod(pod: &Object) -> Vec<Key> {
 pub(super) fn of_claim(claim: &Object) -> Option<Key> {
     let volume = claim.text(&["spec", "volumeName"])?;
     PERSISTENTVOLUMES.key(None, volume).ok()
+}
+
+/// Returns the keys of an operation's claims, whose hold its nodes must see even without a pod.
+pub(super) fn of_operation(operation: &Operation) -> Vec<Key> {
+    let namespace = operation.namespace.as_deref();
+    operation.volumes.iter().filter_map(|volume| PERSISTENTVOLUMECLAIMS.key(namespace, &volume.claim).ok()).collect()
 }
 
 /// Returns the keys of the objects that a node needs to mount a CSI volume. The Secrets of the driver's

@@ -1,8 +1,8 @@
 //! The views of workers, derived incrementally from successive snapshots (pure).
 //!
 //! A view has a shared part, which the data plane needs and all workers get, and a private part: the
-//! worker's own Node, its pods and the objects that they refer to. Other nodes' pods are shared only
-//! if a Service selects them or the cluster has a NetworkPolicy.
+//! worker's own Node, its pods, its volume operations and the objects that they refer to. Other nodes'
+//! pods are shared only if a Service selects them or the cluster has a NetworkPolicy.
 //!
 //! Invariant: the shared part contains no Secret, no key and no pod's environment.
 
@@ -14,14 +14,14 @@ use std::{
 use imbl::OrdMap;
 use quorate_ingress::acme;
 use quorate_objects::{
-    claims, csi,
+    backup_target, claims, csi,
     endpoints::SERVICE_NAME,
     image::{pin_record_key, template_owner},
     ingress::builtin_ingresses,
     kinds::{
         CLUSTERS, CONFIGMAPS, CONTROLLERREVISIONS, CSIDRIVERS, CSINODES, ENDPOINTSLICES, IMAGES, INGRESSCLASSES,
         INGRESSES, JOBS, Kind, NAMESPACES, NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS,
-        RUNTIMECLASSES, SECRETS, SERVICES,
+        RUNTIMECLASSES, SECRETS, SERVICES, VOLUMEOPERATIONS,
     },
     meta::selector::Selector,
     network_settings::{self, NetworkSettings},
@@ -29,6 +29,7 @@ use quorate_objects::{
     object::Object,
     persistent_volume,
     snapshot::{DependencyTracker, Snapshot, Stored},
+    volume_operation::{NodeRef, Operation},
 };
 use quorate_proto::{
     ids::NodeId,
@@ -39,6 +40,7 @@ use quorate_proto::{
 };
 
 use super::{projection, protocol::Entry, references};
+use crate::membership::registration;
 
 /// Entries by key. Clones share structure, so their difference is cheap to find.
 pub(super) type Entries = OrdMap<Key, Arc<Entry>>;
@@ -116,6 +118,11 @@ impl ViewBuilder {
             dirty.insert(change.key.clone());
             if SERVICES.matches_key(change.key) {
                 services.push(ServiceChange { before: change.before.cloned(), after: change.after.cloned() });
+            }
+            if VOLUMEOPERATIONS.matches_key(change.key) {
+                let before = change.before.into_iter().flat_map(|record| operation_nodes(record, &previous));
+                let after = change.after.into_iter().flat_map(|record| operation_nodes(record, snapshot));
+                outdated.extend(before.chain(after).filter_map(|node| registration::id_of(snapshot, &node.name)));
             }
             // Most changes of an owner concern its status, which no view contains.
             if is_template_owner(change.key)
@@ -238,7 +245,8 @@ impl ViewBuilder {
             return is_shared.then(|| Entry::part(stored, &projection::node(object), false));
         }
         if CLUSTERS.matches_key(key) {
-            return Some(Entry::part(stored, &projection::cluster(object), false));
+            let is_shared = !backup_target::is_target_key(key) && !backup_target::is_credentials_key(key);
+            return is_shared.then(|| Entry::part(stored, &projection::cluster(object), false));
         }
         if !self.is_shared_whole(key, object) {
             return None;
@@ -280,6 +288,9 @@ impl ViewBuilder {
             pending.extend(tracked.find(&CSINODES, None, node.key.name()).map(AsRef::as_ref));
             pending.extend(persistent_volume::on_node(tracked, &node.object));
             pending.extend(tracked.pods_on_node(node.key.name()).map(AsRef::as_ref));
+            // Not tracked, or each report of progress would outdate the views of all workers.
+            let operations = Operation::list(untracked).filter(|(_, operation)| operation.involves(node.object.uid()));
+            pending.extend(operations.map(|(record, _)| record));
             let mut seen = BTreeSet::new();
             while let Some(stored) = pending.pop() {
                 let cached = self.cache.entry(stored.key.clone()).or_insert_with(|| private_entry(stored, untracked));
@@ -314,6 +325,12 @@ impl ViewBuilder {
     }
 }
 
+/// Returns the nodes that have a part in a volume operation.
+fn operation_nodes(record: &Stored, snapshot: &Snapshot) -> Vec<NodeRef> {
+    let Some(operation) = Operation::read(snapshot, record) else { return Vec::new() };
+    operation.node.iter().chain(operation.target()).cloned().collect()
+}
+
 fn is_template_owner(key: &Key) -> bool {
     [&REPLICASETS, &JOBS, &CONTROLLERREVISIONS].iter().any(|kind| kind.matches_key(key))
 }
@@ -336,6 +353,11 @@ fn has_network_policies(snapshot: &Snapshot) -> bool {
 fn private_entry(stored: &Stored, snapshot: &Snapshot) -> PrivateEntry {
     // Parsing a copy keeps the parsed tree out of the snapshot, which holds every object.
     let object = &stored.object.unparsed();
+    if VOLUMEOPERATIONS.matches_key(&stored.key) {
+        let entry = Arc::new(Entry::part(stored, &projection::volume_operation(object), true));
+        let operation = Operation::read(snapshot, stored);
+        return PrivateEntry { entry, references: operation.iter().flat_map(references::of_operation).collect() };
+    }
     let mut references = Vec::new();
     if PODS.matches_key(&stored.key) {
         references = references::of_pod(object);

@@ -456,3 +456,27 @@ fn check_secret_ref(kind: &str, fields: &serde_json::Value) {
         assert_eq!(views.each_ref().map(|view| view.contains(text)), expected, "{text}");
     }
 }
+
+#[test]
+fn worker_sees_only_its_own_volume_operations_and_no_backup_target() {
+    let mut cluster = with_workers();
+    cluster.patch(&CLUSTERS, "cluster", &json!({"spec": {"clusterId": ClusterId(1)}}));
+    cluster.patch(&CLUSTERS, "backup-credentials", &json!({"spec": {"backupCredentials": {"password": "p"}}}));
+    cluster.patch_node("w1", &json!({"metadata": {"uid": "uid-w1"}}));
+    let mut builder = ViewBuilder::default();
+    builder.advance(&Arc::new(cluster.snapshot.clone()));
+
+    let action = quorate_objects::volume_operation::Action::Backup { is_scheduled: false };
+    let mut operation = Operation::new("op".to_owned(), ClusterId(1), Some("shop".to_owned()), action, 0);
+    operation.node = Some(NodeRef { name: "w1".to_owned(), uid: "uid-w1".to_owned() });
+    let key = operation.key().unwrap();
+    cluster.snapshot.commit(&Txn::new().put(key.clone(), operation.to_document())).unwrap();
+    assert_eq!(builder.advance(&Arc::new(cluster.snapshot.clone())), BTreeSet::from([NodeId(1)]));
+    let view = view_of(&cluster, 1);
+    assert!(view.contains_key(&key) && !view_of(&cluster, 2).contains_key(&key));
+    assert!(!text_of(&view).contains("backup-credentials"));
+
+    operation.waiting = Some("a lock".to_owned());
+    cluster.snapshot.commit(&Txn::new().put(key, operation.to_document())).unwrap();
+    assert_eq!(view_of(&cluster, 1), view);
+}
