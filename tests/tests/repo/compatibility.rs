@@ -15,6 +15,7 @@
 
 mod login;
 mod requests;
+mod volumes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,7 +52,7 @@ use quorate_proto::{
         handshake::{Epoch, Hello, PeerInfo},
         image::{ImageQuery, ImageRequest, ImageResponse, LoadedImage, TemplateImage},
         kv::{KvRequest, KvResponse},
-        storage::{CsiDriverReport, ExpansionStep},
+        storage::{CsiDriverReport, ExpansionStep, SpaceReport},
         streaming::{Connect, Input, StreamKind, TerminalSize},
         write::{DeleteOptions, Patch, PatchType, Preconditions, WriteOperation, WriteRequest},
     },
@@ -399,7 +400,7 @@ fn request_encoding_is_stable() {
     golden.close();
 }
 
-fn status_updates() -> [(&'static str, StatusUpdate); 10] {
+fn status_updates() -> [(&'static str, StatusUpdate); 12] {
     let (namespace, name, uid) = ("shop".to_owned(), "web-1".to_owned(), "u-1".to_owned());
     let status = document("{\"phase\":\"Running\"}");
     let source = Some("docker.io/library/web@sha256:1b".to_owned());
@@ -452,6 +453,11 @@ fn status_updates() -> [(&'static str, StatusUpdate); 10] {
             },
         ),
         ("dra-driver-removed", StatusUpdate::DraDriverRemoved { driver: "d".into() }),
+        ("volume-space-free", StatusUpdate::VolumeSpace(SpaceReport::Free { bytes: 9 })),
+        (
+            "volume-space-used",
+            StatusUpdate::VolumeSpace(SpaceReport::Used { volume: "v".into(), uid: "u-1".into(), bytes: Some(9) }),
+        ),
     ]
 }
 
@@ -655,6 +661,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         ("upgrade", Response::Upgrade(document("{}"))),
         ("uploaded", Response::Uploaded(300)),
         ("problems", Response::Problems(document("{}"))),
+        ("volume", Response::Volume(document("{}"))),
     ]
 }
 

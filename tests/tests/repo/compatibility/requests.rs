@@ -62,6 +62,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("usage", Request::Usage { forwarded: true }),
         ("reasons", Request::Reasons { object: key("web"), forwarded: true }),
         ("problems", Request::Problems { namespace: Some("shop".into()) }),
+        ("volume", Request::Volume(quorate_proto::rpc::volume::VolumeRequest::Target)),
         ("image", Request::Image(ImageRequest::List)),
         ("certify", Request::Certify { signing_request: Bytes::from_static(b"request") }),
         ("logs-since", Request::LogsSince { logs: logs(), since: 1_800_000_000 }),

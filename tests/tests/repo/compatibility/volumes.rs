@@ -1,0 +1,42 @@
+//! The requests about volumes and their backups.
+
+use quorate_proto::{
+    ids::RequestId,
+    kv::txn::Document,
+    rpc::volume::{Intent, Schedule, SecretDocument, TargetSettings, VolumeRequest},
+};
+
+use super::Golden;
+
+#[test]
+fn volume_request_encoding_is_stable() {
+    let mut golden = Golden::open("volumes.txt");
+    let (request, text) = (RequestId(7), str::to_owned);
+    let start =
+        VolumeRequest::Start { request, namespace: text("shop"), claims: vec![text("db")], intent: Intent::Backup };
+    let target = TargetSettings { location: text("/backups"), credentials: SecretDocument(Document("{}".into())) };
+    let schedule = Schedule { every_seconds: 3600, keep: 300 };
+    golden.variants(
+        "volume-request",
+        &[
+            ("list", VolumeRequest::List { namespace: Some(text("shop")) }),
+            ("start", start),
+            ("cancel", VolumeRequest::Cancel { request, namespace: Some(text("shop")), id: text("a1") }),
+            ("operations", VolumeRequest::Operations { namespace: Some(text("shop")), id: Some(text("a1")) }),
+            ("snapshots", VolumeRequest::Snapshots { namespace: text("shop"), claim: Some(text("db")) }),
+            ("target", VolumeRequest::Target),
+            ("set-target", VolumeRequest::SetTarget { request, target: Some(target) }),
+            ("set-schedule", VolumeRequest::SetSchedule { request, schedule: Some(schedule) }),
+            ("back-up-site", VolumeRequest::BackUpSite { request }),
+        ],
+    );
+    golden.variants(
+        "volume-intent",
+        &[
+            ("move", Intent::Move { node: Some(text("n2")), force: true }),
+            ("backup", Intent::Backup),
+            ("restore", Intent::Restore { snapshot: Some(text("0f")), from: Some(text("old")), force: true }),
+        ],
+    );
+    golden.close();
+}
