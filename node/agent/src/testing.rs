@@ -247,6 +247,7 @@ impl Reporter for Arc<FakeStore> {
                 | StatusUpdate::Node { .. }
                 | StatusUpdate::CsiDrivers { .. }
                 | StatusUpdate::DraDriverRemoved { .. }
+                | StatusUpdate::VolumeSpace(_)
                 | StatusUpdate::ClaimExpansion { .. } => {}
             }
         }

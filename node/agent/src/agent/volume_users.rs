@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use quorate_objects::{kinds::PODS, pod::default_container::default_container, volume_backup};
+use quorate_objects::{kinds::PODS, volume_backup};
 use thiserror::Error;
 use tokio::{
     sync::{OwnedRwLockWriteGuard, oneshot},
@@ -127,7 +127,8 @@ impl Agent {
                 // Nothing writes, and the data of a crashing application needs its backup most.
                 continue;
             }
-            let default = default_container(&pod.object).map(|container| container.name);
+            // The annotation for the default container is ignored, because it needs no right to run commands.
+            let default = pod.object.items(&["spec", "containers"]).first().and_then(|first| first["name"].as_str());
             let wanted = command.container.as_deref().or(default).unwrap_or_default();
             let is_wanted =
                 |container: &&Container| matches!(&container.role, Role::Container { name, .. } if name == wanted);

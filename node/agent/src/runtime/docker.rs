@@ -31,7 +31,7 @@ use bollard::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 use ipnet::Ipv4Net;
-use quorate_objects::dual_stack::DualStack;
+use quorate_objects::{compose::COPY_IMAGE, dual_stack::DualStack};
 use quorate_proto::{error, ids::ClusterId, rpc::streaming::TerminalSize};
 use tokio::{sync::watch, time::Instant};
 
@@ -370,6 +370,9 @@ impl Runtime for Docker {
     }
 
     async fn image(&self, reference: &str) -> Result<Option<Image>, RuntimeError> {
+        if reference == COPY_IMAGE {
+            return self.find_intact_image(&sandbox::setup::sandbox_image()).await;
+        }
         self.find_intact_image(reference).await
     }
 

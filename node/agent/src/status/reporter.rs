@@ -332,6 +332,7 @@ fn size(update: &StatusUpdate) -> usize {
         | StatusUpdate::ImageReplaced { .. }
         | StatusUpdate::CsiDrivers { .. }
         | StatusUpdate::DraDriverRemoved { .. }
+        | StatusUpdate::VolumeSpace(_)
         | StatusUpdate::ClaimExpansion { .. } => 0,
     }
 }

@@ -13,6 +13,7 @@ use std::{
 
 pub(crate) use quorate_objects::persistent_volume::is_block;
 use quorate_objects::{
+    compose::{FILL_SOURCE, is_import_unfinished},
     csi::{driver_of, ephemeral_claim_name, is_granted, is_in_use, unique_name_of},
     k8s::api::core::v1 as core,
     kinds::{CSINODES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
@@ -72,6 +73,11 @@ pub(crate) fn resolve_claim(
     }
     if let Some(reason) = claim.annotation(HOLD) {
         return Err(VolumeError::ClaimHeld { claim: name.to_owned(), reason: reason.to_owned() });
+    }
+    let is_copy_pod = bound.metadata.annotations.as_ref().is_some_and(|keys| keys.contains_key(FILL_SOURCE));
+    if is_import_unfinished(claim) && !is_copy_pod {
+        let reason = "an import is running or was interrupted; run `quorate volume import` again".to_owned();
+        return Err(VolumeError::ClaimHeld { claim: name.to_owned(), reason });
     }
     let Some(volume_name) = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty()) else {
         return Err(VolumeError::ClaimUnbound { claim: name.to_owned() });
