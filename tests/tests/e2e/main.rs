@@ -52,6 +52,7 @@ mod prometheus;
 mod restart;
 mod rollout;
 mod scheduling;
+mod service_host;
 mod service_routing;
 mod services;
 mod set_rollouts;

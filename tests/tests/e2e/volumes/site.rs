@@ -1,0 +1,42 @@
+//! The rebuild of a lost site from its backup target.
+
+use quorate_tests::e2e::{
+    cluster::{DevCluster, HOSTS},
+    images,
+};
+
+use super::{
+    ledger::{self, Ledger},
+    set_directory_target,
+};
+use crate::service_host::Machine;
+
+#[test]
+fn one_command_rebuilds_objects_images_and_volumes_on_new_hosts() {
+    let cluster = DevCluster::up();
+    let _ = cluster.run_ok(&format!("image load {}", images::guestbook(cluster.directory()).display()));
+    cluster.apply("{apiVersion: v1, kind: Secret, metadata: {name: token}, stringData: {key: value}}");
+    let ledger = Ledger::start(&cluster);
+    let target = set_directory_target(&cluster);
+    let before = ledger.acknowledged();
+    let _ = cluster.run_ok("site backup");
+    ledger.check();
+    let all = ledger.finish();
+
+    let _ = cluster.run_ok("dev down");
+    cluster.create_hosts();
+    let [first, others @ ..] = HOSTS.map(|name| Machine::new(&cluster, name));
+    let password = cluster.directory().join("password");
+    let restore = format!("quorate site restore {} --password-file {}", target.display(), password.display());
+    let restore = format!("{restore} --nodes 3 {}", first.flags);
+    first.succeed(&format!("{restore} --no-wait"));
+    for machine in others {
+        let token = first.succeed("quorate token create --uses 1");
+        machine.succeed(&format!("quorate join --service {} {}", token.trim(), machine.flags));
+    }
+    // Repeated, the command follows the restore that is under way.
+    first.succeed(&format!("{restore} --timeout 5m"));
+
+    ledger::check_restored(&before, &all);
+    assert_eq!(first.succeed("quorate get secret token -o 'jsonpath={.data.key}' | base64 -d"), "value");
+}
