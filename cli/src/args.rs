@@ -25,12 +25,14 @@ mod parse;
 mod reference;
 mod rollout;
 mod service;
+pub(crate) mod site;
 mod streaming;
 mod top;
 mod upgrade;
 mod user;
 mod value_error;
 mod values;
+pub(crate) mod volume;
 mod wait;
 
 use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
@@ -43,7 +45,7 @@ use quorate_proto::clock::Timestamp;
 pub(crate) use self::backup::{Backup, BackupKey, BackupSchedule, Cut, Recover, Restore, SaveBackup};
 pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret};
 pub(crate) use self::dev::{Dev, DevInit, DevKill, DevStart, DevTarget, DevUp};
-pub(crate) use self::drain::{Drain, Label, Rebalance, Taint};
+pub(crate) use self::drain::{Drain, Label, Leave, Rebalance, Taint};
 pub(crate) use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};
 pub(crate) use self::explain::{ClientPod, Explain, ExplainCommand};
 #[cfg(test)]
@@ -235,6 +237,12 @@ pub(crate) enum Verb {
     /// Save, schedule, inspect and restore backups
     #[command(subcommand)]
     Backup(Backup),
+    /// List, move, back up, restore, import and export persistent volumes
+    #[command(subcommand, alias = "volumes")]
+    Volume(volume::VolumeCommand),
+    /// Back up the whole site to the backup target, or rebuild it from there
+    #[command(subcommand)]
+    Site(site::SiteCommand),
     /// Send problems to webhooks, and heartbeats to an outside service
     #[command(subcommand)]
     Notify(Notify),
@@ -317,19 +325,6 @@ pub(crate) struct Problems {
 pub(crate) enum StatusOutput {
     Table,
     Json,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Leave {
-    /// Name of the node
-    #[arg(value_name = "NODE")]
-    pub(crate) name: String,
-    /// Wait until the node has left
-    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(crate) wait: bool,
-    /// Wait at most this long; 0s waits indefinitely
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
-    pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Subcommand)]

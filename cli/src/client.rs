@@ -15,6 +15,7 @@ pub(crate) mod in_process;
 pub(crate) mod local_node;
 pub(crate) mod login;
 pub(crate) mod transport;
+pub(crate) mod volumes;
 pub(crate) mod watch;
 
 use std::{fmt::Debug, sync::Arc, time::Duration};
@@ -108,6 +109,11 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(transport: Arc<dyn Transport>, random: Arc<dyn Random>, request_timeout: Duration) -> Self {
         Self { transport, random, request_timeout }
+    }
+
+    /// Returns a client whose requests may take at least `timeout`.
+    pub(crate) fn with_minimum_timeout(&self, timeout: Duration) -> Self {
+        Self { request_timeout: self.request_timeout.max(timeout), ..self.clone() }
     }
 
     /// Generates the idempotency ID for a write request.

@@ -47,6 +47,7 @@ pub(crate) mod reset;
 pub(crate) mod rollout;
 pub(crate) mod scale;
 pub(crate) mod set;
+pub(crate) mod site;
 pub(crate) mod status;
 pub(crate) mod taint;
 pub(crate) mod token;
@@ -55,6 +56,8 @@ pub(crate) mod up;
 pub(crate) mod upgrade;
 pub(crate) mod user;
 pub(crate) mod version;
+pub(crate) mod volume;
+pub(crate) mod volume_copy;
 pub(crate) mod wait;
 
 #[cfg(test)]

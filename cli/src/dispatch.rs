@@ -14,7 +14,7 @@ use quorate_node::clock::SystemClock;
 use quorate_proto::error::ApiError;
 
 use crate::{
-    args::{self, Arguments, Cluster, Explain, Get, Global, Output, Selectors, Verb},
+    args::{self, Arguments, Cluster, Explain, Get, Global, Output, Selectors, Verb, site::SiteCommand},
     client::{
         cert_renewal, discovery,
         endpoints::{self, SelectedEndpoints},
@@ -26,11 +26,12 @@ use crate::{
         attach, autolock, backup, ca, check, compose, context, copy, cordon, create, daemon, dashboard, delete,
         describe, diff, doctor, drain, edit, events, exec, explain, get, image, ingress_proxy, init, kinds, kubeconfig,
         kv, label, leave, login, logs, manual, node, notify, patch, port_forward, problems, rebalance, recover, reset,
-        rollout, scale, set, status, taint, token, top, up, upgrade, user, version, wait,
+        rollout, scale, set, site, status, taint, token, top, up, upgrade, user, version, volume, wait,
     },
     config::{self, Config},
     dev,
     error::CliError,
+    interrupt,
     output::{
         Console,
         progress::{self, AboveProgress},
@@ -66,6 +67,7 @@ pub fn run() -> ExitCode {
 
 fn execute(arguments: Arguments) -> Result<(), CliError> {
     progress::enable_on_terminal();
+    interrupt::enable();
     let (mut out, mut err) = (AboveProgress(io::stdout().lock()), AboveProgress(io::stderr()));
     let mut console = Console { out: &mut out, err: &mut err };
     match arguments.verb {
@@ -119,6 +121,12 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         Verb::Login(arguments) => return Box::pin(login::run(&global, &path, arguments, &mut console)).await,
         Verb::Logout => return Box::pin(login::logout(&global, &path, &mut console)).await,
         Verb::Credential => return Box::pin(login::print_credential(&global, &path, &mut console)).await,
+        Verb::Site(SiteCommand::Snapshots(arguments)) => {
+            return Box::pin(site::snapshots::run(&arguments, &mut console)).await;
+        }
+        Verb::Site(SiteCommand::Restore(arguments)) => {
+            return Box::pin(site::restore::run(&global, &path, *arguments, console)).await;
+        }
         Verb::Kinds => return kinds::run(&mut console),
         Verb::Context(arguments) => return context::run(&global, &path, arguments, &mut console).await,
         Verb::Kubeconfig => {
@@ -201,7 +209,7 @@ pub(crate) async fn client_command(
         Verb::Top(arguments) => top::run(session, arguments).await,
         Verb::Cordon(nodes) => cordon::cordon(session, nodes).await,
         Verb::Uncordon(nodes) => cordon::uncordon(session, nodes).await,
-        Verb::Drain(arguments) => drain::run(session, arguments).await,
+        Verb::Drain(arguments) => Box::pin(drain::run(session, arguments)).await,
         Verb::Rebalance(arguments) => rebalance::run(session, arguments).await,
         Verb::Label(arguments) => label::run(session, label::MetadataMap::Labels, arguments).await,
         Verb::Annotate(arguments) => label::run(session, label::MetadataMap::Annotations, arguments).await,
@@ -210,13 +218,15 @@ pub(crate) async fn client_command(
         Verb::Nodes(arguments) => get::run(session, nodes(arguments.output, arguments.watch)).await,
         Verb::Status { output } | Verb::Cluster(Cluster::Status { output }) => status::run(session, output).await,
         Verb::Problems(arguments) => problems::run(session, arguments).await,
-        Verb::Leave(arguments) => leave::run(session, arguments).await,
+        Verb::Leave(arguments) => Box::pin(leave::run(session, arguments)).await,
         Verb::Node(command) => node::run(session, command).await,
         Verb::Ca(command) => Box::pin(ca::run(session, command, None)).await,
         Verb::Upgrade(arguments) => Box::pin(upgrade::run(session, arguments)).await,
         Verb::Token(arguments) => token::run(session, arguments).await,
         Verb::User(verb) => user::run(session, verb).await,
         Verb::Backup(verb) => backup::run(session, verb).await,
+        Verb::Volume(command) => Box::pin(volume::run(session, command, stdin)).await,
+        Verb::Site(SiteCommand::Backup(arguments)) => Box::pin(site::backup::run(session, &arguments)).await,
         Verb::Notify(verb) => Box::pin(notify::run(session, verb, stdin)).await,
         Verb::Image(verb) => image::run(session, verb, stdin).await,
         Verb::Kv(verb) => kv::run(session, verb, stdin).await,
@@ -244,6 +254,7 @@ pub(crate) async fn client_command(
         | Verb::Credential
         | Verb::Dashboard(_)
         | Verb::Dev(_)
+        | Verb::Site(_)
         | Verb::Cluster(_) => {
             let because = "this command does not use a cluster client";
             Err(CliError::usage("failed to run the command", because, "run it as a separate process"))

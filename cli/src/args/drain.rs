@@ -1,4 +1,4 @@
-//! Arguments of `quorate drain`, `rebalance`, `label`, `annotate` and `taint`.
+//! Arguments of `quorate drain`, `leave`, `rebalance`, `label`, `annotate` and `taint`.
 
 use std::time::Duration;
 
@@ -17,6 +17,9 @@ pub(crate) struct Drain {
     /// Evict only pods that match this label selector
     #[arg(long, value_name = "LABELS", default_value = "", hide_default_value = true)]
     pub(crate) pod_selector: String,
+    /// Move the volumes of the built-in class to other nodes, together with their pods
+    #[arg(long, conflicts_with = "pod_selector")]
+    pub(crate) move_volumes: bool,
     /// Ignore pods managed by daemon sets
     #[arg(long)]
     pub(crate) ignore_daemonsets: bool,
@@ -42,6 +45,22 @@ pub(crate) struct Drain {
     /// Show what would be done without changing anything
     #[arg(long, value_name = "HOW", default_value = "none", hide_default_value = true, action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "server", value_parser = dry_run)]
     pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Leave {
+    /// Name of the node
+    #[arg(value_name = "NODE")]
+    pub(crate) name: String,
+    /// First cordon the node, and move its volumes of the built-in class to other nodes
+    #[arg(long)]
+    pub(crate) move_volumes: bool,
+    /// Wait until the node has left
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) wait: bool,
+    /// Wait at most this long; 0s waits indefinitely
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    pub(crate) timeout: Duration,
 }
 
 #[derive(Debug, Args)]

@@ -39,7 +39,7 @@ pub(super) const GROUPS: &[Group] = &[
     },
     Group {
         heading: "Operate the cluster",
-        commands: &["status", "problems", "notify", "cluster", "backup", "ca", "upgrade"],
+        commands: &["status", "problems", "notify", "cluster", "backup", "volume", "site", "ca", "upgrade"],
     },
     Group { heading: "Manage access", commands: &["login", "logout", "token", "user", "context", "kubeconfig"] },
     Group { heading: "Other commands", commands: &["kv", "dev", "version", "completion", "help"] },

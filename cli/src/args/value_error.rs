@@ -56,6 +56,8 @@ pub(super) enum ValueError {
     Settings(#[from] SettingsError),
     #[error("invalid pod `{0}`: expected POD or NAMESPACE/POD")]
     Pod(String),
+    #[error("invalid claim `{0}`: expected NAME or pvc/NAME, with -n for its namespace")]
+    Claim(String),
     #[error("invalid amount `{0}`: expected RESOURCE=QUANTITY, such as memory=256Mi")]
     Amount(String),
     #[error("invalid entry `{0}`: expected KEY=VALUE")]

@@ -132,6 +132,16 @@ pub(super) fn endpoint(text: &str) -> Result<String, ValueError> {
     }
 }
 
+/// Parses a PersistentVolumeClaim, `NAME` or `pvc/NAME`, into its name.
+pub(super) fn claim(text: &str) -> Result<String, ValueError> {
+    let (kind, name) = text.split_once('/').unwrap_or(("pvc", text));
+    let is_claim = ["pvc", "persistentvolumeclaim", "persistentvolumeclaims"].contains(&kind.to_lowercase().as_str());
+    if !is_claim || name.is_empty() || name.contains('/') {
+        return Err(ValueError::Claim(text.to_owned()));
+    }
+    Ok(name.to_owned())
+}
+
 /// Parses the maximum number of voters.
 pub(super) fn voters(text: &str) -> Result<usize, ValueError> {
     let max_voters = text.parse().map_err(|_| ValueError::Number(text.to_owned()))?;
@@ -215,6 +225,16 @@ mod tests {
         for invalid in ["0", "g", "", "8000000000000000", "11112222333344445"] {
             let message = lease(invalid).unwrap_err().to_string();
             assert_eq!(message, format!("invalid lease `{invalid}`: expected an ID from `quorate kv lease list`"));
+        }
+    }
+
+    #[test]
+    fn claim_is_a_name_with_an_optional_kind() {
+        for valid in ["data", "pvc/data", "PersistentVolumeClaim/data"] {
+            assert_eq!(claim(valid).unwrap(), "data");
+        }
+        for invalid in ["", "pvc/", "shop/data", "pvc/shop/data"] {
+            assert!(claim(invalid).is_err(), "{invalid}");
         }
     }
 

@@ -34,7 +34,7 @@ use tokio::{
 };
 
 use crate::{
-    client::{Client, InputSender, ResponseStream, Transport, is_retryable, login::Login, response_lost},
+    client::{Client, InputSender, ResponseStream, Transport, is_retryable, login::Login, response_lost, volumes},
     config::Context,
     socket_url,
 };
@@ -44,6 +44,10 @@ const DIAL_STAGGER: Duration = Duration::from_millis(150);
 
 /// Time without a response after which the request is also sent to another node.
 const HEDGE_DELAY: Duration = Duration::from_millis(1500);
+
+/// The same for a request that opens a backup repository. It takes seconds on a healthy node, and
+/// each further node would run restic again.
+const REPOSITORY_HEDGE_DELAY: Duration = Duration::from_secs(60);
 
 /// Time allowed for reaching any node. It covers the slowest handshake of a busy node, plus one
 /// retry.
@@ -234,7 +238,7 @@ impl NodePool {
         let mut tried = vec![first.index];
         let mut waiting = FuturesUnordered::from_iter([await_first_response(first, &request)]);
         let another = async |tried: Vec<usize>| {
-            sleep(HEDGE_DELAY).await;
+            sleep(hedge_delay(&request)).await;
             self.connect(&tried).await
         };
         let next = another(tried.clone());
@@ -355,6 +359,13 @@ impl NodePool {
 
     fn preference(&self) -> std::sync::MutexGuard<'_, NodePreference> {
         self.preference.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn hedge_delay(request: &Request) -> Duration {
+    match request {
+        Request::Volume(request) if volumes::opens_repository(request) => REPOSITORY_HEDGE_DELAY,
+        _ => HEDGE_DELAY,
     }
 }
 

@@ -5,6 +5,7 @@
 //! affect the exit code.
 
 mod checks;
+mod data_programs;
 mod finding;
 mod firewall;
 mod kubelet_api;
@@ -112,6 +113,7 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
         }
         let state = kubelet_dir::inspect(&settings.kubelet_dir, &settings.data, has_started);
         findings.push(plugins::kubelet_dir(&settings.kubelet_dir, state, has_started));
+        findings.extend(Box::pin(check_data_programs()).await);
         findings.extend(plugins::cni(plugins::file_names(Path::new(plugins::CNI_DIRECTORY))));
         let has_nft = stdout("nft", &["--version"]).await.is_ok();
         if !has_nft {
@@ -152,6 +154,15 @@ async fn cluster_alarms(socket: &Path) -> Vec<Finding> {
     };
     let fix = "run `quorate status` to find the affected members, and `quorate doctor` on each of them";
     alarms.into_iter().map(|alarm| Finding::warning("cluster", alarm, fix)).collect()
+}
+
+async fn check_data_programs() -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for program in &data_programs::PROGRAMS {
+        let outcome = stdout(program.name, &[program.version_argument]).await;
+        findings.push(program.check(outcome.map(drop)));
+    }
+    findings
 }
 
 async fn check_service(is_member: bool) -> Finding {

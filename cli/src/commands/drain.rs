@@ -4,7 +4,7 @@
 //! when it is run again. Budgets are bypassed only with `--disable-eviction`.
 //!
 //! Invariant: no pod is evicted until its node is cordoned and all of the node's pods have passed
-//! the drain filter.
+//! the drain filter. With `--move-volumes`, its volumes must also have moved.
 
 mod filter;
 mod pinned_data;
@@ -26,7 +26,10 @@ use quorate_proto::{
 use tokio::time::{Instant, sleep};
 
 use self::filter::filter_pods;
-use super::cordon;
+use super::{
+    cordon,
+    volume::evacuate::{self, Evacuation},
+};
 use crate::{
     args::Drain,
     error::CliError,
@@ -92,7 +95,7 @@ async fn pods_to_evict(
         .iter()
         .filter(|pod| pinned_data::has_claims(pod) && reported.insert(format!("claims of {}", pod.uid())))
         .collect();
-    let pinned = pinned_data::warnings(session, node, &unchecked).await?;
+    let pinned = pinned_data::warnings(session, node, &unchecked, arguments.move_volumes).await?;
     for warning in pinned.into_iter().chain(filtered.warnings) {
         if reported.insert(warning.clone()) {
             writeln!(session.console.err, "warning: {warning}")?;
@@ -107,6 +110,11 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
     // waited for.
     let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
     let mut reported = BTreeSet::new();
+    if arguments.move_volumes {
+        // A move deletes pods, so they must pass the filter first.
+        pods_to_evict(session, node, arguments, &mut reported).await?;
+        Box::pin(evacuate::move_volumes(session, Evacuation { node, force: arguments.force, deadline })).await?;
+    }
     // Keyed by UID, because a new pod on this node may reuse a name.
     let mut evicted: BTreeMap<String, String> = BTreeMap::new();
     let progress = Progress::items(&format!("Draining {node}"), 0);
@@ -162,7 +170,16 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
 
 /// Reports for each pod whether it could be evicted now.
 async fn drain_dry_run(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Result<(), CliError> {
-    for pod in pods_to_evict(session, node, arguments, &mut BTreeSet::new()).await? {
+    let pods = pods_to_evict(session, node, arguments, &mut BTreeSet::new()).await?;
+    let moved = if arguments.move_volumes { evacuate::claims_on(session, node).await? } else { Vec::new() };
+    for claim in &moved {
+        writeln!(session.console.out, "{claim} moved (dry run)")?;
+    }
+    for pod in pods {
+        if moved.iter().any(|claim| claim.is_named_by(&pod)) {
+            writeln!(session.console.out, "pod/{} moved with its volumes (dry run)", pod.name())?;
+            continue;
+        }
         match evict(session, &pod, arguments).await {
             Ok(()) => writeln!(session.console.out, "pod/{} evicted (dry run)", pod.name())?,
             Err(error) if error.reason == Reason::TooManyRequests => {

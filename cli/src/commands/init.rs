@@ -96,10 +96,7 @@ pub(crate) async fn init(
     }
     plan.start(arguments.timeout, console).await?;
     if created {
-        let token = token::create(&plan.client(global)?, TOKEN_LIFETIME, TOKEN_USES).await?;
-        writeln!(console.out, "\nTo add a machine, install Quorate on it and run as root:\n")?;
-        writeln!(console.out, "  quorate join --service {token}\n")?;
-        writeln!(console.out, "The token admits {TOKEN_USES} machines within an hour.")?;
+        print_join_command(&plan.client(global)?, console).await?;
     }
     if node.role == NodeRole::Member {
         writeln!(console.out, "`quorate token create` prints a new join token.")?;
@@ -134,6 +131,15 @@ pub(crate) async fn join(
         select_cluster(&plan.client(global)?, contexts, &node, console).await?;
     }
     Ok(print_next_steps(&node, console)?)
+}
+
+/// Creates a join token, and prints the command that adds a machine with it.
+pub(super) async fn print_join_command(client: &Client, console: &mut Console<'_>) -> Result<(), CliError> {
+    let token = token::create(client, TOKEN_LIFETIME, TOKEN_USES).await?;
+    writeln!(console.out, "\nTo add a machine, install Quorate on it and run as root:\n")?;
+    writeln!(console.out, "  quorate join --service {token}\n")?;
+    writeln!(console.out, "The token admits {TOKEN_USES} machines within an hour.")?;
+    Ok(())
 }
 
 fn print_next_steps(node: &StoredNode, console: &mut Console<'_>) -> std::io::Result<()> {
@@ -195,22 +201,22 @@ pub(super) fn require_same_data_dir(what: &str, file: &ConfigFile, requested: &P
 }
 
 /// A validated setup. Creating it changes nothing on the machine.
-struct Plan {
+pub(super) struct Plan {
     systemd: Systemd,
     /// The config file with the command's flags.
     file: ConfigFile,
-    settings: Settings,
+    pub(super) settings: Settings,
     /// The unit to install, if the machine has none.
     local_unit: Option<String>,
     /// The node that the machine keeps.
     existing: Option<StoredNode>,
     was_running: bool,
     /// Whether the service already runs that node.
-    keeps_running: bool,
+    pub(super) keeps_running: bool,
 }
 
 impl Plan {
-    async fn new(what: &'static str, mut explicit: FlagValues, fresh: bool) -> Result<Self, CliError> {
+    pub(super) async fn new(what: &'static str, mut explicit: FlagValues, fresh: bool) -> Result<Self, CliError> {
         let conflict = |because: String, hint: String| ApiError::new(Reason::Conflict, what, because).hint(hint);
         require_root(what)?;
         if !systemd::is_booted() {
@@ -268,7 +274,10 @@ impl Plan {
 
     /// Runs a step that needs the data directory's lock. If it fails, a service that was running is
     /// started again.
-    async fn with_service_stopped(&self, step: impl Future<Output = Result<(), ApiError>>) -> Result<(), CliError> {
+    pub(super) async fn with_service_stopped(
+        &self,
+        step: impl Future<Output = Result<(), ApiError>>,
+    ) -> Result<(), CliError> {
         if self.was_running {
             self.systemd.stop().await?;
         }
@@ -283,12 +292,12 @@ impl Plan {
         setup::stored_node(data, what)?.ok_or_else(missing)
     }
 
-    fn client(&self, global: &Global) -> Result<Client, ApiError> {
+    pub(super) fn client(&self, global: &Global) -> Result<Client, ApiError> {
         transport::client(None, &[socket_url::format(&self.settings.socket)], global.request_timeout)
     }
 
     /// Saves the configuration, starts the service and waits until the node is Ready.
-    async fn start(&self, timeout: Duration, console: &mut Console<'_>) -> Result<(), CliError> {
+    pub(super) async fn start(&self, timeout: Duration, console: &mut Console<'_>) -> Result<(), CliError> {
         self.file.write()?;
         self.systemd.install(self.local_unit.as_deref(), &[&self.settings.data, &self.settings.kubelet_dir]).await?;
         let progress = Progress::spinner("Starting the node");

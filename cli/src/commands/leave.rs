@@ -1,6 +1,7 @@
 //! `quorate leave`: remove a node from the cluster gracefully, and wait for it.
 //!
-//! The removal continues in the cluster if the command times out or is interrupted.
+//! The removal continues in the cluster if the command times out or is interrupted. With
+//! `--move-volumes`, it is requested only after the last volume has moved.
 
 use std::time::Duration;
 
@@ -12,13 +13,24 @@ use quorate_proto::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::node::advise_after_removal;
+use super::{
+    cordon,
+    node::advise_after_removal,
+    volume::evacuate::{self, Evacuation},
+};
 use crate::{args::Leave, client::administration, error::CliError, output::qualified_name, session::Session};
 
 /// Interval between checks for the node's removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(), CliError> {
+    let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
+    if arguments.move_volumes {
+        CliError::if_any(cordon::cordon_nodes(session, std::slice::from_ref(&arguments.name), false).await?)?;
+        // A node that leaves also loses its pods without a controller.
+        let evacuation = Evacuation { node: &arguments.name, force: true, deadline };
+        Box::pin(evacuate::move_volumes(session, evacuation)).await?;
+    }
     let request = Request::Leave { request: session.client.request_id(), node: arguments.name.clone() };
     let node = session.write(request).await?.object;
     let name = qualified_name(&NODES, &arguments.name);
@@ -26,7 +38,6 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
         writeln!(session.console.out, "{name} is leaving")?;
         return Ok(advise_after_removal(&node, &mut session.console)?);
     }
-    let deadline = (!arguments.timeout.is_zero()).then(|| Instant::now() + arguments.timeout);
     let mut last_reported = None;
     let mut is_reachable = is_node_reachable(&node);
     loop {

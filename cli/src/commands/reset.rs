@@ -22,6 +22,7 @@ use super::{init, up};
 use crate::{
     args::{FlagValues, Reset},
     config::Config,
+    confirmation::ask,
     error::CliError,
     output::{Console, progress::Progress},
     service::{
@@ -136,18 +137,6 @@ fn confirm(
         return Ok(arguments.delete_volumes);
     }
     ask(&format!("Also delete the data of these persistent volumes: {}?", volumes.join(", ")), stdin, console)
-}
-
-/// Asks a question. Any answer other than yes, including the end of the input, means no.
-fn ask(question: &str, stdin: &mut dyn BufRead, console: &mut Console<'_>) -> Result<bool, CliError> {
-    write!(console.err, "{question} [y/N] ")?;
-    console.err.flush()?;
-    let mut answer = String::new();
-    let read = stdin.read_line(&mut answer);
-    if !answer.ends_with('\n') {
-        writeln!(console.err)?;
-    }
-    Ok(read.is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Removes root's credentials for the cluster, which grant the same access as the node's keys.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{
     apply::{self, WriteMode},
     ca, cordon, create, delete, describe, diff, drain, events, get, kv, label, leave, logs, node, patch, problems,
-    rollout, scale, set, status, taint, token, top, wait,
+    rollout, scale, set, status, taint, token, top, volume, wait,
 };
 use crate::{
     args::{Arguments, Cluster, Verb, with_grouped_help},
@@ -62,6 +62,7 @@ pub(super) async fn run_with_transport(transport: &Arc<MockTransport>, line: &st
             Verb::Node(command) => node::run(session, command).await,
             Verb::Ca(command) => ca::run(session, command, None).await,
             Verb::Token(arguments) => token::run(session, arguments).await,
+            Verb::Volume(command) => Box::pin(volume::run(session, command, &mut stdin.as_bytes())).await,
             Verb::Kv(verb) => kv::run(session, verb, &mut stdin.as_bytes()).await,
             _ => panic!("unexpected verb"),
         }

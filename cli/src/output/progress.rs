@@ -36,6 +36,14 @@ fn visible_bar() -> MutexGuard<'static, Option<WeakProgressBar>> {
     VISIBLE_BAR.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Erases the visible bar, before the process exits without unwinding.
+pub(crate) fn erase() {
+    let bar = visible_bar().as_ref().and_then(WeakProgressBar::upgrade);
+    if let Some(bar) = bar {
+        bar.finish_and_clear();
+    }
+}
+
 /// The progress of one operation. Dropping it erases the bar.
 pub(crate) struct Progress(ProgressBar);
 

@@ -1,4 +1,6 @@
-//! The marks on the objects of Compose projects that diagnosis must recognise.
+//! The marks on the objects of Compose projects and of volume imports that other components must recognise.
+
+use crate::object::Object;
 
 /// The label on every object and pod of a service. Its value is the name of the service's workload.
 pub const SERVICE_LABEL: &str = "quorate.dev/compose-service";
@@ -11,3 +13,19 @@ pub const FILL_SOURCE: &str = "quorate.dev/compose-fill";
 
 /// The port of a Service that has no other, because a cluster IP needs one. It is that of Discard (RFC 863).
 pub const PLACEHOLDER_PORT: u16 = 9;
+
+/// Marks a claim that needs no further fill. Release 0.2 reads and writes it too.
+pub const POPULATED: &str = "quorate.dev/compose-populated";
+
+/// The value of [`FILL_SOURCE`] on a claim that `quorate volume import` has written to.
+pub const VOLUME_IMPORT: &str = "volume-import";
+
+/// The image of a pod that copies files and runs no program. A node resolves it to its sandbox
+/// image, so no registry is needed. The domain `invalid` is reserved.
+pub const COPY_IMAGE: &str = "quorate.invalid/copy:0";
+
+/// Returns whether an import into a claim is running or was interrupted, so that its data is incomplete.
+#[must_use]
+pub fn is_import_unfinished(claim: &Object) -> bool {
+    claim.annotation(FILL_SOURCE) == Some(VOLUME_IMPORT) && claim.annotation(POPULATED).is_none()
+}

@@ -8,12 +8,9 @@
 //! its last byte is on disk. `up` starts no service on a claim that is only marked as started.
 
 mod addition;
-mod archive;
-mod copy_pod;
 mod engine;
 mod plan;
 mod source;
-mod transfer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_compose::{Project, Resource, Service};
+use quorate_compose::{PROJECT_LABEL, Project, Resource, Service, dns_label};
 use quorate_objects::{
     kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry},
     object::Object,
@@ -37,18 +34,22 @@ use tokio::time::{Instant, sleep};
 pub(super) use self::source::ensure_directories_are_idle;
 use self::{
     addition::{Addition, UNFINISHED_KEY},
-    copy_pod::{ABSENT_IMAGE, CopyPod},
     engine::EngineVolumes,
     plan::{FILL_SOURCE, Facts, Fill, POPULATED, Plan, Source, Target},
-    source::{container_directory, ensure_finished_source_is_readable, ensure_source_is_idle},
-    transfer::{Contents, Upload},
+    source::{container_directory, copy_engine_volume, ensure_finished_source_is_readable, ensure_source_is_idle},
 };
 use super::{
     inventory::{self, POLL_INTERVAL, WORKLOAD_KINDS, service_of},
     record, replicas,
 };
 use crate::{
-    commands::apply::{self, WriteMode},
+    commands::{
+        apply::{self, WriteMode},
+        volume_copy::{
+            copy_pod::{ABSENT_IMAGE, CopyPod, PodModel},
+            transfer::{Contents, Upload},
+        },
+    },
     error::CliError,
     output::{escape_control_chars, object_name},
     resource::compose,
@@ -245,8 +246,8 @@ impl Filler<'_> {
         let is_running = pods.iter().any(|pod| service_of(pod) == Some(service.name.as_str()));
         for (container, fills) in by_container {
             let claims: Vec<&str> = fills.iter().map(|fill| fill.target.claim()).collect();
-            let copier = CopyPod::new(&self.project.id, &service.workload, container, &claims, is_running);
-            let pod = self.create_copy_pod(session, &copier).await?;
+            let copier = self.copy_pod(service, container, &claims, is_running);
+            let pod = self.create_copy_pod(session, service, &copier).await?;
             let filled = Box::pin(self.fill_through(session, &copier, &fills)).await;
             let removed = self.remove(session, &pod, Propagation::Background).await;
             filled?;
@@ -255,8 +256,24 @@ impl Filler<'_> {
         Ok(())
     }
 
-    async fn create_copy_pod(&self, session: &Session<'_>, copier: &CopyPod) -> Result<Object, ApiError> {
-        let manifest = compose::to_manifest(&copier.resource, "create")?;
+    /// Builds the pod that fills `claims`, which `container` of `service` mounts. `is_running` tells
+    /// whether the service's own pods already reserve its resources.
+    fn copy_pod(&self, service: &Service, container: &str, claims: &[&str], is_running: bool) -> CopyPod {
+        let model = PodModel { spec: &service.workload.object["spec"]["template"]["spec"], container, is_running };
+        let name = dns_label(&format!("{container}-volume-copy"));
+        let mut copier = CopyPod::new(&self.project.id.namespace, name, model, claims);
+        copier.manifest["metadata"]["labels"] = json!({PROJECT_LABEL: self.project.id.name});
+        copier
+    }
+
+    async fn create_copy_pod(
+        &self,
+        session: &Session<'_>,
+        service: &Service,
+        copier: &CopyPod,
+    ) -> Result<Object, ApiError> {
+        let resource = Resource { object: copier.manifest.clone(), location: service.workload.location.clone() };
+        let manifest = compose::to_manifest(&resource, "create")?;
         // Release 0.2 gives its pod the same name, but not the annotation.
         if let Some(leftover) = inventory::find(session, &manifest.object).await?
             && !leftover.is_owned()
@@ -287,8 +304,8 @@ impl Filler<'_> {
 
         let names: Vec<&str> = additions.iter().map(|addition| addition.mount.claim.as_str()).collect();
         let is_running = pods.iter().any(|pod| service_of(pod) == Some(service.name.as_str()));
-        let copier = CopyPod::new(&self.project.id, &service.workload, &first.mount.container, &names, is_running);
-        let pod = self.create_copy_pod(session, &copier).await?;
+        let copier = self.copy_pod(service, &first.mount.container, &names, is_running);
+        let pod = self.create_copy_pod(session, service, &copier).await?;
         let added = Box::pin(self.add_through(session, &copier, &additions, &mut unfinished)).await;
         let removed = self.remove(session, &pod, Propagation::Background).await;
         added?;
@@ -378,7 +395,7 @@ impl Filler<'_> {
             }
             Source::Engine(volume) => {
                 upload.announce(session.console.err)?;
-                Box::pin(upload.copy_engine_volume(volume, session.console.err)).await?;
+                Box::pin(copy_engine_volume(&upload, volume, session.console.err)).await?;
                 ensure_source_is_idle(fill).await?;
                 return Ok(Contents::Files);
             }

@@ -92,6 +92,7 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
                 names: vec![node],
                 selector: None,
                 pod_selector: String::new(),
+                move_volumes: false,
                 ignore_daemonsets: true,
                 delete_emptydir_data: delete_empty_dir_data,
                 force,

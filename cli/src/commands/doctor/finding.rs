@@ -1,6 +1,6 @@
 //! Findings of `quorate doctor`, and their output format.
 //!
-//! Invariant: every warning and every failure has a fix.
+//! Invariant: every note, every warning and every failure has a fix.
 
 use std::io::{self, Write};
 
@@ -11,6 +11,8 @@ use quorate_proto::error::ApiError;
 pub(super) enum Level {
     /// The check passed.
     Ok,
+    /// An optional feature is unavailable.
+    Note,
     /// A node runs, but with a limitation or a risk.
     Warning,
     /// A node cannot run or cannot serve.
@@ -35,6 +37,10 @@ impl Finding {
         Self { level: Level::Warning, check, message: message.into(), fix: Some(fix.into()) }
     }
 
+    pub(super) fn note(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { level: Level::Note, ..Self::warning(check, message, fix) }
+    }
+
     pub(super) fn failure(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
         Self { level: Level::Failure, ..Self::warning(check, message, fix) }
     }
@@ -51,6 +57,7 @@ pub(super) fn print(findings: &[Finding], out: &mut dyn Write) -> io::Result<()>
     for Finding { level, check, message, fix } in findings {
         let level = match level {
             Level::Ok => "ok",
+            Level::Note => "note",
             Level::Warning => "WARN",
             Level::Failure => "FAIL",
         };

@@ -15,11 +15,17 @@ pub(super) fn has_claims(pod: &Object) -> bool {
     !pod.as_pod().is_finished() && pod.as_pod().named_claims().next().is_some()
 }
 
-/// Returns a warning for each of the pods that cannot leave `node`.
+/// Returns a warning for each of the pods that cannot leave `node`. With `move_volumes`, volumes of the
+/// built-in class hold no pod back.
 ///
 /// # Errors
 /// Fails if the volumes or nodes cannot be listed, except for lack of permission.
-pub(super) async fn warnings(session: &Session<'_>, node: &str, pods: &[&Object]) -> Result<Vec<String>, ApiError> {
+pub(super) async fn warnings(
+    session: &Session<'_>,
+    node: &str,
+    pods: &[&Object],
+    move_volumes: bool,
+) -> Result<Vec<String>, ApiError> {
     if pods.is_empty() {
         return Ok(Vec::new());
     }
@@ -27,7 +33,8 @@ pub(super) async fn warnings(session: &Session<'_>, node: &str, pods: &[&Object]
     let volumes = session.list(&PERSISTENTVOLUMES, &all).await;
     let nodes = session.list(&NODES, &all).await;
     match (volumes, nodes) {
-        (Ok((_, volumes)), Ok((_, mut others))) => {
+        (Ok((_, mut volumes)), Ok((_, mut others))) => {
+            volumes.retain(|volume| !(move_volumes && persistent_volume::is_provisioned(volume)));
             others.retain(|other| other.name() != node);
             Ok(pods.iter().filter_map(|pod| warning(pod, &volumes, &others)).collect())
         }
@@ -51,9 +58,12 @@ fn warning(pod: &Object, volumes: &[Object], other_nodes: &[Object]) -> Option<S
     if claims.is_empty() {
         return None;
     }
+    let mut own = volumes.iter().filter(|volume| claims.iter().any(|claim| is_volume_of(volume, pod, claim)));
+    let remedy =
+        if own.all(persistent_volume::is_provisioned) { "; --move-volumes moves the data with it" } else { "" };
     Some(format!(
         "pod {} cannot run on another node, because this node holds the only copy of its data ({}): it stays down \
-         until the node is uncordoned",
+         until the node is uncordoned{remedy}",
         namespaced_name(pod),
         claims.join(", ")
     ))

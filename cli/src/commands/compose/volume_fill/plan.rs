@@ -10,16 +10,13 @@ use std::{
 };
 
 use quorate_compose::{ClaimMount, ClaimOrigin, PROJECT_LABEL, ProjectId, SERVICE_LABEL, dns_label};
-pub(super) use quorate_objects::compose::FILL_SOURCE;
+pub(super) use quorate_objects::compose::{FILL_SOURCE, POPULATED};
 use quorate_objects::object::Object;
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::Value;
 
 use super::engine::EngineVolumes;
 use crate::output::escape_control_chars;
-
-/// Marks a claim that needs no further fill. Release 0.2 reads and writes it too.
-pub(super) const POPULATED: &str = "quorate.dev/compose-populated";
 
 const IMAGE: &str = "image";
 const DIRECTORY: &str = "directory";

@@ -1,19 +1,24 @@
-//! Checks that the source of a fill can be read, and that Docker is not writing to it.
+//! The sources of fills: checks that one can be read and that Docker is not writing to it, and access to its files.
+
+use std::io::Write;
 
 use quorate_compose::{ClaimMount, Project};
 use quorate_objects::object::Object;
 use quorate_proto::error::{ApiError, Reason};
 
 use super::{
-    engine::{self, EngineVolumes},
+    engine::{self, EngineVolumes, VolumeReader},
     plan::{Fill, Source},
-    transfer::RemoteDirectory,
 };
 use crate::{
-    commands::compose::{inventory::service_of, prepare},
+    commands::{
+        compose::{inventory::service_of, prepare},
+        volume_copy::transfer::{RemoteDirectory, Upload},
+    },
     error::CliError,
     output::escape_control_chars,
     session::Session,
+    terminal::blocking_io::chunk_channel,
 };
 
 /// Fails if Docker still runs a service on the directory that its pod would use on `local_node`. Two
@@ -81,6 +86,17 @@ pub(super) async fn ensure_finished_source_is_readable(session: &Session<'_>, fi
         }
         _ => Ok(()),
     }
+}
+
+/// Copies a volume of the local engine.
+pub(super) async fn copy_engine_volume(upload: &Upload<'_>, volume: &str, err: &mut dyn Write) -> Result<(), CliError> {
+    let reader = VolumeReader::create(volume, &upload.destination.path).await?;
+    let (sender, chunks) = chunk_channel();
+    let copied = upload.send(chunks, reader.export(sender), err).await;
+    if let Err(error) = reader.remove().await {
+        writeln!(err, "warning: failed to remove the container that read volume {volume}: {}", error.because)?;
+    }
+    copied
 }
 
 /// Returns the directory in which a pod has the data for a mount.

@@ -1,4 +1,4 @@
-//! The temporary pod through which a service's claims are filled.
+//! The temporary pod through which files are copied to and from claims.
 //!
 //! The pod runs no program. The engine copies files to and from a container that has failed to
 //! start, and only then does the node keep their owners. There are three containers:
@@ -9,10 +9,10 @@
 //! | `volumes` | Mounts the claims. |
 //! | `hold` | Is never created, so the pod never finishes and its volumes stay mounted. |
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use quorate_compose::{PROJECT_LABEL, ProjectId, Resource, dns_label};
-use quorate_objects::{json_list::items, kinds::PODS, object::Object};
+use quorate_compose::dns_label;
+use quorate_objects::{compose::FILL_SOURCE, json_list::items, kinds::PODS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -20,25 +20,27 @@ use quorate_proto::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{plan::FILL_SOURCE, transfer::RemoteDirectory};
+use super::transfer::RemoteDirectory;
 use crate::{
-    commands::compose::{
-        inventory::{self, POLL_INTERVAL},
-        replicas,
-    },
     error::CliError,
     output::{escape_control_chars, progress::Progress},
     session::Session,
 };
 
+/// Interval between checks of the pod's state.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
 /// An image that cannot exist, because the domain `invalid` is reserved.
-pub(super) const ABSENT_IMAGE: &str = "quorate.invalid/stopped:0";
+pub(crate) const ABSENT_IMAGE: &str = "quorate.invalid/stopped:0";
 
 const IMAGE_CONTAINER: &str = "image";
 const VOLUMES_CONTAINER: &str = "volumes";
 
 /// The start of the path at which a claim is mounted. An upload needs it directly below the root.
 const MOUNT_PREFIX: &str = "/.quorate-volume-";
+
+/// Maximum length of a claim's name in its mount path.
+const MAX_MOUNT_NAME: usize = 200;
 
 /// The fields of the service's pod that decide its node or its access to the image. The copy pod is
 /// the first to use the claims, so it decides the node to which they are bound.
@@ -48,52 +50,52 @@ const INHERITED_FIELDS: [&str; 6] =
 /// The user `nobody`. Any user but root satisfies the restricted Pod Security level.
 const UNPRIVILEGED_USER: u32 = 65_534;
 
-pub(super) struct CopyPod {
-    pub(super) resource: Resource,
+/// The definition of a copy pod.
+pub(crate) struct CopyPod {
+    /// The pod to create.
+    pub(crate) manifest: Value,
     namespace: String,
     name: String,
-    /// The names of the claims to fill, for messages.
+    /// The names of the mounted claims, for messages.
     subject: String,
 }
 
+/// The pod whose placement, image and resources a copy pod takes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PodModel<'a> {
+    /// The pod's spec.
+    pub(crate) spec: &'a Value,
+    /// The container that mounts the claims.
+    pub(crate) container: &'a str,
+    /// Whether such pods already reserve their resources.
+    pub(crate) is_running: bool,
+}
+
 impl CopyPod {
-    /// Builds the pod that fills `claims`, which `container` of `workload` mounts. `is_running` tells
-    /// whether the service's own pods already reserve its resources.
-    pub(super) fn new(
-        project: &ProjectId,
-        workload: &Resource,
-        container: &str,
-        claims: &[&str],
-        is_running: bool,
-    ) -> Self {
-        let name = dns_label(&format!("{container}-volume-copy"));
+    /// Builds the pod that mounts `claims`, all of which are volumes of `model`.
+    pub(crate) fn new(namespace: &str, name: String, model: PodModel<'_>, claims: &[&str]) -> Self {
         let claims: BTreeSet<&str> = claims.iter().copied().collect();
-        let object = json!({
+        let manifest = json!({
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {
-                "name": name,
-                "namespace": project.namespace,
-                "labels": {PROJECT_LABEL: project.name},
-                "annotations": {FILL_SOURCE: "pod"},
-            },
-            "spec": pod_spec(&workload.object["spec"]["template"]["spec"], container, &claims, is_running),
+            "metadata": {"name": name, "namespace": namespace, "annotations": {FILL_SOURCE: "pod"}},
+            "spec": pod_spec(model.spec, model.container, &claims, model.is_running),
         });
-        Self {
-            resource: Resource { object, location: workload.location.clone() },
-            namespace: project.namespace.clone(),
-            name,
-            subject: Vec::from_iter(claims).join(", "),
-        }
+        Self { manifest, namespace: namespace.to_owned(), name, subject: Vec::from_iter(claims).join(", ") }
+    }
+
+    /// Returns the pod's name.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
     }
 
     /// Returns a directory of the image.
-    pub(super) fn image_directory(&self, path: &str) -> RemoteDirectory {
+    pub(crate) fn image_directory(&self, path: &str) -> RemoteDirectory {
         self.directory(IMAGE_CONTAINER, path.to_owned())
     }
 
     /// Returns the root of a claim.
-    pub(super) fn volume(&self, claim: &str) -> RemoteDirectory {
+    pub(crate) fn volume(&self, claim: &str) -> RemoteDirectory {
         self.directory(VOLUMES_CONTAINER, mount_path(claim))
     }
 
@@ -107,7 +109,7 @@ impl CopyPod {
     }
 
     /// Waits until files can be copied, and prints each new obstacle.
-    pub(super) async fn wait_until_usable(&self, session: &mut Session<'_>, deadline: Instant) -> Result<(), CliError> {
+    pub(crate) async fn wait_until_usable(&self, session: &mut Session<'_>, deadline: Instant) -> Result<(), CliError> {
         let subject = &self.subject;
         let _progress = Progress::spinner(&format!("Preparing volume {subject}"));
         let mut reported: Option<String> = None;
@@ -129,7 +131,8 @@ impl CopyPod {
                 let because = reported.as_deref().unwrap_or("its node has not created the containers that fill it");
                 let what = format!("timed out preparing volume {subject}");
                 let error = ApiError::new(Reason::Timeout, what, escape_control_chars(because));
-                return Err(error.hint(inventory::explain(session, &pod)).into());
+                let hint = format!("`quorate explain why pod/{} -n {}` shows the cause", self.name, self.namespace);
+                return Err(error.hint(hint).into());
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -137,7 +140,9 @@ impl CopyPod {
 }
 
 fn mount_path(claim: &str) -> String {
-    format!("{MOUNT_PREFIX}{claim}")
+    // A claim's name can be as long as a whole file name.
+    let name = if claim.len() > MAX_MOUNT_NAME { dns_label(claim) } else { claim.to_owned() };
+    format!("{MOUNT_PREFIX}{name}")
 }
 
 fn pod_spec(template: &Value, container: &str, filled: &BTreeSet<&str>, is_running: bool) -> Value {
@@ -232,7 +237,8 @@ fn readiness(pod: &Object) -> Readiness<'_> {
         return Readiness::Waiting(condition["message"].as_str());
     }
     for container in [IMAGE_CONTAINER, VOLUMES_CONTAINER] {
-        let Some(status) = replicas::container_status(pod, container) else { return Readiness::Waiting(None) };
+        let status = pod.as_pod().status().container_statuses().find(|status| status.name() == Some(container));
+        let Some(status) = status else { return Readiness::Waiting(None) };
         if status.state().terminated().is_some() {
             continue;
         }

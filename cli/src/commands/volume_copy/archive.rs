@@ -4,7 +4,7 @@
 //! archive that was written without an error has every file in full.
 
 use std::{
-    collections::{BTreeMap, btree_map},
+    collections::{BTreeMap, BTreeSet, btree_map},
     fs::{self, File, Metadata},
     io::{self, BufWriter, Read, Write},
     os::unix::{
@@ -22,8 +22,11 @@ use crate::commands::copy::{plain_path, with_path};
 /// The prefix of the PAX records that hold extended attributes, such as a program's capabilities.
 const XATTR_PREFIX: &str = "SCHILY.xattr.";
 
+/// The prefix of the PAX records that describe a sparse file, whose entry is not its contents.
+const SPARSE_PREFIX: &str = "GNU.sparse.";
+
 /// Archives a local directory. Returns the sockets and devices, which are left out.
-pub(super) fn pack(directory: &Path, root: &str, to: impl Write) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn pack(directory: &Path, root: &str, to: impl Write) -> io::Result<Vec<PathBuf>> {
     let path = directory.canonicalize().map_err(|error| with_path(directory, &error))?;
     if !path.is_dir() {
         return Err(with_path(directory, &io::ErrorKind::NotADirectory.into()));
@@ -32,7 +35,7 @@ pub(super) fn pack(directory: &Path, root: &str, to: impl Write) -> io::Result<V
 }
 
 /// Like [`pack`], but archives only the file or directory `sub_path` of the directory.
-pub(super) fn pack_part(directory: &Path, sub_path: &str, root: &str, to: impl Write) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn pack_part(directory: &Path, sub_path: &str, root: &str, to: impl Write) -> io::Result<Vec<PathBuf>> {
     let part = directory.join(sub_path);
     let path = part.canonicalize().map_err(|error| with_path(&part, &error))?;
     pack_tree(LocalFile { path, name: Path::new(root).join(sub_path) }, to)
@@ -124,12 +127,12 @@ fn append_link(archive: &mut Builder<impl Write>, header: &mut Header, name: &Pa
 }
 
 /// Returns a path of the engine's archive of `DIRECTORY/.` without its leading dot.
-fn relative(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn relative(path: &Path) -> io::Result<PathBuf> {
     plain_path(path).ok_or_else(|| io::Error::other(format!("{} is outside the directory", path.display())))
 }
 
 /// Returns whether the engine's archive of `DIRECTORY/.` has a file. Stops at the first one.
-pub(super) fn has_files(from: impl Read) -> io::Result<bool> {
+pub(crate) fn has_files(from: impl Read) -> io::Result<bool> {
     let mut archive = Archive::new(from);
     for entry in archive.entries()? {
         let path = relative(&entry?.path()?)?;
@@ -141,20 +144,45 @@ pub(super) fn has_files(from: impl Read) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Copies the engine's archive of `DIRECTORY/.` to one of `root`, without the `excluded` paths.
-pub(super) fn rename_root(from: impl Read, root: &str, to: impl Write, excluded: &[PathBuf]) -> io::Result<()> {
+/// Copies an archive of `DIRECTORY/.` to one of `root`, without the `excluded` paths.
+pub(crate) fn rename_root(from: impl Read, root: &str, to: impl Write, excluded: &[PathBuf]) -> io::Result<()> {
     let mut source = Archive::new(from);
     let mut archive = Builder::new(BufWriter::with_capacity(MAX_DATA, to));
+    let mut symlinks: BTreeSet<PathBuf> = BTreeSet::new();
     for entry in source.entries()? {
         let mut entry = entry?;
+        let kind = entry.header().entry_type();
+        // `git archive` writes its commit into such a header.
+        if kind.is_pax_global_extensions() {
+            continue;
+        }
         let path = relative(&entry.path()?)?;
+        if path.as_os_str().is_empty() && !kind.is_dir() {
+            return Err(io::Error::other("the archive's top level is not a directory"));
+        }
+        // The engine would follow the link, and the file would not end up in the volume.
+        if path.ancestors().skip(1).any(|parent| symlinks.contains(parent)) {
+            return Err(with_path(&path, &io::Error::other("its directory is a symbolic link")));
+        }
         if !excluded.iter().any(|excluded| path.starts_with(excluded)) {
             copy_entry(&mut entry, Path::new(root), &path, &mut archive).map_err(|error| with_path(&path, &error))?;
         }
+        if kind.is_symlink() {
+            symlinks.insert(path);
+        }
     }
-    // An error of the stream may follow the end marker.
-    io::copy(&mut source.into_inner(), &mut io::sink())?;
+    expect_end(source)?;
     archive.into_inner()?.flush()
+}
+
+/// Reads the rest of an archive whose entries have been read. An error of the stream may follow them.
+pub(crate) fn expect_end(archive: Archive<impl Read>) -> io::Result<()> {
+    // The end marker has two blocks, of which the parser reads one. It also stops, without an error,
+    // if the input ends between two entries.
+    if io::copy(&mut archive.into_inner(), &mut io::sink())? == 0 {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive is truncated: it has no end marker"));
+    }
+    Ok(())
 }
 
 fn copy_entry(
@@ -167,6 +195,11 @@ fn copy_entry(
     for record in entry.pax_extensions()?.into_iter().flatten() {
         let record = record?;
         let key = record.key().map_err(io::Error::other)?;
+        if key.starts_with(SPARSE_PREFIX) {
+            return Err(io::Error::other(
+                "sparse files in the PAX format are not supported; extract the archive first",
+            ));
+        }
         if key.starts_with(XATTR_PREFIX) {
             attributes.push((key, record.value_bytes()));
         }
@@ -174,7 +207,11 @@ fn copy_entry(
     archive.append_pax_extensions(attributes)?;
 
     let original = entry.header();
-    let kind = original.entry_type();
+    // The parser fills the holes of a sparse file.
+    let kind = match original.entry_type() {
+        EntryType::GNUSparse | EntryType::Continuous => EntryType::Regular,
+        kind => kind,
+    };
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_mode(original.mode()?);
@@ -292,6 +329,22 @@ mod tests {
         let source = engine_archive(&[("./a", EntryType::Regular, "text")]);
         let error = rename_root(&source[..514], ROOT, io::sink(), &[]).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn archive_that_ends_between_two_entries_is_an_error() {
+        let source = engine_archive(&[("./a", EntryType::Regular, "text"), ("./b", EntryType::Regular, "text")]);
+        for length in [0, 1024, 2048] {
+            let error = rename_root(&source[..length], ROOT, io::sink(), &[]).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "{length}");
+        }
+    }
+
+    #[test]
+    fn entry_behind_a_symbolic_link_is_an_error() {
+        let source = engine_archive(&[("./a", EntryType::Symlink, "/etc"), ("./a/b", EntryType::Regular, "text")]);
+        let error = rename_root(source.as_slice(), ROOT, io::sink(), &[]).unwrap_err();
+        assert_eq!(error.to_string(), "a/b: its directory is a symbolic link");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Streaming of archives from a source to a container.
+//! Streaming of archives to and from containers.
 //!
 //! Invariant: a copy succeeds only if the source has ended without an error and the node has
 //! confirmed the extraction. A truncated archive can look complete to the node.
@@ -20,7 +20,7 @@ use quorate_proto::{
 };
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
-use super::{archive, engine::VolumeReader};
+use super::archive;
 use crate::{
     client::{Client, unexpected},
     error::CliError,
@@ -31,9 +31,33 @@ use crate::{
 /// Number of bytes between two lines of progress, where no bar is drawn.
 const REPORT_INTERVAL: u64 = 256 << 20;
 
+const REPEAT_HINT: &str = "run the command again to repeat the copy";
+
+/// The progress of a transfer: a bar on a terminal, and otherwise a line now and then.
+struct TransferMeter<'a> {
+    label: &'a str,
+    progress: Progress,
+    total: u64,
+}
+
+impl<'a> TransferMeter<'a> {
+    fn start(label: &'a str) -> Self {
+        Self { label, progress: Progress::bytes(label, None), total: 0 }
+    }
+
+    fn advance(&mut self, length: u64, err: &mut dyn Write) -> io::Result<()> {
+        self.progress.advance(length);
+        self.total += length;
+        if !self.progress.is_visible() && self.total % REPORT_INTERVAL < length {
+            writeln!(err, "{}: {} MiB", self.label, self.total >> 20)?;
+        }
+        Ok(())
+    }
+}
+
 /// What a directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Contents {
+pub(crate) enum Contents {
     Missing,
     Empty,
     Files,
@@ -41,11 +65,11 @@ pub(super) enum Contents {
 
 /// A directory in a container, which need not be running.
 #[derive(Debug)]
-pub(super) struct RemoteDirectory {
-    pub(super) namespace: String,
-    pub(super) pod: String,
-    pub(super) container: String,
-    pub(super) path: String,
+pub(crate) struct RemoteDirectory {
+    pub(crate) namespace: String,
+    pub(crate) pod: String,
+    pub(crate) container: String,
+    pub(crate) path: String,
 }
 
 impl RemoteDirectory {
@@ -60,7 +84,7 @@ impl RemoteDirectory {
     }
 
     /// Reads just enough of the directory to tell what it holds.
-    pub(super) async fn contents(&self, client: &Client) -> Result<Contents, ApiError> {
+    pub(crate) async fn contents(&self, client: &Client) -> Result<Contents, ApiError> {
         match self.read(client, inside(&self.path), archive::has_files).await {
             Ok(true) => Ok(Contents::Files),
             Ok(false) => Ok(Contents::Empty),
@@ -74,7 +98,7 @@ impl RemoteDirectory {
     }
 
     /// Returns whether the directory has an entry of any type at a relative path.
-    pub(super) async fn contains(&self, client: &Client, sub_path: &str) -> Result<bool, ApiError> {
+    pub(crate) async fn contains(&self, client: &Client, sub_path: &str) -> Result<bool, ApiError> {
         match self.read(client, format!("{}/{sub_path}", self.path), |_| Ok(())).await {
             Ok(()) => Ok(true),
             // A pod that is gone has the same reason, and this reports it.
@@ -90,14 +114,35 @@ impl RemoteDirectory {
         path: String,
         consume: impl FnOnce(ChannelReader) -> io::Result<T> + Send + 'static,
     ) -> Result<T, ApiError> {
+        self.read_observed(client, path, Duration::MAX, |_| Ok(()), consume).await
+    }
+
+    /// Like [`Self::read`], but passes the length of each chunk to `observe`, and fails if none arrives
+    /// for `stall_timeout`.
+    async fn read_observed<T: Send + 'static>(
+        &self,
+        client: &Client,
+        path: String,
+        stall_timeout: Duration,
+        mut observe: impl FnMut(u64) -> io::Result<()>,
+        consume: impl FnOnce(ChannelReader) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ApiError> {
         let connect = self.connect(StreamKind::Read { path });
+        let failed = |error: io::Error| {
+            ApiError::new(Reason::Invalid, connect.failure_summary(), escape_control_chars(&error.to_string()))
+        };
+        let stalled = |_| {
+            let because = format!("the node has sent no data for {} seconds", stall_timeout.as_secs());
+            ApiError::new(Reason::Timeout, connect.failure_summary(), because).hint(REPEAT_HINT)
+        };
         // Dropping the sending half would signal a disconnect.
         let (_input, mut responses) = client.connect(connect.clone()).await?;
         let (sender, receiver) = chunk_channel();
         let consuming = spawn_blocking(move || consume(ChannelReader::new(receiver)));
-        while let Some(response) = responses.next().await {
+        while let Some(response) = timeout(stall_timeout, responses.next()).await.map_err(stalled)? {
             match response? {
                 Response::Data(chunk) => {
+                    observe(chunk.len() as u64).map_err(failed)?;
                     // The consumer has ended, and its result tells why.
                     if sender.send(chunk).await.is_err() {
                         break;
@@ -108,10 +153,7 @@ impl RemoteDirectory {
             }
         }
         drop(sender);
-        let consumed = consuming.await.map_err(io::Error::other).flatten();
-        consumed.map_err(|error| {
-            ApiError::new(Reason::Invalid, connect.failure_summary(), escape_control_chars(&error.to_string()))
-        })
+        consuming.await.map_err(io::Error::other).flatten().map_err(failed)
     }
 }
 
@@ -120,29 +162,54 @@ fn inside(directory: &str) -> String {
     format!("{}/.", directory.trim_end_matches('/'))
 }
 
-/// A copy into one claim.
-pub(super) struct Upload<'a> {
-    pub(super) client: &'a Client,
-    /// The claim's mount, which is directly below the container's root.
-    pub(super) destination: RemoteDirectory,
+/// A copy out of one claim.
+pub(crate) struct Download<'a> {
+    pub(crate) client: &'a Client,
+    /// The claim's mount.
+    pub(crate) source: RemoteDirectory,
     /// The description for the progress bar.
-    pub(super) label: String,
+    pub(crate) label: String,
+    /// The time for which the node may send nothing.
+    pub(crate) stall_timeout: Duration,
+}
+
+impl Download<'_> {
+    /// Streams an archive of the claim's contents to `consume`, which runs on a blocking thread. Its
+    /// input also ends if the transfer fails, so only the caller may treat its work as complete.
+    pub(crate) async fn receive<T: Send + 'static>(
+        &self,
+        consume: impl FnOnce(ChannelReader) -> io::Result<T> + Send + 'static,
+        err: &mut dyn Write,
+    ) -> Result<T, ApiError> {
+        let mut meter = TransferMeter::start(&self.label);
+        let observe = |length: u64| meter.advance(length, err);
+        self.source.read_observed(self.client, inside(&self.source.path), self.stall_timeout, observe, consume).await
+    }
+}
+
+/// A copy into one claim.
+pub(crate) struct Upload<'a> {
+    pub(crate) client: &'a Client,
+    /// The claim's mount, which is directly below the container's root.
+    pub(crate) destination: RemoteDirectory,
+    /// The description for the progress bar.
+    pub(crate) label: String,
     /// The time for which the node may accept nothing.
-    pub(super) stall_timeout: Duration,
+    pub(crate) stall_timeout: Duration,
 }
 
 impl Upload<'_> {
-    pub(super) fn announce(&self, err: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn announce(&self, err: &mut dyn Write) -> io::Result<()> {
         writeln!(err, "{}", self.label)
     }
 
     /// Returns the name of the archive's top-level directory.
-    fn root(&self) -> String {
+    pub(crate) fn root(&self) -> String {
         self.destination.path.trim_start_matches('/').to_owned()
     }
 
     /// Copies a directory of this machine, or only its `sub_path`. Names the files that an archive cannot hold.
-    pub(super) async fn copy_local(
+    pub(crate) async fn copy_local(
         &self,
         directory: &Path,
         sub_path: Option<&str>,
@@ -161,7 +228,7 @@ impl Upload<'_> {
             packed.map_err(io::Error::other).flatten().map_err(|error| {
                 let hint = match error.kind() {
                     io::ErrorKind::PermissionDenied => "run the command as a user who can read every file",
-                    _ => "stop the programs that write to the directory, and run `up` again",
+                    _ => "stop the programs that write to the directory, and run the command again",
                 };
                 let what = format!("failed to copy {}", directory.display());
                 let because = error.to_string();
@@ -176,19 +243,8 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Copies a volume of the local engine.
-    pub(super) async fn copy_engine_volume(&self, volume: &str, err: &mut dyn Write) -> Result<(), CliError> {
-        let reader = VolumeReader::create(volume, &self.destination.path).await?;
-        let (sender, chunks) = chunk_channel();
-        let copied = self.send(chunks, reader.export(sender), err).await;
-        if let Err(error) = reader.remove().await {
-            writeln!(err, "warning: failed to remove the container that read volume {volume}: {}", error.because)?;
-        }
-        copied
-    }
-
     /// Copies a directory of a container, without the `excluded` paths inside it.
-    pub(super) async fn copy_remote(
+    pub(crate) async fn copy_remote(
         &self,
         source: &RemoteDirectory,
         excluded: Vec<PathBuf>,
@@ -201,7 +257,7 @@ impl Upload<'_> {
     }
 
     /// Extracts the archive that `produce` writes to `chunks`.
-    async fn send<T>(
+    pub(crate) async fn send<T>(
         &self,
         mut chunks: mpsc::Receiver<Bytes>,
         produce: impl Future<Output = Result<T, ApiError>>,
@@ -211,23 +267,18 @@ impl Upload<'_> {
         // that leads out of it. No link leads out of the root.
         let connect = self.destination.connect(StreamKind::Write { path: "/".to_owned() });
         let (mut input, mut responses) = self.client.connect(connect.clone()).await?;
-        let progress = Progress::bytes(&self.label, None);
+        let mut meter = TransferMeter::start(&self.label);
         let stalled = || {
             let because = format!("the node has accepted no data for {} seconds", self.stall_timeout.as_secs());
-            ApiError::new(Reason::Timeout, connect.failure_summary(), because).hint("run `up` again to repeat the copy")
+            ApiError::new(Reason::Timeout, connect.failure_summary(), because).hint(REPEAT_HINT)
         };
         let upload = async {
             let forward = async {
-                let mut total = 0;
                 while let Some(chunk) = chunks.recv().await {
                     let length = chunk.len() as u64;
                     // A write fails only if the node has stopped reading, and its response tells why.
                     let _ = timeout(self.stall_timeout, input.send(Input::Data(chunk))).await.map_err(|_| stalled())?;
-                    progress.advance(length);
-                    total += length;
-                    if !progress.is_visible() && total % REPORT_INTERVAL < length {
-                        writeln!(err, "{}: {} MiB", self.label, total >> 20)?;
-                    }
+                    meter.advance(length, err)?;
                 }
                 Ok::<(), CliError>(())
             };

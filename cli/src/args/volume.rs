@@ -1,0 +1,261 @@
+//! Arguments of `quorate volume`.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::{Args, Subcommand};
+
+use super::{
+    StatusOutput,
+    values::{claim, duration},
+};
+
+/// Additional help text for `quorate volume target set`.
+const TARGET_HELP: &str = "Keep a copy of the password outside the cluster. It cannot be recovered, and nobody can \
+    read the backups without it.\n\nFor S3, credentials that no file provides are read from AWS_ACCESS_KEY_ID, \
+    AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_DEFAULT_REGION.";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum VolumeCommand {
+    /// List the claims of the built-in class, with their node, usage and last backup
+    #[command(alias = "ls")]
+    List(ListArgs),
+    /// Move a volume and its pods to another node
+    Move(MoveArgs),
+    /// Back up volumes to the backup target
+    Backup(BackupArgs),
+    /// List the backups of a namespace or a claim
+    Snapshots(SnapshotsArgs),
+    /// Replace the contents of volumes with a backup
+    Restore(RestoreArgs),
+    /// List running and recent moves, backups, restores and clones
+    Operations(OperationsArgs),
+    /// Cancel an operation that has not replaced any data yet
+    Cancel(CancelArgs),
+    /// Show, set or remove the place to which the cluster writes backups
+    Target(TargetArgs),
+    /// Show or change the backup schedule of a claim, a namespace or the cluster
+    Schedule(ScheduleArgs),
+    /// Copy a local directory or tar archive into a volume
+    Import(ImportArgs),
+    /// Copy a volume to a local directory or tar archive
+    Export(ExportArgs),
+}
+
+/// Options of a command that starts an operation in the cluster.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct OperationWaitArgs {
+    /// Return once the operation is recorded; it continues in the cluster
+    #[arg(long, alias = "detach")]
+    pub(crate) no_wait: bool,
+    /// Wait at most this long; 0s waits indefinitely
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration, conflicts_with = "no_wait")]
+    pub(crate) timeout: Duration,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Include all namespaces
+    #[arg(short = 'A', long)]
+    pub(crate) all_namespaces: bool,
+    /// Set the output format
+    #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
+    pub(crate) output: StatusOutput,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MoveArgs {
+    /// Claim as NAME or pvc/NAME; claims that share a pod with it move too
+    #[arg(value_name = "CLAIM", value_parser = claim)]
+    pub(crate) claim: String,
+    /// Node to move to
+    #[arg(value_name = "NODE")]
+    pub(crate) node: String,
+    /// Also delete pods that no controller will recreate
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// Claims as NAME or pvc/NAME; claims that share a pod with them are included
+    #[arg(value_name = "CLAIM", value_parser = claim, required_unless_present = "all", conflicts_with = "all")]
+    pub(crate) claims: Vec<String>,
+    /// Back up all bound claims of the namespace
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// With --all, include all namespaces
+    #[arg(short = 'A', long, conflicts_with = "claims")]
+    pub(crate) all_namespaces: bool,
+    #[command(flatten)]
+    pub(crate) wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotsArgs {
+    /// Show only the backups of this claim, which need not exist any more
+    #[arg(value_name = "CLAIM", value_parser = claim)]
+    pub(crate) claim: Option<String>,
+    /// Set the output format
+    #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
+    pub(crate) output: StatusOutput,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Claims as NAME or pvc/NAME; one that does not exist is created
+    #[arg(value_name = "CLAIM", value_parser = claim, required = true)]
+    pub(crate) claims: Vec<String>,
+    /// Restore the backup whose ID starts with this [default: the latest that has all claims]
+    #[arg(long, value_name = "ID")]
+    pub(crate) snapshot: Option<String>,
+    /// Restore the backup of this other claim into CLAIM
+    #[arg(long, value_name = "CLAIM", value_parser = claim)]
+    pub(crate) from: Option<String>,
+    /// Also delete pods that no controller will recreate
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Replace the current data without asking
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct OperationsArgs {
+    /// Show only this operation
+    #[arg(value_name = "ID")]
+    pub(crate) id: Option<String>,
+    /// Include all namespaces, and backups of the site
+    #[arg(short = 'A', long)]
+    pub(crate) all_namespaces: bool,
+    /// Set the output format
+    #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
+    pub(crate) output: StatusOutput,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CancelArgs {
+    /// ID of the operation, as shown by `quorate volume operations`
+    #[arg(value_name = "ID")]
+    pub(crate) id: String,
+    #[command(flatten)]
+    pub(crate) wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TargetArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<TargetCommand>,
+    /// Set the output format
+    #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
+    pub(crate) output: StatusOutput,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TargetCommand {
+    /// Open or initialize a backup target, and write all backups to it
+    #[command(after_help = TARGET_HELP)]
+    Set(Box<SetTargetArgs>),
+    /// Stop using the backup target, and leave the backups in it
+    Remove,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetTargetArgs {
+    /// A directory that all nodes share, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET/PATH
+    #[arg(value_name = "LOCATION")]
+    pub(crate) location: String,
+    #[command(flatten)]
+    pub(crate) credentials: TargetCredentialArgs,
+}
+
+/// The files that hold the credentials of a backup target. Other users can read a command's
+/// arguments, so no option takes a secret.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct TargetCredentialArgs {
+    /// Read the password of the backups from this file, or - for a prompt or standard input
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) password_file: PathBuf,
+    /// Read the S3 access key ID from this file instead of the environment
+    #[arg(long, value_name = "FILE")]
+    pub(crate) s3_access_key_file: Option<PathBuf>,
+    /// Read the S3 secret access key from this file instead of the environment
+    #[arg(long, value_name = "FILE")]
+    pub(crate) s3_secret_key_file: Option<PathBuf>,
+    /// Use this S3 region instead of the one in the environment
+    #[arg(long, value_name = "REGION")]
+    pub(crate) s3_region: Option<String>,
+    /// Trust the CA certificates in this PEM file for the S3 server
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ca_file: Option<PathBuf>,
+    /// Log in to the SFTP server with this private key, which has no passphrase
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ssh_key_file: Option<PathBuf>,
+    /// Accept only these host keys of the SFTP server, as printed by `ssh-keyscan`
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ssh_known_hosts_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ScheduleArgs {
+    /// Claim as NAME or pvc/NAME [default: the namespace]
+    #[arg(value_name = "CLAIM", value_parser = claim, conflicts_with = "cluster")]
+    pub(crate) claim: Option<String>,
+    /// Select the cluster's schedule, which backs up the site and all claims without another one
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    /// Interval between backups [default: unchanged, or 24h]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) every: Option<Duration>,
+    /// Number of scheduled backups to keep of each claim [default: unchanged, or 7]
+    #[arg(long, value_name = "COUNT")]
+    pub(crate) keep: Option<u32>,
+    /// Stop scheduled backups, and keep the existing ones
+    #[arg(long, conflicts_with_all = ["every", "keep"])]
+    pub(crate) off: bool,
+    /// Follow the schedule of the namespace or the cluster again
+    #[arg(long, conflicts_with_all = ["every", "keep", "off", "cluster"])]
+    pub(crate) inherit: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// Claim as NAME or pvc/NAME
+    #[arg(value_name = "CLAIM", value_parser = claim)]
+    pub(crate) claim: String,
+    /// Directory, tar archive (plain or gzip), or - for an archive on standard input
+    #[arg(value_name = "PATH")]
+    pub(crate) path: PathBuf,
+    /// Import even if pods use the volume or it has files; those of the same name are overwritten
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) transfer: TransferArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    /// Claim as NAME or pvc/NAME
+    #[arg(value_name = "CLAIM", value_parser = claim)]
+    pub(crate) claim: String,
+    /// Archive ending in .tar, .tar.gz or .tgz, a directory, or - for an archive on standard output
+    #[arg(value_name = "PATH")]
+    pub(crate) path: PathBuf,
+    /// Overwrite an existing archive, or the files of the same name in a directory
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) transfer: TransferArgs,
+}
+
+/// Options of a copy between this machine and a volume.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct TransferArgs {
+    /// Wait at most this long for the volume, and for a node that transfers nothing; 0s waits
+    /// indefinitely
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
+    pub(crate) timeout: Duration,
+}
