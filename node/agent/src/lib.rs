@@ -20,7 +20,6 @@ mod metrics;
 mod pod;
 mod pod_stats;
 mod probe;
-mod program;
 pub mod runtime;
 mod status;
 mod streaming;

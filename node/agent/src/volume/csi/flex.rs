@@ -17,12 +17,12 @@ use quorate_plugins::{
     csi::{NodePublishVolumeRequest, NodeUnpublishVolumeRequest},
     grpc::{Code, Status},
 };
+use quorate_volume::program::{Program, ProgramError};
 use serde::Deserialize;
 use serde_json::json;
 use thiserror::Error;
 
 use super::{error::CsiError, layout};
-use crate::program::{Program, ProgramError};
 
 /// The kubelet's default, at which the installers of drivers put them.
 pub(super) const PLUGIN_DIR: &str = "/usr/libexec/kubernetes/kubelet-plugins/volume/exec";
@@ -144,8 +144,7 @@ impl FlexDriver {
         let path = self.plugin_dir.join(flex_volume::directory(&driver)).join(file).display().to_string();
         // A driver explains its failure in its reply, with any exit code.
         let codes: Vec<i32> = (1..=255).collect();
-        let mut program = Program { accepted: &codes, ..Program::new(&path, &[command]) };
-        program.arguments.extend_from_slice(arguments);
+        let program = Program { accepted: &codes, ..Program::new(&path, &[command]) }.args(arguments);
         let exit = program.run().await?;
         // The kubelet reads both streams as one, and many drivers print failures to standard error.
         let reply = serde_json::from_str::<Reply>(&exit.stdout).or_else(|_| serde_json::from_str(&exit.stderr));

@@ -4,10 +4,10 @@
 
 use std::{fs, io, path::Path};
 
+use quorate_volume::program::{Program, ProgramError};
 use tokio::runtime::Handle;
 
 use super::submounts::is_mount_point;
-use crate::program::{Program, ProgramError};
 
 /// Mounts an export at `target`, unless something is already mounted there. Must be called on a
 /// blocking thread of the runtime.

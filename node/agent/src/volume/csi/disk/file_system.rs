@@ -7,12 +7,10 @@ use std::{fs::OpenOptions, io, os::unix::fs::OpenOptionsExt as _, path::PathBuf,
 
 use nix::fcntl::OFlag;
 use quorate_plugins::csi::volume_capability::MountVolume;
+use quorate_volume::program::{Program, one_line};
 
 use super::error::DiskError;
-use crate::{
-    program::{Program, one_line},
-    volume::csi::{error::CsiError, layout},
-};
+use crate::volume::csi::{error::CsiError, layout};
 
 /// The file system of a new volume without `fsType`, as in Kubernetes.
 const DEFAULT_TYPE: &str = "ext4";

@@ -17,15 +17,13 @@ use std::{
 
 use quorate_fs::atomic_file;
 use quorate_objects::disk::{IscsiLun, Portal};
+use quorate_volume::program::{Program, ProgramError};
 
 use super::{
     error::DiskError,
     host::{Host, names_in},
 };
-use crate::{
-    program::{Program, ProgramError},
-    volume::csi::{error::CsiError, layout},
-};
+use crate::volume::csi::{error::CsiError, layout};
 
 /// Exit codes of `iscsiadm`.
 const INVALID_ARGUMENT: i32 = 7;

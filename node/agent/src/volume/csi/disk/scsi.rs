@@ -7,16 +7,14 @@ use std::{
 };
 
 use quorate_objects::disk::SanDisk;
+use quorate_volume::program::Program;
 use tokio::time::sleep;
 
 use super::{
     error::DiskError,
     host::{Host, names_in},
 };
-use crate::{
-    program::Program,
-    volume::csi::{error::CsiError, layout},
-};
+use crate::volume::csi::{error::CsiError, layout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of polls for which udev and `multipathd` get time, which makes 10 s.
