@@ -3,8 +3,12 @@
 //! A volume can hang any process that touches it, so only child processes read or write its contents.
 
 pub mod capture;
+pub mod error;
 pub mod files;
 pub mod layout;
+pub mod manifest;
+pub mod mirror;
+pub mod program;
 pub mod repository;
 pub mod rsync;
 pub mod space;

@@ -1,0 +1,161 @@
+//! A copy of several volumes at one point in time, in the work directory.
+//!
+//! The caller prepares the capture while the pods run, freezes them, finishes it, and thaws them. With
+//! reflinks, finishing clones the files. Otherwise, preparing copies them, and finishing copies what
+//! has changed since.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use async_trait::async_trait;
+
+use crate::{
+    error::VolumeError,
+    files,
+    layout::WorkDir,
+    manifest::{self, Activity},
+    mirror::{self, Mirror, OnProgress, Source},
+    program::Program,
+    rsync::{self, Route},
+    space,
+};
+
+/// Cloning more files than this takes longer than comparing them with a live copy.
+const MAX_REFLINKED_FILES: u64 = 20_000;
+
+/// A volume on this node that is captured.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Original {
+    /// The name of its copy, for [`WorkDir::staged`].
+    pub name: String,
+    /// Its directory.
+    pub path: PathBuf,
+}
+
+#[async_trait]
+impl Source for Original {
+    async fn scan(&self, work: &WorkDir, activity: Activity, file: &Path) -> Result<(), VolumeError> {
+        manifest::scan(work, &self.path, activity, file).await
+    }
+
+    async fn route(&self) -> Result<Route, VolumeError> {
+        Ok(Route::Local(self.path.clone()))
+    }
+}
+
+/// A prepared capture. Its copies are not synced.
+pub struct Capture<'a> {
+    work: &'a WorkDir,
+    originals: &'a [Original],
+    uses_reflinks: bool,
+}
+
+impl<'a> Capture<'a> {
+    /// Does all that can be done while the pods run. It discards what an earlier attempt has left.
+    ///
+    /// # Errors
+    /// Fails if a volume cannot be read, rsync is needed and missing, or the copy does not fit.
+    pub async fn prepare(
+        work: &'a WorkDir,
+        originals: &'a [Original],
+        on_progress: OnProgress<'_>,
+    ) -> Result<Self, VolumeError> {
+        let mut capture = Self { work, originals, uses_reflinks: false };
+        for mirror in capture.mirrors() {
+            mirror.reset().await?;
+        }
+        space::check(work.path(), 0).await?;
+        capture.uses_reflinks = has_reflinks(work).await? && capture.has_few_files().await?;
+        if capture.uses_reflinks {
+            // Cloning a file first writes its dirty pages, which should not happen in the freeze.
+            files::sync(work.path()).await?;
+        } else {
+            rsync::check_installed()?;
+            mirror::converge(&capture.mirrors(), on_progress).await?;
+        }
+        Ok(capture)
+    }
+
+    /// Completes the copies. Nothing may write to the volumes meanwhile.
+    ///
+    /// # Errors
+    /// Fails if a volume cannot be read, or the disk is down to its reserve.
+    pub async fn finish(self) -> Result<(), VolumeError> {
+        if !self.uses_reflinks {
+            for mirror in self.mirrors() {
+                mirror.pass(Activity::Quiet, &|_| {}).await?;
+            }
+            return Ok(());
+        }
+        // `auto` copies the files that cannot be cloned, such as those with the No_COW attribute of Btrfs.
+        let options = ["--archive", "--reflink=auto", "--one-file-system", "--no-target-directory", "--"];
+        for original in self.originals {
+            let copy = self.work.staged(&original.name)?;
+            let clone = self.work.program("cp", &options).arg(original.path.join(".")).arg(copy);
+            space::watch(self.work.path(), async { clone.run().await.map_err(VolumeError::from) }).await?;
+        }
+        Ok(())
+    }
+
+    fn mirrors(&self) -> Vec<Mirror<'a>> {
+        let work = self.work;
+        let mirror = |source: &'a Original| Mirror { work, name: &source.name, source, is_durable: false };
+        self.originals.iter().map(mirror).collect()
+    }
+
+    async fn has_few_files(&self) -> Result<bool, VolumeError> {
+        let mut count = 0;
+        for original in self.originals {
+            count += files::count(&original.path).await?;
+        }
+        Ok(count <= MAX_REFLINKED_FILES)
+    }
+}
+
+/// Returns whether the file system of the volumes can clone files.
+///
+/// # Errors
+/// Fails if the work directory cannot be written.
+pub async fn has_reflinks(work: &WorkDir) -> Result<bool, VolumeError> {
+    let probe = work.path().join("reflink-probe");
+    files::blocking("write", &probe, |probe| fs::write(probe, [1; 4096])).await?;
+    let clone = work.program("cp", &["--reflink=always", "--"]).arg(&probe).arg(probe.with_extension("clone"));
+    Ok(Program { accepted: &[1], ..clone }.run().await?.code == 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::layout::Layout;
+
+    #[tokio::test]
+    async fn root_capture_has_the_state_at_its_finish() {
+        for uses_reflinks in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let layout = Layout::new(dir.path());
+            let work = layout.open_work("op").await.unwrap();
+            let mut originals = Vec::new();
+            for name in ["a", "b"] {
+                let path = layout.existing(name).await.unwrap();
+                fs::write(path.join("rows"), "1").unwrap();
+                originals.push(Original { name: name.to_owned(), path });
+            }
+            // Where the file system has no reflinks, `cp` copies.
+            let capture = if uses_reflinks {
+                Capture { work: &work, originals: &originals, uses_reflinks }
+            } else {
+                Capture::prepare(&work, &originals, &|_| {}).await.unwrap()
+            };
+            for original in &originals {
+                fs::write(original.path.join("rows"), "2").unwrap();
+            }
+            capture.finish().await.unwrap();
+            for original in &originals {
+                fs::write(original.path.join("rows"), "3").unwrap();
+                assert_eq!(fs::read(work.staged(&original.name).unwrap().join("rows")).unwrap(), b"2");
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The reasons why a volume's data cannot be copied, put in place or removed.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use thiserror::Error;
+
+use crate::program::ProgramError;
+
+/// A failure on the data path. Its text appears in the status of an operation.
+#[derive(Debug, Error)]
+pub enum VolumeError {
+    /// A program has failed.
+    #[error(transparent)]
+    Program(#[from] ProgramError),
+    /// rsync is not installed.
+    #[error("the node has no program `rsync`; install the package rsync")]
+    RsyncMissing,
+    /// A file operation has failed.
+    #[error("failed to {action} {}: {error}", path.display())]
+    Io {
+        /// The operation, as a verb.
+        action: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The name of a volume or the ID of an operation is not safe in a path.
+    #[error("{0:?} is not a valid directory name")]
+    InvalidName(String),
+    /// A volume that has been created on this node is not there.
+    #[error("{} is missing: mount its disk, or create the directory to go on without its data", .0.display())]
+    Missing(PathBuf),
+    /// A copy would leave less free space than the reserve.
+    #[error(
+        "the node's disk is too full: {} MiB are free, the copy needs {} MiB more, and {} MiB must stay free; \
+         free some space",
+        free >> 20, needed.div_ceil(1 << 20), reserve >> 20
+    )]
+    NoSpace {
+        /// The free bytes.
+        free: u64,
+        /// The bytes that remain to be written, if known.
+        needed: u64,
+        /// The bytes that must stay free.
+        reserve: u64,
+    },
+    /// A copy would use up the inodes.
+    #[error("the node's disk has only {0} free inodes; delete some files")]
+    NoInodes(u64),
+    /// The connection to the node that has the data has failed. Another attempt may succeed.
+    #[error("the transfer was interrupted: {0}")]
+    Interrupted(String),
+    /// The node that has the data cannot send it.
+    #[error("{0}")]
+    Source(String),
+}
+
+impl VolumeError {
+    /// Returns a function for `map_err` that describes a failed file operation.
+    pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.to_owned();
+        move |error| Self::Io { action, path, error }
+    }
+}

@@ -1,0 +1,109 @@
+//! Operations on whole directory trees, which child processes carry out.
+
+use std::{io, path::Path, time::Duration};
+
+use quorate_fs::{if_exists, submounts};
+
+use crate::{error::VolumeError, program::Program};
+
+/// The deadline of a program that visits every file and shows no progress.
+pub const WALK_LIMIT: Duration = Duration::from_secs(6 * 60 * 60);
+
+/// Writes all data of the file system that has `path` to its disk.
+///
+/// # Errors
+/// Fails if the disk reports an error.
+pub async fn sync(path: &Path) -> Result<(), VolumeError> {
+    Program { limit: WALK_LIMIT, ..Program::new("sync", &["--file-system", "--"]) }.arg(path).run().await?;
+    Ok(())
+}
+
+/// Removes a directory, if it exists. Mounts in it are detached, so their contents remain.
+///
+/// # Errors
+/// Fails if a mount cannot be detached or a file cannot be removed.
+pub async fn remove(path: &Path) -> Result<(), VolumeError> {
+    detach_mounts(path).await?;
+    let program = Program::new("rm", &["--recursive", "--force", "--one-file-system", "--"]).arg(path);
+    Program { limit: WALK_LIMIT, is_background: true, ..program }.run().await?;
+    Ok(())
+}
+
+/// Detaches the mounts at and below `path`.
+pub(crate) async fn detach_mounts(path: &Path) -> Result<(), VolumeError> {
+    blocking("detach the mounts in", path, |path| {
+        // The last component is not resolved: what a backup has put there could be a symbolic link.
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
+        let Some(parent) = if_exists(parent.canonicalize())? else { return Ok(()) };
+        let real = parent.join(name);
+        submounts::detach(|mount_point| mount_point.starts_with(&real))
+    })
+    .await
+}
+
+/// Returns the disk space that a directory uses, in bytes, without the mounts in it.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub async fn usage(path: &Path) -> Result<u64, VolumeError> {
+    disk_usage(path, "--block-size=1").await
+}
+
+/// Returns the number of inodes that a directory uses.
+pub(crate) async fn count(path: &Path) -> Result<u64, VolumeError> {
+    disk_usage(path, "--inodes").await
+}
+
+async fn disk_usage(path: &Path, unit: &str) -> Result<u64, VolumeError> {
+    let program = Program::new("du", &["--summarize", "--one-file-system", unit, "--"]).arg(path);
+    // du exits with 1 if a file vanishes, and still prints the sum.
+    let exit = Program { accepted: &[1], limit: WALK_LIMIT, is_background: true, ..program }.run().await?;
+    let sum = exit.stdout.split_whitespace().next().and_then(|sum| sum.parse().ok());
+    sum.ok_or_else(|| VolumeError::io("measure", path)(io::Error::other(exit.stderr.trim().to_owned())))
+}
+
+/// Runs a short file operation on a blocking thread. `action` is its verb, for the error.
+///
+/// # Errors
+/// Fails if `work` does.
+pub async fn blocking<T: Send + 'static>(
+    action: &'static str,
+    path: &Path,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, VolumeError> {
+    let owned = path.to_owned();
+    let joined = tokio::task::spawn_blocking(move || work(&owned)).await;
+    joined.map_err(io::Error::other).and_then(|result| result).map_err(VolumeError::io(action, path))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use nix::mount::{MsFlags, mount};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn root_removal_keeps_the_contents_of_mounts() {
+        let dir = tempfile::tempdir().unwrap();
+        let (share, volume) = (dir.path().join("share"), dir.path().join("volume"));
+        fs::create_dir(&share).unwrap();
+        fs::create_dir_all(volume.join("share")).unwrap();
+        fs::write(share.join("kept"), "1").unwrap();
+        mount(Some(&share), &volume.join("share"), None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+        remove(&volume).await.unwrap();
+        remove(&volume).await.unwrap();
+        assert!(!volume.exists() && share.join("kept").exists());
+    }
+
+    #[tokio::test]
+    async fn usage_does_not_count_holes() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("data"), vec![1; 1 << 20]).unwrap();
+        fs::File::create(dir.path().join("sparse")).unwrap().set_len(1 << 30).unwrap();
+        assert!((1 << 20..2 << 20).contains(&usage(dir.path()).await.unwrap()));
+        assert_eq!(count(dir.path()).await.unwrap(), 3);
+        usage(&dir.path().join("missing")).await.unwrap_err();
+    }
+}

@@ -1,0 +1,140 @@
+//! Tests of passes with the real rsync, on one machine and through a connection.
+
+use std::{
+    ffi::OsStr,
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, chown, symlink},
+        net::UnixListener,
+    },
+    time::{Duration, UNIX_EPOCH},
+};
+
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::{
+    capture::Original,
+    layout::Layout,
+    rsync::{self, Connection},
+};
+
+/// Does what [`rsync::relay`] does in the `quorate` executable, which these tests lack.
+const RELAY: &str = r"
+    use IO::Socket::UNIX;
+    my $socket = IO::Socket::UNIX->new(Peer => $ARGV[0]) or die;
+    my ($from, $to) = fork ? ($socket, \*STDOUT) : (\*STDIN, $socket);
+    close STDOUT if $to == $socket;
+    binmode $to; $to->autoflush(1);
+    while (sysread $from, my $bytes, 65536) { print $to $bytes }
+    shutdown $socket, 1;
+";
+
+struct Remote {
+    original: Original,
+    relay: PathBuf,
+    connections: mpsc::UnboundedSender<Connection>,
+}
+
+#[async_trait]
+impl Source for Remote {
+    async fn scan(&self, work: &WorkDir, activity: Activity, file: &Path) -> Result<(), VolumeError> {
+        self.original.scan(work, activity, file).await
+    }
+
+    async fn route(&self) -> Result<Route, VolumeError> {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let [near, far] = [near, far].map(|stream| {
+            let (reader, writer) = tokio::io::split(stream);
+            Connection { reader: Box::new(reader), writer: Box::new(writer) }
+        });
+        assert!(self.connections.send(far).is_ok());
+        Ok(Route::Remote { connection: near, relay: format!("perl {}", self.relay.display()) })
+    }
+}
+
+/// Writes to a file, and gives it the same mtime as all others.
+fn write_at(path: &Path, offset: u64, bytes: &[u8]) {
+    let file = File::options().create(true).write(true).truncate(false).open(path).unwrap();
+    file.write_all_at(bytes, offset).unwrap();
+    file.set_modified(UNIX_EPOCH + Duration::from_secs(1000)).unwrap();
+}
+
+fn populate(root: &Path) {
+    for name in ["left", "right"] {
+        fs::create_dir(root.join(name)).unwrap();
+        write_at(&root.join(name).join("rows"), 0, &name.as_bytes()[..4]);
+    }
+    for name in [b"#small".as_slice(), b"\xff\n* x".as_slice(), b"deleted".as_slice()] {
+        write_at(&root.join(OsStr::from_bytes(name)), 0, b"1");
+    }
+    write_at(&root.join("large"), 0, &vec![1; 5 << 20]);
+    write_at(&root.join("linked"), 0, &vec![2; 5 << 20]);
+    fs::hard_link(root.join("linked"), root.join("separated")).unwrap();
+    fs::hard_link(root.join("#small"), root.join("link")).unwrap();
+    write_at(&root.join("sparse"), 32 << 20, b"1");
+    symlink("/etc/passwd", root.join("symlink")).unwrap();
+    UnixListener::bind(root.join("socket")).unwrap();
+    chown(root, Some(1234), Some(4321)).unwrap();
+    fs::set_permissions(root, fs::Permissions::from_mode(0o2750)).unwrap();
+}
+
+/// Makes changes that sizes and mtimes do not show.
+fn change(root: &Path) {
+    for (from, to) in [("left", "swapped"), ("right", "left"), ("swapped", "right")] {
+        fs::rename(root.join(from), root.join(to)).unwrap();
+    }
+    for name in ["#small", "large", "sparse"] {
+        write_at(&root.join(name), 0, b"3");
+    }
+    for name in ["deleted", "separated"] {
+        fs::remove_file(root.join(name)).unwrap();
+    }
+    write_at(&root.join("separated"), 0, &vec![4; 5 << 20]);
+}
+
+async fn check_passes(work: &WorkDir, source: &dyn Source, root: &Path) {
+    let mirror = Mirror { work, name: "data", source, is_durable: true };
+    populate(root);
+    // Recent files are copied by every pass, which would hide a change that is not detected.
+    let settled = async { while mirror.pass(Activity::Live, &|_| {}).await.unwrap() > 0 {} };
+    tokio::time::timeout(Duration::from_secs(300), settled).await.unwrap();
+    change(root);
+    mirror.pass(Activity::Quiet, &|_| {}).await.unwrap();
+
+    let copy = work.staged("data").unwrap();
+    let compare = Program::new("rsync", &["-aHAX", "--dry-run", "--checksum", "--itemize-changes", "--delete"]);
+    assert_eq!(compare.arg(root.join("")).arg(&copy).run().await.unwrap().stdout, "");
+    assert!(fs::metadata(copy.join("sparse")).unwrap().blocks() < 2048);
+    assert_eq!(fs::metadata(copy.join("separated")).unwrap().nlink(), 1);
+}
+
+#[tokio::test]
+async fn root_local_copy_equals_its_source_after_hidden_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let work = layout.open_work("op").await.unwrap();
+    let original = Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap() };
+    Box::pin(check_passes(&work, &original, &original.path)).await;
+}
+
+#[tokio::test]
+async fn root_remote_copy_equals_its_source_after_hidden_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let (sending, receiving) = (layout.open_work("source").await.unwrap(), layout.open_work("target").await.unwrap());
+    let path = layout.existing("data").await.unwrap();
+    let relay = dir.path().join("relay.pl");
+    fs::write(&relay, RELAY).unwrap();
+    let (connections, mut accepted) = mpsc::unbounded_channel();
+    let remote = Remote { original: Original { name: "data".to_owned(), path: path.clone() }, relay, connections };
+    let server = async {
+        while let Some(connection) = accepted.recv().await {
+            rsync::serve(&sending, &path, Activity::Live, connection).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = Box::pin(check_passes(&receiving, &remote, &path)) => {}
+        () = Box::pin(server) => unreachable!("the source outlives the passes"),
+    }
+}
