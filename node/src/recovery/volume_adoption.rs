@@ -6,7 +6,7 @@
 //! directory that an operator is still copying.
 //!
 //! Invariant: a volume is never taken from an existing node, nor adopted while a container of its
-//! former node still mounts the data.
+//! former node still mounts the data. A copy that a move has left behind is never adopted.
 
 use std::{
     fs, io,
@@ -18,10 +18,11 @@ use std::{
 use quorate_apiserver::ObjectStore;
 use quorate_fs::mount_table::{self, Mount};
 use quorate_objects::{
-    kinds::{NODES, PERSISTENTVOLUMES},
+    kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
-    persistent_volume::{self, NODE_UID},
+    persistent_volume,
     snapshot::{Snapshot, Stored},
+    volume_operation::{HOLD, LOCK},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -33,7 +34,7 @@ use quorate_proto::{
     random::Random,
     task_health::TaskHandle,
 };
-use serde_json::json;
+use quorate_volume::layout::Layout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{membership::registration, task::Periodic};
@@ -81,6 +82,20 @@ async fn adopt_all(
         if !data_dir.join(persistent_volume::path(name)).is_dir() {
             continue;
         }
+        let marker = Layout::new(data_dir).marker(name).await;
+        let marker =
+            marker.map_err(|error| ApiError::new(Reason::Internal, "failed to adopt a volume", error.to_string()))?;
+        if marker.is_some_and(|marker| persistent_volume::is_stale_copy(&volume.object, &marker)) {
+            tracing::warn!(volume = name, "cannot adopt volume: this node's copy is outdated, because of a move");
+            continue;
+        }
+        let claim = claim_of(&snapshot, &volume.object);
+        if claim.is_some_and(|claim| [HOLD, LOCK].iter().any(|key| claim.object.annotation(key).is_some())) {
+            // An adoption would let a restore delete this data, which it otherwise sets aside.
+            tracing::debug!(volume = name, "cannot adopt volume while an operation has its claim");
+            is_complete = false;
+            continue;
+        }
         let mounted_by = find_mounting_process(name, data_dir).map_err(|error| {
             ApiError::new(Reason::Internal, "failed to adopt a volume", format!("cannot list /proc: {error}"))
         })?;
@@ -89,7 +104,11 @@ async fn adopt_all(
             is_complete = false;
             continue;
         }
-        match objects.propose(random.request_id(), adopt(volume, &node.object)).await? {
+        let mut txn = adopt(volume, &node.object);
+        if let Some(claim) = claim {
+            txn = txn.expect(claim.key.clone(), Some(claim.modified));
+        }
+        match objects.propose(random.request_id(), txn).await? {
             Outcome::Applied(_) => tracing::info!(volume = name, "adopted volume whose data is on this node"),
             Outcome::Stale(_) => is_complete = false,
         }
@@ -104,21 +123,24 @@ fn orphaned_volumes(snapshot: &Snapshot) -> Vec<&Stored> {
     snapshot.list(&PERSISTENTVOLUMES).filter(|volume| is_orphaned(&volume.object)).map(AsRef::as_ref).collect()
 }
 
+/// Returns the claim that a volume is bound to.
+fn claim_of<'a>(snapshot: &'a Snapshot, volume: &Object) -> Option<&'a Stored> {
+    let text = |field: &str| volume.text(&["spec", "claimRef", field]);
+    let claim: &Stored = snapshot.find(&PERSISTENTVOLUMECLAIMS, text("namespace"), text("name")?)?;
+    persistent_volume::is_bound_to(volume, &claim.object).then_some(claim)
+}
+
 /// Returns the transaction that assigns a volume to `node`. If two nodes have a copy, the first one
 /// wins.
 fn adopt(volume: &Stored, node: &Object) -> Txn {
-    let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node.name()]});
     let mut adopted = volume.object.clone();
-    adopted.merge(&json!({
-        "metadata": {"annotations": {NODE_UID: node.uid()}},
-        "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}}},
-    }));
+    persistent_volume::assign(&mut adopted, node);
     Txn::new().update(volume.key.clone(), volume.modified, adopted.to_document())
 }
 
 /// Returns the ID of a process that has the volume mounted. Processes that exit during the scan or
 /// cannot be inspected are skipped.
-fn find_mounting_process(volume: &str, data_dir: &Path) -> io::Result<Option<u32>> {
+pub(crate) fn find_mounting_process(volume: &str, data_dir: &Path) -> io::Result<Option<u32>> {
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
@@ -141,6 +163,9 @@ fn is_container_mount(mount: &Mount, volume: &str, data_dir: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::persistent_volume::NODE_UID;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
