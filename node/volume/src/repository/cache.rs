@@ -9,7 +9,7 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use quorate_fs::not_found::if_exists;
+use quorate_fs::if_exists;
 use quorate_objects::backup_target::location::Location;
 use ring::digest;
 

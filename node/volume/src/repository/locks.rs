@@ -6,7 +6,7 @@
 
 use std::io;
 
-use quorate_fs::not_found::if_exists;
+use quorate_fs::if_exists;
 use serde::Deserialize;
 
 use super::{METADATA_TIMEOUT, Repository, RepositoryError, command::Limit};

@@ -92,7 +92,7 @@ impl Repository {
         }
         for name in directories {
             // A symbolic link in its place would become a pod's mount of any path on the node.
-            let metadata = quorate_fs::not_found::if_exists(tokio::fs::symlink_metadata(target.join(name)).await)?;
+            let metadata = quorate_fs::if_exists(tokio::fs::symlink_metadata(target.join(name)).await)?;
             if !metadata.is_some_and(|metadata| metadata.is_dir()) {
                 return Err(RepositoryError::NoDirectory(name.clone()));
             }

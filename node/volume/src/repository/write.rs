@@ -1,15 +1,22 @@
 //! Writing of snapshots from directories and from streams.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use quorate_proto::rpc::volume::Progress;
 use serde::Deserialize;
-use tokio::{io::AsyncRead, net::unix::pipe};
+use tokio::{io::AsyncRead, net::unix::pipe, time::sleep};
 
 use super::{
     COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId,
     command::{Call, Limit},
 };
+use crate::{error::VolumeError, space::Space};
+
+/// The free space that the cache must leave. It is less than the reserve of copies, so that a node
+/// whose disk is nearly full can still be backed up.
+const CACHE_RESERVE: u64 = 256 << 20;
+
+const SPACE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The directories that a snapshot is made of.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +73,7 @@ impl Repository {
         let mut call = self.backup_call(source.tags).await?;
         call.program = call.program.args(["--one-file-system", parent.as_str(), "--"]).args(source.directories);
         call.program.directory = Some(source.root.to_owned());
-        run_backup(call, on_progress).await
+        self.run_backup(call, on_progress).await
     }
 
     /// Writes a stream as the file `name` of a new snapshot, marks that as complete, and returns its full ID.
@@ -90,7 +97,7 @@ impl Repository {
             copied
         };
         // If the stream fails, restic sees its end and saves a snapshot, which is never marked.
-        let (fed, written) = tokio::join!(feed, run_backup(call, on_progress));
+        let (fed, written) = tokio::join!(feed, self.run_backup(call, on_progress));
         let id = match (fed, written) {
             (Ok(_), written) => written?,
             (Err(error), Err(cause)) if error.kind() == std::io::ErrorKind::BrokenPipe => return Err(cause),
@@ -104,6 +111,40 @@ impl Repository {
         let mut call = self.call(&["backup", "--json", "--host=quorate"]).await?;
         call.program.arguments.extend(tags.iter().map(|tag| std::ffi::OsString::from(format!("--tag={tag}"))));
         Ok(call)
+    }
+
+    async fn run_backup(
+        &self,
+        call: Call<'_>,
+        on_progress: &(dyn Fn(Progress) + Sync),
+    ) -> Result<SnapshotId, RepositoryError> {
+        tokio::select! {
+            written = Box::pin(follow_backup(call, on_progress)) => written,
+            detail = self.space_exhausted() => Err(RepositoryError::DiskFull { detail }),
+        }
+    }
+
+    /// Waits until the cache's disk or a directory target, which may be on a node's disk, is down to
+    /// its reserve, and describes that. A disk that cannot be measured is left to restic's own errors.
+    async fn space_exhausted(&self) -> String {
+        loop {
+            if let Some(directory) = self.location.directory()
+                && let Ok(space) = Space::measure(directory).await
+                && let Err(error) = space.admit(0)
+            {
+                return match error {
+                    VolumeError::NoSpace { reserve, .. } => {
+                        format!("{} MiB must stay free in {}", reserve >> 20, self.location)
+                    }
+                    _ => format!("{} has only {} free inodes", self.location, space.free_inodes),
+                };
+            }
+            let cache_disk = Space::measure(self.cache.temporary_directory()).await;
+            if cache_disk.is_ok_and(|space| space.free_bytes < CACHE_RESERVE) {
+                return format!("restic's cache needs {} MiB of free space", CACHE_RESERVE >> 20);
+            }
+            sleep(SPACE_INTERVAL).await;
+        }
     }
 
     /// Adds the tag [`COMPLETE`] to a snapshot. That changes its ID, so this returns the new, full one.
@@ -142,7 +183,7 @@ impl Repository {
     }
 }
 
-async fn run_backup(call: Call<'_>, on_progress: &(dyn Fn(Progress) + Sync)) -> Result<SnapshotId, RepositoryError> {
+async fn follow_backup(call: Call<'_>, on_progress: &(dyn Fn(Progress) + Sync)) -> Result<SnapshotId, RepositoryError> {
     let mut latest = Message::default();
     let mut written = None;
     let on_line = |line: &str| {

@@ -1,0 +1,172 @@
+//! The steps in which a node writes a backup of its volumes, or downloads one.
+//!
+//! Invariant: a snapshot gets the tag `complete` only after it is known to hold all volumes at one
+//! point in time. An attempt that ends earlier leaves a snapshot that nothing lists or restores.
+
+pub(crate) mod access;
+mod point_in_time;
+
+use std::time::Duration;
+
+use quorate_fs::atomic_file;
+use quorate_objects::volume_operation::{Action, StepResult};
+use quorate_proto::rpc::volume::{BackedUpVolume, Progress};
+use quorate_volume::{
+    error::VolumeError,
+    files,
+    repository::{self, Repository, RepositoryError, SnapshotId},
+    space,
+};
+
+use self::point_in_time::{Method, Volumes};
+use super::step::{Step, StepError};
+
+/// The file in the work directory that shows that an attempt has begun.
+const ATTEMPTED: &str = "attempted";
+
+/// The directory in the work directory to which restic restores.
+const DOWNLOAD: &str = "download";
+
+/// The longest time between two attempts to write to a locked repository.
+const MAX_LOCK_DELAY: Duration = Duration::from_secs(20);
+
+/// The repository of a step, and what is needed to describe its failures.
+struct Session<'a> {
+    step: &'a Step,
+    repository: Repository,
+}
+
+impl<'a> Session<'a> {
+    fn new(step: &'a Step) -> Result<Self, StepError> {
+        let missing = || StepError::Failed("the step was given no backup repository".to_owned());
+        let access = step.repository.as_ref().ok_or_else(missing)?;
+        let repository = access::repository(access, &step.host.data_dir).with_process_lock(step.work.lock());
+        Ok(Self { step, repository })
+    }
+
+    fn error(&self, error: &RepositoryError) -> StepError {
+        access::step_error(error, &self.step.operation, self.step.host.clock.wall().as_second())
+    }
+
+    /// Repeats `write` while the repository is locked. A new attempt at the step would disturb the pods again.
+    async fn when_unlocked<Write>(&self, write: impl Fn() -> Write) -> Result<SnapshotId, RepositoryError>
+    where
+        Write: Future<Output = Result<SnapshotId, RepositoryError>>,
+    {
+        // Two backups that collide get different delays from their IDs.
+        let spread = self.step.operation.id.bytes().map(u64::from).sum::<u64>() * 37 % 1000;
+        let mut delay = Duration::from_millis(500 + spread);
+        loop {
+            match Box::pin(write()).await {
+                Err(error @ RepositoryError::Locked { .. }) => self.step.waiting(error.to_string()),
+                written => return written,
+            }
+            Box::pin(self.repository.remove_stale_locks()).await?;
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(MAX_LOCK_DELAY);
+        }
+    }
+}
+
+/// Runs the pods' backup commands, and writes the volumes as one snapshot.
+pub(crate) async fn back_up(step: &Step) -> Result<StepResult, StepError> {
+    let session = Session::new(step)?;
+    let repository = &session.repository;
+    // A target that does not work is noticed before the pods are disturbed.
+    repository.open_once().await.map_err(|error| session.error(&error))?;
+    if begin_attempt(step).await?
+        && let Some(id) = recover(&session).await.map_err(|error| session.error(&error))?
+    {
+        return Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis: None });
+    }
+
+    let names = step.volumes()?;
+    let describe = |index: usize| BackedUpVolume {
+        claim: step.operation.volumes[index].claim.clone(),
+        directory: names[index].clone(),
+        requested_bytes: step.operation.volumes[index].requested_bytes,
+    };
+    let described: Vec<BackedUpVolume> = (0..names.len()).map(describe).collect();
+    let is_scheduled = step.operation.action == Action::Backup { is_scheduled: true };
+    let tags = repository::backup_tags(&step.operation.id, is_scheduled, &described);
+    let volumes = Volumes::find(&session, &names, &tags).await?;
+
+    let claims = step.claims();
+    Box::pin(step.host.agent.run_backup_commands(step.namespace(), &claims)).await?;
+
+    let written = Box::pin(volumes.write()).await?;
+    let marked = session.when_unlocked(|| repository.mark_complete(&written.id)).await;
+    let id = marked.map_err(|error| session.error(&error))?;
+    // Only such a snapshot has the volumes' own inodes, with ctimes that every later write changes.
+    if written.method == Method::InPlace
+        && let Err(error) = repository.remember_parent(&names, &id).await
+    {
+        tracing::warn!(%error, "failed to record a backup as the parent of the next one");
+    }
+    let frozen_millis = written.frozen.map(|frozen| u64::try_from(frozen.as_millis()).unwrap_or(u64::MAX));
+    Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis })
+}
+
+/// Records an attempt, and returns whether there was an earlier one.
+async fn begin_attempt(step: &Step) -> Result<bool, VolumeError> {
+    let marker = step.work.path().join(ATTEMPTED);
+    files::blocking("write", &marker, |marker| {
+        let is_repeated = marker.try_exists()?;
+        atomic_file::write_durable(marker, b"")?;
+        Ok(is_repeated)
+    })
+    .await
+}
+
+/// Removes the lock of an interrupted attempt, and returns its backup if it has completed one.
+async fn recover(session: &Session<'_>) -> Result<Option<SnapshotId>, RepositoryError> {
+    Box::pin(session.repository.remove_stale_locks()).await?;
+    let operation = Some(session.step.operation.id.as_str());
+    let snapshots = session.repository.snapshots().await?;
+    let own = snapshots.into_iter().rfind(|snapshot| snapshot.is_complete() && snapshot.operation() == operation);
+    Ok(own.map(|snapshot| snapshot.id))
+}
+
+/// Restores the operation's backup to the staged copies of its volumes, and syncs them.
+pub(crate) async fn download(step: &Step) -> Result<StepResult, StepError> {
+    let session = Session::new(step)?;
+    let repository = &session.repository;
+    let failed = |error: RepositoryError| session.error(&error);
+    let names = step.volumes()?;
+    let unselected = || StepError::Failed("the operation names no backup".to_owned());
+    let id = step.operation.snapshot.as_deref().and_then(SnapshotId::parse).ok_or_else(unselected)?;
+
+    let backups = repository.backups().await.map_err(failed)?;
+    let claims = access::restored_claims(&step.operation);
+    let backup = repository::select(&backups, Some(id.as_str()), &claims)
+        .map_err(|error| StepError::Failed(error.to_string()))?;
+    // `select` has checked that the backup has each claim.
+    let directory_of = |claim: &&str| backup.volumes.iter().find(|volume| volume.claim == *claim);
+    let directories: Vec<String> =
+        claims.iter().filter_map(directory_of).map(|volume| volume.directory.clone()).collect();
+
+    // What an earlier attempt has left may not have reached the disk.
+    let target = step.work.path().join(DOWNLOAD);
+    files::remove(&target).await?;
+    for name in &names {
+        files::remove(&step.work.staged(name)?).await?;
+    }
+    files::blocking("create", &target, |path| atomic_file::create_directory(path, 0o700)).await?;
+
+    let total_bytes = Box::pin(repository.restore_size(&id, &directories)).await.map_err(failed)?;
+    // The size includes holes. If restic skips them, only the watch below can tell whether the data fits.
+    let needed = if repository.restores_holes().await.map_err(failed)? { 0 } else { total_bytes };
+    space::check(&target, needed).await?;
+    let on_progress = |bytes: u64| step.progress(Progress { done_bytes: bytes.min(total_bytes), total_bytes });
+    on_progress(0);
+    let restore = async { repository.restore(&id, &directories, &target, &on_progress).await.map_err(failed) };
+    space::watch(&target, Box::pin(restore)).await?;
+
+    for (directory, name) in directories.iter().zip(&names) {
+        let (restored, staged) = (target.join(directory), step.work.staged(name)?);
+        files::blocking("rename", &restored, move |restored| std::fs::rename(restored, staged)).await?;
+    }
+    files::sync(step.work.path()).await?;
+    on_progress(total_bytes);
+    Ok(StepResult::default())
+}

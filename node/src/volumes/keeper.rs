@@ -1,0 +1,167 @@
+//! The leader's task that runs its steps of volume operations: opening and pruning repositories, and
+//! backups of the site.
+//!
+//! Steps of different namespaces run concurrently, and those of one namespace in turn.
+//!
+//! Invariant: pruning starts only while no other operation uses the namespace's repository.
+
+pub(crate) mod queries;
+mod steps;
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+
+use quorate_apiserver::ObjectStore;
+use quorate_objects::{
+    kinds::VOLUMEOPERATIONS,
+    snapshot::{Snapshot, Stored},
+    volume_operation::{Actor, Operation, StepOutcome},
+};
+use quorate_proto::{clock::Clock, rpc::volume::Phase, task_health::TaskHandle};
+use tokio::{
+    sync::{Mutex, Semaphore, watch},
+    time::sleep,
+};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
+use tracing::Instrument as _;
+
+use self::steps::{LeaderStep, RepositoryState};
+use super::{
+    calls::{CallError, Report, VolumeCalls},
+    site::SiteSources,
+    step::StepError,
+};
+use crate::cache::Snapshots;
+
+/// Maximum number of restics that open repositories at once, and again of those that prune.
+const MAX_CONCURRENT: usize = 4;
+
+const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// The pause before each report of progress.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The dependencies of the task.
+pub(crate) struct Keeper {
+    /// The client from [`VolumeCalls::for_leader`].
+    pub calls: VolumeCalls,
+    pub objects: Arc<dyn ObjectStore>,
+    pub snapshots: Snapshots,
+    pub data_dir: PathBuf,
+    pub clock: Arc<dyn Clock>,
+    pub site: SiteSources,
+}
+
+/// What the steps of one term share.
+struct Shared {
+    keeper: Keeper,
+    task: TaskHandle,
+    /// Pruning can take long, so it has permits of its own.
+    opening: Semaphore,
+    pruning: Semaphore,
+}
+
+struct Running {
+    phase: Phase,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// Runs until the snapshots end. Dropping it cancels the steps.
+pub(crate) async fn run(keeper: Keeper, task: TaskHandle) {
+    let mut snapshots = keeper.snapshots.clone();
+    task.succeeded();
+    let (opening, pruning) = (Semaphore::new(MAX_CONCURRENT), Semaphore::new(MAX_CONCURRENT));
+    let shared = Arc::new(Shared { keeper, task, opening, pruning });
+    let tracker = TaskTracker::new();
+    let mut running = BTreeMap::<String, Running>::new();
+    let mut repositories = BTreeMap::<Option<String>, Arc<Mutex<RepositoryState>>>::new();
+    let mut seen: Vec<Arc<Stored>> = Vec::new();
+    loop {
+        let snapshot = Arc::clone(&snapshots.borrow_and_update());
+        let records: Vec<Arc<Stored>> = snapshot.list(&VOLUMEOPERATIONS).cloned().collect();
+        // Most snapshots change no operation, and need not be parsed.
+        if !records.iter().map(Arc::as_ptr).eq(seen.iter().map(Arc::as_ptr)) {
+            let due = due_steps(&snapshot);
+            running.retain(|id, step| due.get(id).is_some_and(|operation| operation.phase == step.phase));
+            for (id, operation) in due {
+                running.entry(id).or_insert_with(|| {
+                    let phase = operation.phase;
+                    let state = Arc::clone(repositories.entry(operation.namespace).or_default());
+                    let span = tracing::info_span!("volume_step", operation = %operation.id, ?phase);
+                    let step = Box::pin(drive(Arc::clone(&shared), state, operation.id, phase)).instrument(span);
+                    Running { phase, _task: AbortOnDropHandle::new(tracker.spawn(step)) }
+                });
+            }
+            seen = records;
+        }
+        drop(snapshot);
+        if snapshots.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the operations whose step falls to the leader and has no outcome, by their ID.
+fn due_steps(snapshot: &Snapshot) -> BTreeMap<String, Operation> {
+    let operations = Operation::list(snapshot).map(|(_, operation)| operation);
+    let due = operations.filter(|operation| operation.actor() == Some(Actor::Leader) && operation.outcome.is_none());
+    due.map(|operation| (operation.id.clone(), operation)).collect()
+}
+
+/// Runs a step until its outcome is recorded, or it is superseded.
+async fn drive(shared: Arc<Shared>, state: Arc<Mutex<RepositoryState>>, id: String, phase: Phase) {
+    let calls = &shared.keeper.calls;
+    let (news, latest) = watch::channel(None);
+    let outcome = tokio::select! {
+        outcome = attempt_until_decided(&shared, &state, &id, phase, &news) => outcome,
+        () = report_news(calls, &id, phase, latest) => None,
+    };
+    let Some(outcome) = outcome else { return };
+    tracing::info!(?outcome, "volume step has ended");
+    loop {
+        match calls.report(&id, phase, Report::Outcome(outcome.clone())).await {
+            Ok(()) | Err(CallError::Superseded) => return,
+            Err(error) => tracing::debug!(%error, "failed to report the outcome of a volume step; retrying"),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Returns `None` if the step is superseded.
+async fn attempt_until_decided(
+    shared: &Shared,
+    state: &Mutex<RepositoryState>,
+    id: &str,
+    phase: Phase,
+    news: &watch::Sender<Option<Report>>,
+) -> Option<StepOutcome> {
+    loop {
+        let result = match shared.keeper.calls.begin(id, phase).await {
+            Ok(assignment) => Box::pin(LeaderStep { shared, state, news }.run(assignment)).await,
+            Err(CallError::Superseded) => return None,
+            Err(error) => Err(error.into()),
+        };
+        match result {
+            Ok(result) => return Some(StepOutcome::Done(result)),
+            Err(StepError::Failed(error)) => return Some(StepOutcome::Failed { error }),
+            Err(StepError::Transient(because)) => drop(news.send_replace(Some(Report::Waiting(Some(because))))),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Reports the latest news at intervals. Returns if the step turns out to be superseded.
+async fn report_news(calls: &VolumeCalls, id: &str, phase: Phase, mut latest: watch::Receiver<Option<Report>>) {
+    while latest.changed().await.is_ok() {
+        sleep(REPORT_INTERVAL).await;
+        let news = latest.borrow_and_update().clone();
+        let Some(report) = news else { continue };
+        match calls.report(id, phase, report).await {
+            Ok(()) => {}
+            Err(CallError::Superseded) => return,
+            Err(error) => {
+                tracing::debug!(%error, "failed to report the progress of a volume step; retrying");
+                latest.mark_changed();
+            }
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! The requests that a member answers by reading the backup target.
+
+use std::{path::Path, time::Duration};
+
+use quorate_objects::{
+    backup_target::{self, BackupTarget, location::Location},
+    snapshot::Snapshot,
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{BackupSnapshot, TargetCredentials},
+};
+use quorate_volume::repository::{Repository, RepositoryError};
+use tokio::{sync::Semaphore, time::timeout};
+
+use crate::volumes::backup::access;
+
+/// Bounds the memory that tenants' listings take, because each runs a restic.
+static LISTINGS: Semaphore = Semaphore::const_new(3);
+
+/// The time that a listing waits for its turn.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time that a listing may take.
+const LIST_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Opens the site's repository in a target, and creates it if there is none. Nodes never create it, so
+/// it shows them that the target is in place.
+pub(crate) async fn check_target(
+    location: &Location,
+    credentials: &TargetCredentials,
+    data_dir: &Path,
+) -> Result<(), ApiError> {
+    let site = Repository::new(location.site_repository(), credentials.clone(), &access::cache_directory(data_dir));
+    Box::pin(site.initialize()).await.map_err(|error| {
+        ApiError::new(Reason::BadRequest, format!("failed to open the backup target {location}"), error.to_string())
+    })
+}
+
+/// Lists the complete backups of a namespace, or those of them that contain `claim`, oldest first.
+pub(crate) async fn snapshots(
+    snapshot: &Snapshot,
+    data_dir: &Path,
+    namespace: &str,
+    claim: Option<&str>,
+) -> Result<Vec<BackupSnapshot>, ApiError> {
+    let failure = |reason: Reason, because: String| ApiError::new(reason, "failed to list the backups", because);
+    let (Some(target), Some(credentials)) = (BackupTarget::read(snapshot), backup_target::read_credentials(snapshot))
+    else {
+        let error = failure(Reason::NotFound, "the cluster has no backup target".to_owned());
+        return Err(error.hint("an administrator sets one with `quorate volume target set`"));
+    };
+    let location = target.location.namespace_repository(namespace);
+    let location = location.map_err(|error| failure(Reason::BadRequest, error.to_string()))?;
+    let cache = access::cache_directory(data_dir);
+    let repository = Repository::new(location, credentials.clone(), &cache);
+    let site = Repository::new(target.location.site_repository(), credentials, &cache);
+
+    let Ok(_permit) = timeout(QUEUE_TIMEOUT, LISTINGS.acquire()).await else {
+        return Err(failure(Reason::TooManyRequests, "this node is busy with other listings; try again".to_owned()));
+    };
+    let mut backups = match timeout(LIST_TIMEOUT, Box::pin(list_backups(&repository, &site))).await {
+        Ok(listed) => listed.map_err(|error| failure(Reason::BadRequest, access::describe(&error)))?,
+        Err(_) => {
+            let because = format!("the backup target did not answer within {} s", LIST_TIMEOUT.as_secs());
+            return Err(failure(Reason::BadRequest, because));
+        }
+    };
+    if let Some(claim) = claim {
+        backups.retain(|backup| backup.volumes.iter().any(|volume| volume.claim == claim));
+    }
+    Ok(backups)
+}
+
+/// Lists the backups in a namespace's repository, which its first backup creates.
+pub(super) async fn list_backups(
+    repository: &Repository,
+    site: &Repository,
+) -> Result<Vec<BackupSnapshot>, RepositoryError> {
+    match repository.backups().await {
+        // A directory target that is not mounted must not look like one without backups.
+        Err(RepositoryError::NoRepository { .. }) => site.open().await.map(|()| Vec::new()),
+        listed => listed,
+    }
+}
