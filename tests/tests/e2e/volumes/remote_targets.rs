@@ -1,4 +1,4 @@
-//! Backups to real SFTP and S3 servers, both of which rclone provides.
+//! Backups to real SFTP and S3 servers: OpenSSH and rclone.
 
 use std::{
     fs,
@@ -20,11 +20,10 @@ const ADDRESS: &str = "10.99.0.254:9000";
 struct Server(Child);
 
 impl Server {
-    fn start(cluster: &DevCluster, arguments: &[&str]) -> Self {
+    fn start(cluster: &DevCluster, program: &str, arguments: &[&str]) -> Self {
         fs::create_dir_all(cluster.directory().join("served/bucket")).unwrap();
-        let mut rclone = cluster.isolate(Command::new("rclone"));
-        rclone.arg("serve").args(arguments).args(["--addr", ADDRESS, "served"]);
-        let server = Self(rclone.stdin(Stdio::null()).spawn().unwrap());
+        let mut command = cluster.isolate(Command::new(program));
+        let server = Self(command.args(arguments).stdin(Stdio::null()).spawn().unwrap());
         wait_for("the server", WAIT_TIMEOUT, || TcpStream::connect(ADDRESS).map_err(|error| error.to_string()));
         server
     }
@@ -58,10 +57,19 @@ fn sftp_target_needs_its_host_key_and_restores_files() {
     shell(
         cluster.directory(),
         "for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key; done
-         for key in host user; do echo \"[10.99.0.254]:9000 $(cat $key.pub)\" >$key.known; done",
+         for key in host user; do echo \"[10.99.0.254]:9000 $(cat $key.pub)\" >$key.known; done
+         mkdir -p /run/sshd",
     );
-    let _server = Server::start(&cluster, &["sftp", "--key", "host", "--authorized-keys", "user.pub"]);
-    let set = format!("volume target set sftp://backup@{ADDRESS}//bucket --password-file password --ssh-key-file user");
+    let home = cluster.directory().display();
+    let config = format!(
+        "ListenAddress {ADDRESS}\nHostKey {home}/host\nAuthorizedKeysFile {home}/user.pub\nStrictModes no\n\
+         PasswordAuthentication no\nUsePAM yes\nPidFile none\nSubsystem sftp internal-sftp\nForceCommand internal-sftp\n"
+    );
+    fs::write(cluster.directory().join("sshd_config"), config).unwrap();
+    let _server = Server::start(&cluster, "/usr/sbin/sshd", &["-D", "-e", "-f", &format!("{home}/sshd_config")]);
+    let set = format!(
+        "volume target set sftp://root@{ADDRESS}/{home}/served/bucket --password-file password --ssh-key-file user"
+    );
     assert_eq!(cluster.run(&format!("{set} --ssh-known-hosts-file user.known")).code, Some(1));
     let _ = cluster.run_ok(&format!("{set} --ssh-known-hosts-file host.known"));
     check_round_trip(&cluster);
@@ -71,7 +79,8 @@ fn sftp_target_needs_its_host_key_and_restores_files() {
 #[test]
 fn long_s3_target_needs_its_key_and_restores_files() {
     let cluster = start_cluster();
-    let _server = Server::start(&cluster, &["s3", "--auth-key", "access,secret"]);
+    let _server =
+        Server::start(&cluster, "rclone", &["serve", "s3", "--auth-key", "access,secret", "--addr", ADDRESS, "served"]);
     shell(cluster.directory(), "for key in access secret; do echo $key >$key; done");
     let set =
         format!("volume target set s3:http://{ADDRESS}/bucket --password-file password --s3-access-key-file access");
