@@ -10,4 +10,5 @@ pub(crate) mod member_cleanup;
 mod peer_check;
 pub mod quorum_loss;
 pub(crate) mod scheduled_backup;
+pub mod site_plan;
 pub(crate) mod volume_adoption;

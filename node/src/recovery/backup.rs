@@ -6,6 +6,7 @@
 //! DATA/store               moved into place by a rename
 //! identity, cluster key    newly generated, so that a backup alone cannot impersonate a member;
 //!                          the backup's data keys are sealed with the new cluster key
+//! site-restore.json        only in the restore of a site: its volumes and images (site_plan.rs)
 //! node.json                written last; the first start then removes the old members' objects
 //!                          (member_cleanup.rs)
 //! ```
@@ -15,7 +16,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufReader, Read, Seek as _},
+    io::{self, BufReader, Read, Seek},
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -28,7 +29,7 @@ use quorate_proto::{
     ids::ClusterId,
     kv::key::Key,
     random::Random,
-    rpc::kv,
+    rpc::{kv, volume::TargetCredentials},
 };
 use quorate_raft::recovery::backup::{self, Backup};
 
@@ -47,6 +48,7 @@ use crate::{
     recovery::{
         backup_encryption::{self, DecryptionKey},
         member_cleanup::{self, SuccessorNode},
+        site_plan::{self, SitePlan},
     },
 };
 
@@ -60,6 +62,50 @@ pub struct RestoreSource<'a> {
     pub file: &'a Path,
     /// Its key, if it is encrypted.
     pub key: Option<&'a DecryptionKey>,
+}
+
+/// The backup of a site, read from its backup target. It is not encrypted, so it stays in memory.
+#[derive(Clone, Copy)]
+pub struct SiteSource<'a> {
+    /// The backup of the store.
+    pub contents: &'a [u8],
+    /// The volumes and images that the new cluster restores.
+    pub plan: &'a SitePlan,
+    /// The credentials of the backup target.
+    pub credentials: &'a TargetCredentials,
+}
+
+/// A backup that can be read twice.
+enum OpenedSource<'a> {
+    File { source: RestoreSource<'a>, opened: File, on_read: &'a (dyn Fn(usize) + Sync) },
+    Site(SiteSource<'a>),
+}
+
+impl OpenedSource<'_> {
+    /// Returns the name of the backup in errors.
+    fn name(&self) -> String {
+        match self {
+            Self::File { source, .. } => source.file.display().to_string(),
+            Self::Site(site) => format!("site backup {}", site.plan.backup),
+        }
+    }
+
+    fn decrypted(&self) -> Result<Box<dyn Read + '_>, ApiError> {
+        match self {
+            Self::File { source, opened, on_read } => {
+                let decrypted = backup_encryption::decrypt(ObservedFile(opened, *on_read), source.key);
+                decrypted.map_err(|error| error.to_api_error(&self.name(), NOT_RESTORED))
+            }
+            Self::Site(site) => Ok(Box::new(site.contents)),
+        }
+    }
+
+    fn rewind(&self) -> io::Result<()> {
+        match self {
+            Self::File { opened, .. } => Seek::rewind(&mut &*opened),
+            Self::Site(_) => Ok(()),
+        }
+    }
 }
 
 /// The node that a backup is restored to.
@@ -123,17 +169,36 @@ pub fn restore(
     on_read: &(dyn Fn(usize) + Sync),
     on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
 ) -> Result<RestoreReport, ApiError> {
-    let (file, name) = (source.file, source.file.display().to_string());
+    let source = OpenedSource::File { source, opened: open(source.file)?, on_read };
+    restore_from(&source, target, dry_run, clock, random, on_bootstrap)
+}
+
+/// Like [`restore`], but the new cluster also restores the volumes and images of a site when it starts.
+///
+/// # Errors
+/// Fails if the backup is truncated or corrupt, or if the data directory is in use.
+pub fn restore_site(
+    source: SiteSource<'_>,
+    target: &RestoreTarget,
+    dry_run: bool,
+    clock: &dyn Clock,
+    random: &Arc<dyn Random>,
+    on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
+) -> Result<RestoreReport, ApiError> {
+    restore_from(&OpenedSource::Site(source), target, dry_run, clock, random, on_bootstrap)
+}
+
+fn restore_from(
+    source: &OpenedSource<'_>,
+    target: &RestoreTarget,
+    dry_run: bool,
+    clock: &dyn Clock,
+    random: &Arc<dyn Random>,
+    on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
+) -> Result<RestoreReport, ApiError> {
+    let name = source.name();
     let unusable = |error: &BackupError| backup_error(error, &name, NOT_RESTORED);
-    let opened = open(file)?;
-    let decrypted = || {
-        let decrypted = backup_encryption::decrypt(ObservedFile(&opened, on_read), source.key);
-        decrypted.map_err(|error| error.to_api_error(&name, NOT_RESTORED))
-    };
-    let (summary, snapshot) = load(decrypted()?).map_err(|error| match error {
-        LoadError::Backup(error) => unusable(&error),
-        LoadError::Object(because) => restore_error(Reason::Invalid, format!("{name}: {because}")),
-    })?;
+    let (summary, snapshot) = load(source.decrypted()?, &name)?;
     registration::check_name(&target.name, NOT_RESTORED)?;
     let (old, old_cluster) = ClusterSettings::read(&snapshot)
         .zip(state::cluster(&snapshot))
@@ -167,8 +232,8 @@ pub fn restore(
         restore_error(Reason::Internal, format!("{}: {error}", path.display())).hint("check the disk, then retry")
     };
     begin(&data_dir).map_err(|error| failed(&staging, &error))?;
-    (&opened).rewind().map_err(|error| failed(file, &error))?;
-    let reopened = Backup::open(BufReader::new(decrypted()?)).map_err(|error| unusable(&error))?;
+    source.rewind().map_err(|error| failed(Path::new(&name), &error))?;
+    let reopened = Backup::open(BufReader::new(source.decrypted()?)).map_err(|error| unusable(&error))?;
     let cluster = record.cluster.cluster_id;
     let restored = backup::restore(reopened, &staging.join("store"), cluster, identity.node);
     if restored.map_err(|error| restore_error(Reason::Internal, chain(&error)))? != summary {
@@ -180,6 +245,9 @@ pub fn restore(
     identity.store(data_dir.path()).map_err(|error| restore_error(Reason::Internal, chain(&error)))?;
     data_dir.save_cluster_key(&key).map_err(|error| data_dir_error(&error))?;
     data_dir.save_administrator(&administrator).map_err(|error| data_dir_error(&error))?;
+    if let OpenedSource::Site(site) = source {
+        site_plan::save(data_dir.path(), cluster, site.plan, site.credentials, &key, &**random)?;
+    }
     record.adoption = Some(adoption);
     data_dir.save_record(&record).map_err(|error| data_dir_error(&error))?;
     fs::remove_dir_all(&staging).map_err(|error| failed(&staging, &error))?;
@@ -201,24 +269,25 @@ impl Read for ObservedFile<'_> {
     }
 }
 
-enum LoadError {
-    Backup(BackupError),
-    Object(String),
-}
-
-/// Loads all API objects into memory, where every node holds them anyway.
-fn load(source: impl Read) -> Result<(BackupSummary, Snapshot), LoadError> {
+/// Loads all API objects into memory, where every node holds them anyway. `name` identifies the
+/// backup in errors.
+pub(crate) fn load(source: impl Read, name: &str) -> Result<(BackupSummary, Snapshot), ApiError> {
+    let unusable = |error: BackupError| backup_error(&error, name, NOT_RESTORED);
     let mut rows = Vec::new();
-    let backup = Backup::open(BufReader::new(source)).map_err(LoadError::Backup)?;
+    let backup = Backup::open(BufReader::new(source)).map_err(unusable)?;
     let object = |key: &Key| !kv::is_user_key(key);
     let summary = backup.objects(|key, versioned| rows.extend(object(&key).then_some((key, versioned))));
-    let summary = summary.map_err(LoadError::Backup)?;
-    let snapshot = Snapshot::load(summary.origin.revision, rows).map_err(|error| LoadError::Object(chain(&error)))?;
+    let summary = summary.map_err(unusable)?;
+    let snapshot = Snapshot::load(summary.origin.revision, rows)
+        .map_err(|error| restore_error(Reason::Invalid, format!("{name}: {}", chain(&error))))?;
     Ok((summary, snapshot))
 }
 
-/// Fails if the data directory contains a node or any part of one, unless it may be discarded.
-fn ensure_unused(target: &RestoreTarget) -> Result<(), ApiError> {
+/// Checks that the data directory contains no node nor any part of one, unless it may be discarded.
+///
+/// # Errors
+/// Fails with a hint to `--fresh`.
+pub fn ensure_unused(target: &RestoreTarget) -> Result<(), ApiError> {
     if target.fresh {
         return Ok(());
     }

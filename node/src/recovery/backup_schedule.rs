@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{network_settings, object::Object};
+use quorate_objects::{meta::duration, network_settings, object::Object};
 use thiserror::Error;
 
 use super::backup_encryption::{KeyError, Recipient};
@@ -24,9 +24,6 @@ pub const DEFAULT_KEEP: usize = 7;
 const MAX_INTERVAL_SECONDS: u64 = 366 * 24 * 3600;
 const MAX_KEEP: usize = 1000;
 const MAX_RECIPIENTS: usize = 32;
-
-/// Duration units with their lengths in seconds, longest first.
-const UNITS: [(char, u64); 4] = [('d', 24 * 3600), ('h', 3600), ('m', 60), ('s', 1)];
 
 /// A backup schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,7 +75,7 @@ impl Schedule {
         for (key, value) in network_settings::entries(config_map) {
             let value = value.map_err(|_| ScheduleError::NotText(key.to_owned()))?;
             match key {
-                "every" => schedule.every = parse_interval(value).ok_or(ScheduleError::Interval)?,
+                "every" => schedule.every = duration::parse(value).ok_or(ScheduleError::Interval)?,
                 "keep" => schedule.keep = value.parse().map_err(|_| ScheduleError::Keep)?,
                 "recipients" => {
                     let lines = value.lines().filter_map(|line| line.split('#').next());
@@ -118,10 +115,7 @@ impl Schedule {
     /// Formats the interval in the longest unit that divides it, but a single day as `24h`.
     #[must_use]
     pub fn interval_text(&self) -> String {
-        let seconds = self.every.as_secs();
-        let units = UNITS.into_iter().skip(usize::from(self.every == DEFAULT_INTERVAL));
-        let mut exact = units.filter(|(_, length)| seconds.is_multiple_of(*length));
-        exact.next().map(|(unit, length)| format!("{}{unit}", seconds / length)).unwrap_or_default()
+        duration::format(self.every.as_secs())
     }
 
     /// Returns the Unix time at which the next backup is due, or `None` if there is no backup yet.
@@ -140,16 +134,6 @@ impl Schedule {
         taken.truncate(taken.len().saturating_sub(self.keep));
         taken
     }
-}
-
-/// Parses a duration such as `24h` or `1h30m`.
-fn parse_interval(text: &str) -> Option<Duration> {
-    let mut seconds = 0_u64;
-    for part in text.split_inclusive(char::is_alphabetic) {
-        let (number, length) = UNITS.into_iter().find_map(|(unit, length)| Some((part.strip_suffix(unit)?, length)))?;
-        seconds = seconds.checked_add(number.parse::<u64>().ok()?.checked_mul(length)?)?;
-    }
-    Some(Duration::from_secs(seconds))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 use std::fs;
 
-use quorate_objects::kinds::CONFIGMAPS;
+use quorate_objects::{backup_target::location::Location, kinds::CONFIGMAPS};
 use quorate_proto::{
     kv::txn::{Outcome, Txn},
     testing::FakeClock,
@@ -129,6 +129,32 @@ async fn dry_run_reports_restore_and_writes_nothing() {
     assert_eq!((dry.cluster, dry.cleanup.nodes, dry.summary.resources.get("configmaps")), (None, 1, Some(&1)));
     assert!(!target.data.exists());
     assert_eq!(inspect(File::open(&file).unwrap()).unwrap(), dry.summary);
+}
+
+#[tokio::test]
+async fn site_restore_saves_its_plan_without_clear_credentials() {
+    let Fixture { file, target, _directory, .. } = fixture().await;
+    let plan = SitePlan {
+        location: Location::parse("/mnt/backups").unwrap(),
+        backup: "0123abcd".to_owned(),
+        minimum_nodes: 1,
+        resumes_schedules: false,
+        restores: Vec::new(),
+        lost_claims: vec!["shop/data".to_owned()],
+        images: [].into(),
+        lost_images: Vec::new(),
+    };
+    let credentials = TargetCredentials { password: "correct horse".to_owned(), ..TargetCredentials::default() };
+    let contents = fs::read(&file).unwrap();
+    let source = SiteSource { contents: &contents, plan: &plan, credentials: &credentials };
+    let random: Arc<dyn Random> = Arc::new(SystemRandom);
+    let report = restore_site(source, &target, false, &SystemClock::start(), &random, |_| Ok(())).unwrap();
+    assert_eq!(site_plan::read(&target.data, report.cluster.unwrap()).unwrap(), Some(plan));
+    assert!(!fs::read_to_string(target.data.join("site-restore.json")).unwrap().contains("correct horse"));
+
+    let target = RestoreTarget { fresh: true, ..target };
+    let later = restore_to(&file, &target, false).unwrap().cluster.unwrap();
+    assert_eq!(site_plan::read(&target.data, later).unwrap(), None, "the plan belongs to the discarded cluster");
 }
 
 #[tokio::test]
@@ -271,7 +297,7 @@ fn non_backup_file_and_newer_format_have_distinct_errors() {
 #[tokio::test]
 async fn restore_seals_the_data_keys_with_the_new_cluster_key() {
     let Fixture { file, target, _directory, .. } = fixture().await;
-    let Ok((_, snapshot)) = load(File::open(&file).unwrap()) else { panic!("the backup is unreadable") };
+    let (_, snapshot) = load(File::open(&file).unwrap(), "backup").unwrap();
     let exported = state::KeyState::read(&snapshot).unwrap().encryption.unwrap().keys.remove(0);
     assert!(exported.key.is_some());
     restore_to(&file, &target, false).unwrap();
