@@ -222,7 +222,7 @@ fn restore(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> R
 
 /// Returns the path of the config file and an unused context name for the new cluster's
 /// administrator.
-fn unused_context(global: &Global) -> Result<(PathBuf, String), ApiError> {
+pub(super) fn unused_context(global: &Global) -> Result<(PathBuf, String), ApiError> {
     let to_api_error = |error: ConfigError| error.to_api_error(RESTORE_FAILED);
     let path = config::path().map_err(to_api_error)?;
     let name = global.context().unwrap_or(config::DEFAULT_CONTEXT);
@@ -272,7 +272,7 @@ fn print_restore_result(
 }
 
 /// Prints a backup's metadata.
-fn print_summary(summary: &BackupSummary, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn print_summary(summary: &BackupSummary, out: &mut dyn Write) -> io::Result<()> {
     let taken =
         Timestamp::from_second(summary.origin.taken).map_or_else(|_| "unknown".to_owned(), |taken| taken.to_string());
     let sum: String = summary.sum.iter().map(|byte| format!("{byte:02x}")).collect();

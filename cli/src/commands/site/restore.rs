@@ -1,0 +1,217 @@
+//! `quorate site restore`: rebuild a site from its backup target, with this machine as its first node.
+//!
+//! The command restores the store and leaves a plan in the data directory, from which the daemon
+//! restores the volumes and images. It then only starts the node and follows that work.
+//!
+//! Invariant: a repeated command continues the restore that it began, even with `--fresh`.
+
+mod follow;
+mod report;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use quorate_node::{
+    clock::{SystemClock, SystemRandom},
+    daemon::setup,
+    recovery::{
+        backup::{self, RestoreTarget, SiteSource},
+        site_plan::{self, SitePlan},
+    },
+    volumes::site::{
+        catalog::{self, SiteBackup},
+        offline::{DownloadedSite, SiteTarget},
+        plan::RestoreOptions,
+    },
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    random::Random,
+};
+
+use super::target;
+use crate::{
+    args::{Global, Node, site::SiteRestoreArgs},
+    commands::{
+        backup::{print_summary, unused_context},
+        init::{self, Plan as ServicePlan},
+        up,
+    },
+    error::CliError,
+    output::{Console, progress::Progress},
+    service::{config_file::ConfigFile, systemd},
+    session::Session,
+};
+
+const RESTORE_FAILED: &str = "failed to restore the site";
+
+/// Time for the node to become Ready, as in `quorate init`.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(crate) async fn run(
+    global: &Global,
+    contexts: &Path,
+    arguments: SiteRestoreArgs,
+    mut console: Console<'_>,
+) -> Result<(), CliError> {
+    let is_service = !arguments.no_start && !arguments.dry_run;
+    let node = first_node(&arguments, is_service)?;
+    let target = target::read(&arguments.target, RESTORE_FAILED)?;
+    target.check_outside(&node.data)?;
+    let progress = Progress::spinner("Reading the backup target");
+    let backups = target.backups().await?;
+    drop(progress);
+    let selected = catalog::select(&backups, arguments.snapshot.as_deref()).map_err(|error| {
+        ApiError::new(Reason::NotFound, RESTORE_FAILED, error.to_string())
+            .hint("`quorate site snapshots` lists the backups, and `quorate site backup` writes one")
+    })?;
+    let begun = saved_plan(&node.data)?.filter(|plan| is_continued(plan, &arguments, &target, selected));
+    let mut service = None;
+    if is_service {
+        let discards_node = arguments.fresh && begun.is_none();
+        service = Some(ServicePlan::new(RESTORE_FAILED, arguments.node.explicit.clone(), discards_node).await?);
+    }
+
+    let plan = if let Some(plan) = begun {
+        writeln!(console.out, "Continuing the restore of site backup {}.", target::short_id(&plan.backup))?;
+        plan
+    } else {
+        report::print_choice(selected, &backups, &mut console)?;
+        let options = RestoreOptions {
+            backup: selected,
+            is_point_in_time: arguments.snapshot.is_some(),
+            minimum_nodes: arguments.nodes,
+            resumes_schedules: arguments.resume_schedules,
+        };
+        let store =
+            StoreRestore { target: &target, node: &node, service: service.as_ref(), dry_run: arguments.dry_run };
+        Box::pin(store.run(global, &backups, &options, &mut console)).await?
+    };
+    report::print_plan(&plan, &mut console)?;
+    let Some(service) = service else {
+        report::print_next_steps(&node, arguments.dry_run, &mut console)?;
+        return Ok(report::print_warnings(&plan, &mut console)?);
+    };
+
+    Box::pin(start(&service, global, contexts, &mut console)).await?;
+    let client = service.client(global)?;
+    init::print_join_command(&client, &mut console).await?;
+    let mut session = Session {
+        client,
+        named_namespace: None,
+        default_namespace: "default".to_owned(),
+        clock: Arc::new(SystemClock::start()),
+        console,
+    };
+    let followed = Box::pin(follow::run(&mut session, &plan, arguments.wait)).await;
+    report::print_warnings(&plan, &mut session.console)?;
+    followed?;
+    if !arguments.wait.no_wait {
+        site_plan::remove(&node.data)?;
+    }
+    Ok(())
+}
+
+/// Returns the node that the flags describe. A service also has those of its config file.
+fn first_node(arguments: &SiteRestoreArgs, is_service: bool) -> Result<RestoreTarget, CliError> {
+    let flags: Node = if is_service {
+        if !systemd::is_booted() {
+            let error = ApiError::new(Reason::Invalid, RESTORE_FAILED, "this machine does not run systemd");
+            return Err(error.hint("add --no-start, and then run the node with `quorate up`").into());
+        }
+        init::require_root(RESTORE_FAILED)?;
+        let explicit = &arguments.node.explicit;
+        ConfigFile::read(None)?.with_flags(explicit)?.resolve(explicit)?.node
+    } else {
+        arguments.node.parsed.clone()
+    };
+    let data: PathBuf = std::path::absolute(&flags.data_dir)?;
+    Ok(RestoreTarget { fresh: arguments.fresh, ..RestoreTarget::new(data, flags.name, flags.listen, &flags.advertise) })
+}
+
+/// Returns the plan with which the node in `data` was restored, if it has one.
+fn saved_plan(data: &Path) -> Result<Option<SitePlan>, ApiError> {
+    // A node whose record is unreadable cannot continue. Only `--fresh` gets past it, which replaces it.
+    match setup::stored_node(data, RESTORE_FAILED) {
+        Ok(Some(node)) if !node.left => site_plan::read(data, node.cluster),
+        Ok(_) | Err(_) => Ok(None),
+    }
+}
+
+/// Returns whether the command asks for the restore that `plan` describes.
+fn is_continued(plan: &SitePlan, arguments: &SiteRestoreArgs, target: &SiteTarget, selected: &SiteBackup) -> bool {
+    let has_same_flags = plan.location == *target.location()
+        && plan.minimum_nodes == arguments.nodes
+        && plan.resumes_schedules == arguments.resume_schedules;
+    // The latest backup may be a newer one by now. Only `--fresh` starts again with that.
+    let accepts_older = arguments.snapshot.is_none() && !arguments.fresh;
+    !arguments.dry_run && has_same_flags && (plan.backup == selected.id || accepts_older)
+}
+
+/// The restore of the store into the data directory.
+struct StoreRestore<'a> {
+    target: &'a SiteTarget,
+    node: &'a RestoreTarget,
+    /// The service, which may be running the node that `--fresh` discards.
+    service: Option<&'a ServicePlan>,
+    dry_run: bool,
+}
+
+impl StoreRestore<'_> {
+    async fn run(
+        &self,
+        global: &Global,
+        backups: &[SiteBackup],
+        options: &RestoreOptions<'_>,
+        console: &mut Console<'_>,
+    ) -> Result<SitePlan, CliError> {
+        backup::ensure_unused(self.node)?;
+        let (contexts, context) = unused_context(global)?;
+        let random: Arc<dyn Random> = Arc::new(SystemRandom);
+        let progress = Progress::bytes("Downloading the objects", None);
+        let on_read = |size: usize| progress.advance(size as u64);
+        let DownloadedSite { contents, plan } = self.target.download(backups, options, &*random, &on_read).await?;
+        drop(progress);
+
+        let progress = Progress::spinner("Restoring the objects");
+        let source = SiteSource { contents: &contents, plan: &plan, credentials: self.target.credentials() };
+        let mut restored = None;
+        let restore = async {
+            let save = |founded| up::save_context(&contexts, &context, &founded);
+            let clock = SystemClock::start();
+            restored = Some(backup::restore_site(source, self.node, self.dry_run, &clock, &random, save)?);
+            Ok::<(), ApiError>(())
+        };
+        match self.service {
+            Some(service) => service.with_service_stopped(restore).await?,
+            None => restore.await?,
+        }
+        drop(progress);
+        if let Some(restored) = restored {
+            print_summary(&restored.summary, console.out)?;
+            if let Some(cluster) = restored.cluster {
+                writeln!(console.out, "\nCreated cluster {cluster}. Context `{context}` holds its credentials.")?;
+            }
+        }
+        Ok(plan)
+    }
+}
+
+/// Starts the restored node as a service, and waits until it is Ready.
+async fn start(
+    service: &ServicePlan,
+    global: &Global,
+    contexts: &Path,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
+    if !service.keeps_running {
+        // This keeps the restored node. It applies `--autolock`, and saves the context if an interruption
+        // has prevented that.
+        let save = |credentials| up::save_current_context(contexts, global.context(), &credentials);
+        service.with_service_stopped(Box::pin(setup::bootstrap(service.settings.clone(), save))).await?;
+    }
+    service.start(START_TIMEOUT, console).await
+}

@@ -1,0 +1,111 @@
+//! Follows the restore of a site's volumes and images, which the cluster runs.
+
+use std::time::Duration;
+
+use quorate_node::{recovery::site_plan::SitePlan, volumes::site::image_import::TASK_NAME};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{OperationStatus, VolumeList, VolumeRequest},
+};
+use tokio::time::{Instant, sleep};
+
+use super::RESTORE_FAILED;
+use crate::{
+    args::volume::OperationWaitArgs,
+    client::{Client, administration, is_retryable, volumes},
+    commands::{image, volume::follow::follow},
+    error::CliError,
+    output::progress::Progress,
+    session::Session,
+};
+
+/// Interval between two listings of the images.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time for which the import of images may fail before the command does, in seconds.
+const MAX_FAILING_SECONDS: u64 = 120;
+
+const REPEAT_HINT: &str = "the cluster keeps trying; run the same command again to wait for it";
+
+/// Waits until the volumes and images of the plan are restored.
+pub(super) async fn run(session: &mut Session<'_>, plan: &SitePlan, wait: OperationWaitArgs) -> Result<(), CliError> {
+    let deadline = (!wait.timeout.is_zero()).then(|| Instant::now() + wait.timeout);
+    let request = VolumeRequest::Operations { namespace: None, id: None };
+    let mut operations: Vec<OperationStatus> = volumes::request(&session.client, request, RESTORE_FAILED).await?;
+    operations.retain(|operation| plan.restores.iter().any(|restore| restore.operation == operation.id));
+    if plan.minimum_nodes > 1 && operations.iter().any(|operation| !operation.phase.is_final()) {
+        writeln!(session.console.out, "The volumes are restored when {} nodes are Ready.", plan.minimum_nodes)?;
+    }
+    let followed = Box::pin(follow(session, operations, wait)).await;
+    if wait.no_wait {
+        return followed;
+    }
+    let mut errors = match followed {
+        // The record of a restore that failed before this command may have expired.
+        Ok(()) => unrestored_claims(&session.client, plan).await?,
+        // Some restores have failed, and all have ended.
+        Err(CliError::Api(errors)) if errors.iter().all(|error| error.reason == Reason::Conflict) => {
+            errors.into_iter().map(|error| error.hint("repeat it with `quorate volume restore`")).collect()
+        }
+        Err(error) => return Err(error),
+    };
+    errors.extend(wait_for_images(&session.client, plan, deadline).await.err());
+    CliError::if_any(errors)?;
+    let claims: usize = plan.restores.iter().map(|restore| restore.claims.len()).sum();
+    writeln!(session.console.out, "The site is restored. Volumes: {claims}. Images: {}.", plan.images.len())?;
+    Ok(())
+}
+
+/// Returns an error for each claim of the plan that exists and still has no data.
+async fn unrestored_claims(client: &Client, plan: &SitePlan) -> Result<Vec<ApiError>, ApiError> {
+    let mut claims: VolumeList =
+        volumes::request(client, VolumeRequest::List { namespace: None }, RESTORE_FAILED).await?;
+    claims.items.retain(|claim| claim.phase != "Bound" || claim.operation.as_deref() == Some("Restore"));
+    let mut errors = Vec::new();
+    for claim in claims.items {
+        let mut in_namespace = plan.restores.iter().filter(|restore| restore.namespace == claim.namespace);
+        if in_namespace.any(|restore| restore.claims.contains(&claim.claim)) {
+            let because = format!("claim {}/{} is not restored", claim.namespace, claim.claim);
+            let hint = format!("run `quorate volume restore {} -n {}`", claim.claim, claim.namespace);
+            errors.push(ApiError::new(Reason::Conflict, RESTORE_FAILED, because).hint(hint));
+        }
+    }
+    Ok(errors)
+}
+
+async fn wait_for_images(client: &Client, plan: &SitePlan, deadline: Option<Instant>) -> Result<(), ApiError> {
+    let progress = Progress::items("Restoring images", plan.images.len());
+    let mut answered_at = Instant::now();
+    loop {
+        match count_absent_images(client, plan).await {
+            Ok(0) => return Ok(()),
+            Ok(absent) => {
+                progress.set_remaining(absent);
+                answered_at = Instant::now();
+            }
+            // A node that joins can cause an election.
+            Err(error) if is_retryable(&error) && answered_at.elapsed().as_secs() < MAX_FAILING_SECONDS => {}
+            Err(error) => return Err(error.hint(REPEAT_HINT)),
+        }
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            let error = ApiError::new(Reason::Timeout, "timed out waiting for the images", "some are on no node yet");
+            return Err(error.hint(REPEAT_HINT));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Counts the images of the plan that are still loaded and on no node. Fails if their import keeps failing.
+async fn count_absent_images(client: &Client, plan: &SitePlan) -> Result<usize, ApiError> {
+    let loaded = image::loaded(client).await?;
+    let is_absent = |id: &&String| loaded.iter().any(|image| image.id == **id && image.nodes.is_empty());
+    let absent = plan.images.keys().filter(is_absent).count();
+    if absent == 0 {
+        return Ok(0);
+    }
+    let mut tasks = administration::health(client).await?.tasks.into_iter();
+    match tasks.find(|task| task.name == TASK_NAME && task.failing_seconds >= Some(MAX_FAILING_SECONDS)) {
+        Some(task) => Err(ApiError::new(Reason::Conflict, RESTORE_FAILED, task.last_error.unwrap_or_default())),
+        None => Ok(absent),
+    }
+}

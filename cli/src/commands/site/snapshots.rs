@@ -1,0 +1,35 @@
+//! `quorate site snapshots`: list the backups of a site without a cluster.
+
+use quorate_node::volumes::site::catalog::SiteBackup;
+use serde_json::json;
+
+use super::target::{self, short_id, time_text};
+use crate::{
+    args::{StatusOutput, site::SiteSnapshotsArgs},
+    error::CliError,
+    output::{self, Console, TableWriter, progress::Progress},
+};
+
+pub(crate) async fn run(arguments: &SiteSnapshotsArgs, console: &mut Console<'_>) -> Result<(), CliError> {
+    let target = target::read(&arguments.target, "failed to list the site's backups")?;
+    let progress = Progress::spinner("Reading the backup target");
+    let backups = target.backups().await?;
+    drop(progress);
+    match arguments.output {
+        StatusOutput::Json => output::json(&json!(backups), console.out)?,
+        StatusOutput::Table if backups.is_empty() => writeln!(console.err, "No site backups found")?,
+        StatusOutput::Table => {
+            let headings = ["ID", "TIME", "TYPE", "IMAGES", "CLUSTER"].map(str::to_owned).to_vec();
+            let rows: Vec<_> = [headings].into_iter().chain(backups.iter().map(row)).collect();
+            TableWriter::default().print(&rows, console.out)?;
+        }
+    }
+    Ok(())
+}
+
+fn row(backup: &SiteBackup) -> Vec<String> {
+    let kind = if backup.is_scheduled { "scheduled" } else { "manual" };
+    let saved = backup.images.len();
+    let images = format!("{saved}/{}", saved + backup.missing_images.len());
+    vec![short_id(&backup.id).to_owned(), time_text(backup.time), kind.to_owned(), images, backup.cluster.clone()]
+}

@@ -1,0 +1,31 @@
+//! The backup target on the command line of `quorate site`, and the display of its backups.
+
+use quorate_node::volumes::site::offline::SiteTarget;
+use quorate_objects::backup_target::location::Location;
+use quorate_proto::{
+    clock::{Timestamp, rfc3339},
+    error::chain,
+};
+
+use crate::{args::site::SiteTargetArgs, commands::volume::credentials, error::CliError};
+
+/// The number of characters of a snapshot's ID that restic shows.
+const SHORT_ID_LENGTH: usize = 8;
+
+/// Parses the location and reads the credentials. `what` is the summary line of errors.
+pub(super) fn read(arguments: &SiteTargetArgs, what: &str) -> Result<SiteTarget, CliError> {
+    let location = Location::parse(&arguments.location).map_err(|error| {
+        CliError::usage(what, chain(&error), "use the location that `quorate volume target` showed")
+    })?;
+    let credentials = credentials::read(&arguments.location, &arguments.credentials, false)?;
+    Ok(SiteTarget::new(location, credentials)?)
+}
+
+pub(super) fn short_id(id: &str) -> &str {
+    id.get(..SHORT_ID_LENGTH).unwrap_or(id)
+}
+
+/// Formats a Unix timestamp.
+pub(super) fn time_text(time: i64) -> String {
+    Timestamp::from_second(time).map_or_else(|_| "unknown".to_owned(), rfc3339)
+}
