@@ -573,7 +573,7 @@ impl VolumeBackend for StubBackend {
         Ok(())
     }
 
-    async fn snapshots(&self, _: &Location, _: &TargetCredentials, _: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
+    async fn snapshots(&self, _snapshot: &Snapshot, _namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
         let volume = |claim: &str| BackedUpVolume {
             claim: claim.to_owned(),
             directory: claim.to_owned(),

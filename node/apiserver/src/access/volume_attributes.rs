@@ -4,10 +4,8 @@
 
 use quorate_proto::rpc::volume::{Intent, VolumeRequest};
 
+use super::request_attributes::GROUP;
 use crate::backend::Attributes;
-
-/// The API group of Quorate's own resources.
-const GROUP: &str = "quorate.dev";
 
 /// Returns the attributes by which a request is authorized and audited.
 pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {

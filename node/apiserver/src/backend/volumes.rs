@@ -22,14 +22,9 @@ pub trait VolumeBackend: Send + Sync + 'static {
     /// Fails if the target is unreachable or unsuitable, or if it exists and has another password.
     async fn check_target(&self, target: &Location, credentials: &TargetCredentials) -> Result<(), ApiError>;
 
-    /// Lists a namespace's complete backups, oldest first.
+    /// Lists a namespace's complete backups in the target of `snapshot`, oldest first.
     ///
     /// # Errors
     /// Fails if the target cannot be read. A tenant reads the error, so it has no credentials.
-    async fn snapshots(
-        &self,
-        target: &Location,
-        credentials: &TargetCredentials,
-        namespace: &str,
-    ) -> Result<Vec<BackupSnapshot>, ApiError>;
+    async fn snapshots(&self, snapshot: &Snapshot, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError>;
 }

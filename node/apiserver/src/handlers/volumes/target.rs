@@ -78,12 +78,11 @@ impl Shared {
     pub(super) async fn list_backups(&self, caller: &Caller, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
         self.check_real_volumes(NOT_LISTED)?;
         let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-        let target = require(NOT_LISTED, &snapshot)?;
-        let credentials = backup_target::read_credentials(&snapshot).ok_or_else(|| {
-            ApiError::new(Reason::Conflict, NOT_LISTED, "the credentials of the backup target cannot be decrypted")
-                .hint("an administrator must set the target again")
-        })?;
-        drop(snapshot);
+        require(NOT_LISTED, &snapshot)?;
+        if backup_target::read_credentials(&snapshot).is_none() {
+            let because = "the credentials of the backup target cannot be decrypted";
+            return Err(ApiError::new(Reason::Conflict, NOT_LISTED, because).hint("an administrator must set it again"));
+        }
         let _permit = self.repository_reads.try_acquire_many(&Party::from_caller(caller), 1).ok_or_else(|| {
             let because = format!(
                 "this node reads at most {MAX_REPOSITORY_READS} backup repositories at a time, and \
@@ -91,7 +90,7 @@ impl Shared {
             );
             ApiError::new(Reason::TooManyRequests, NOT_LISTED, because).hint("try again in a few seconds")
         })?;
-        self.cluster.volumes().snapshots(&target.location, &credentials, namespace).await
+        self.cluster.volumes().snapshots(&snapshot, namespace).await
     }
 }
 

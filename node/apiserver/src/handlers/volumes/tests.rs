@@ -114,11 +114,11 @@ async fn refused_restore_creates_nothing() {
     }));
     for (claims, backup, expected) in [
         (&["db", "wal"][..], None, "quota"),
-        (&["db"], Some("aa"), "the IDs of 2 backups"),
-        (&["db"], Some("bb"), "has no backup bb"),
-        (&["db"], Some("--help"), "hexadecimal"),
-        (&["other"], Some("aa01"), "does not contain claim other"),
-        (&["other"], None, "no backup in namespace shop"),
+        (&["db"][..], Some("aa"), "the IDs of 2 backups"),
+        (&["db"][..], Some("bb"), "has no backup bb"),
+        (&["db"][..], Some("--help"), "hexadecimal"),
+        (&["other"][..], Some("aa01"), "does not contain claim other"),
+        (&["other"][..], None, "no backup in namespace shop"),
     ] {
         let error = send(&fixture, &user(), start(&fixture, "shop", claims, restore(backup))).await.unwrap_err();
         assert!(error.because.contains(expected), "{error}");
