@@ -92,6 +92,10 @@ pub enum StreamHeader {
     Upgrade,
     /// A client's TLS connection to the kubelet API of a worker or witness. Release 0.2 cannot decode it.
     KubeletClient,
+    /// A worker's call about its step of a volume operation. Release 0.2 cannot decode it.
+    VolumeCall,
+    /// The copy of a moving volume, which its new node requests. Release 0.2 cannot decode it.
+    VolumeTransfer,
 }
 
 /// The node that this one follows: the leader for a replica, and its member for a worker. `None`

@@ -125,6 +125,7 @@ mod tests {
         assert_eq!(headers.each_ref().map(hex), ["0108", "0109", "010a", "010b", "010c"]);
         assert_eq!(hex(&StreamHeader::Clock), "010d");
         assert_eq!(hex(&StreamHeader::KubeletClient), "010f");
+        assert_eq!([StreamHeader::VolumeCall, StreamHeader::VolumeTransfer].each_ref().map(hex), ["0110", "0111"]);
 
         let sent = [WorkerMessage::Subscribe(vec![7]), WorkerMessage::Heartbeat, WorkerMessage::Routed(Revision(9))];
         assert_eq!(sent.each_ref().map(hex), ["01000107", "0101", "010209"]);
