@@ -10,3 +10,4 @@ pub(crate) mod objects;
 pub(crate) mod problem_cache;
 pub(crate) mod task_status;
 mod upgrade;
+pub(crate) mod volumes;

@@ -20,6 +20,7 @@ mod rebalance;
 pub(crate) mod standby_images;
 mod token_secrets;
 mod upgrade;
+pub(crate) mod volumes;
 pub mod voters;
 
 use std::{sync::Arc, time::Duration};
@@ -110,6 +111,8 @@ pub(crate) struct LeaderTasks {
     pub planner: VoterPlanner,
     /// Asks nodes for the progress of an upgrade.
     pub upgrades: UpgradeService,
+    /// The dependencies of the tasks for volumes.
+    pub volumes: volumes::VolumeDeps,
     /// Whether to check every incremental pass against a full one.
     pub verify_incremental: bool,
     /// Holds the health of the tasks.
@@ -180,6 +183,7 @@ impl LeaderTasks {
         spawner.spawn("keys", |task| keys::run(self.clone(), task, end.clone()));
         spawner.spawn("notifications", |task| notifications::run(self.clone(), task, end.clone()));
         spawner.spawn("upgrade_planner", |task| upgrade::run(self.clone(), task, end.clone()));
+        volumes::spawn(self, spawner, end);
     }
 
     fn metrics_task(&self, recommended: watch::Sender<Arc<Recommendations>>, tasks: TaskTracker) -> AutoscalerMetrics {

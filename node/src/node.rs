@@ -25,13 +25,14 @@ use crate::{
         kv::{KvBackend, frame_cache::FrameCache},
         objects::RaftObjectStore,
         problem_cache::ProblemCache,
+        volumes::NodeVolumeBackend,
     },
     cache::{self, ObjectCache, SnapshotPublisher, Snapshots, local_overlay::LocalOverlay},
     cluster_config::ClusterSettings,
     keys::{sealer::SecretSealer, token_key::ClusterTokenKey},
     leader::{
         LeaderTasks, heartbeats::NodeHeartbeats, notifications::quorum_loss, pending_reasons::PendingReasons,
-        voters::VoterPlanner,
+        volumes::VolumeDeps, voters::VoterPlanner,
     },
     local::{
         LocalNode,
@@ -50,6 +51,10 @@ use crate::{
     server::{Services, pod_streams::PodStreams, request_limits::WatchLimiter},
     task::{OnChange, Spawner},
     upgrade::{UpgradeSettings, installer, service::UpgradeService},
+    volumes::{
+        calls::{VolumeCalls, service::CallService},
+        usage,
+    },
     worker_sync::hub::WorkerHub,
 };
 
@@ -81,6 +86,8 @@ pub struct NodeDeps {
     pub parallel_starts: usize,
     /// The kubelet directory, if the daemon holds it. Without it, the node has no plugins.
     pub kubelet_dir: Option<std::path::PathBuf>,
+    /// The absolute path of the data directory, which holds the volumes. `None` if the runtime is simulated.
+    pub data_dir: Option<std::path::PathBuf>,
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
     /// the simulator can afford this.
     pub verify_incremental: bool,
@@ -168,6 +175,8 @@ impl Node {
         let (agent, images) = (Arc::clone(&host.agent), host.images.clone());
         let reports =
             NodeReports::new(host.metrics.clone(), Some(store.clone()), spawner.registry.clone(), Arc::clone(clock));
+        let volume_host = Arc::clone(&host.volume_host);
+        let volume_calls = CallService::new(Arc::new(objects.clone()), Arc::clone(clock), Arc::clone(random));
         let reasons = Arc::new(PendingReasons::default());
         let upgrades =
             UpgradeService::new(local, Arc::clone(links), deps.upgrades.clone(), Some(Arc::new(objects.clone())));
@@ -192,6 +201,7 @@ impl Node {
             reports: reports.clone(),
             reasons: Arc::clone(&reasons),
             problem_cache: ProblemCache::default(),
+            volumes: NodeVolumeBackend { data_dir: deps.data_dir.clone(), reports: reports.clone() },
             images: images.clone(),
             upgrades: upgrades.clone(),
             task_registry: spawner.registry.clone(),
@@ -244,6 +254,11 @@ impl Node {
             is_witness,
             planner,
             upgrades: upgrades.clone(),
+            volumes: VolumeDeps {
+                calls: VolumeCalls::for_leader(volume_calls.clone()),
+                images: Arc::new(images.clone()),
+                data_dir: deps.data_dir.clone(),
+            },
             verify_incremental: deps.verify_incremental,
             task_registry: spawner.registry.clone(),
             clock: Arc::clone(clock),
@@ -296,7 +311,11 @@ impl Node {
             });
             host.start_without_pods()
         } else {
-            host.start(deps, member_state.clone(), (reporter, Arc::clone(&tokens) as _), Some(workers.clone()))?
+            if let Some(data_dir) = &deps.data_dir {
+                usage::spawn(&reports, data_dir, Arc::clone(&reporter), spawner, shutdown);
+            }
+            let calls = VolumeCalls::for_member(volume_calls.clone(), own);
+            host.start(deps, member_state.clone(), (reporter, Arc::clone(&tokens) as _), calls, Some(workers.clone()))?
         };
         let services = Services {
             api,
@@ -313,6 +332,8 @@ impl Node {
             heartbeats,
             workers,
             tokens,
+            volume_calls: (!is_witness).then_some(volume_calls),
+            volume_host,
             tunnels: Arc::default(),
             clock,
             watch_limiter: WatchLimiter::default(),

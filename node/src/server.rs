@@ -43,7 +43,7 @@ use quorate_proto::{
 use quorate_raft::Store;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    sync::SetOnce,
+    sync::{OnceCell, SetOnce},
 };
 
 use self::{
@@ -60,6 +60,7 @@ use crate::{
     metrics::reports::NodeReports,
     peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer, raft_transport},
     upgrade::service::UpgradeService,
+    volumes::{calls::service::CallService, step::VolumeHost, transfer},
     worker_sync::hub::WorkerHub,
 };
 
@@ -101,6 +102,10 @@ pub struct Services {
     pub(crate) workers: WorkerHub,
     /// Signs the tokens of workers' pods.
     pub(crate) tokens: Arc<dyn TokenSource>,
+    /// Answers workers' calls about volume operations. `None` on a witness, which has no credentials.
+    pub(crate) volume_calls: Option<CallService>,
+    /// Serves the volumes that move away from this node, once its agent has started.
+    pub(crate) volume_host: Arc<OnceCell<VolumeHost>>,
     /// Serves the clients that other nodes pass through, once the daemon has set it.
     pub(crate) tunnels: Arc<SetOnce<TunnelServer>>,
     /// Time source for heartbeats.
@@ -162,6 +167,13 @@ impl Services {
             }
             (ConnectionClass::Peer, StreamHeader::PodToken) => {
                 Box::pin(self.serve_pod_token(from, writer, reader)).await
+            }
+            (ConnectionClass::Peer, StreamHeader::VolumeCall) => match &self.volume_calls {
+                Some(calls) => Box::pin(calls.serve_peer(from, writer, reader)).await,
+                None => Ok(()),
+            },
+            (ConnectionClass::Data, StreamHeader::VolumeTransfer) => {
+                serve_transfer(&self.volume_host, from, writer, reader).await
             }
             (ConnectionClass::Peer, StreamHeader::WorkerHeartbeats) => {
                 self.record_worker_heartbeats(&peer::receive::<Vec<NodeId>>(&mut reader, cap::API).await?);
@@ -325,6 +337,20 @@ impl Services {
                 None => return writer.shutdown().await.map_err(LinkError::Broken),
             }
         }
+    }
+}
+
+/// Serves the copy of a moving volume. A node that is still starting closes the stream, and the move's
+/// target tries again.
+async fn serve_transfer(
+    host: &OnceCell<VolumeHost>,
+    from: NodeId,
+    writer: Writer,
+    reader: Reader,
+) -> Result<(), LinkError> {
+    match host.get() {
+        Some(host) => Box::pin(transfer::serve(host, from, writer, reader)).await,
+        None => Ok(()),
     }
 }
 

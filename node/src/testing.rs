@@ -96,6 +96,7 @@ impl SingleNode {
             simulated: true,
             parallel_starts: 1,
             kubelet_dir: None,
+            data_dir: None,
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),
             dns: None,

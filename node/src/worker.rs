@@ -30,6 +30,7 @@ use crate::{
     server::worker_services::WorkerServices,
     task::Spawner,
     upgrade::{installer, service::UpgradeService},
+    volumes::{calls::VolumeCalls, usage},
 };
 
 /// The dependencies of a [`Worker`] beyond those of every node.
@@ -97,7 +98,13 @@ impl Worker {
         let (local, cluster, simulated) = (deps.local.clone(), deps.settings.cluster_id, deps.simulated);
         let upgrades = UpgradeService::new(&local, Arc::clone(&links), deps.upgrades.clone(), None);
         installer::spawn(&upgrades, cluster, snapshots.clone(), upstream.clone(), spawner, shutdown);
-        let (overlay, routes) = host.start(deps, member_state.clone(), (Arc::clone(&client) as _, client), None)?;
+        if let Some(data_dir) = &deps.data_dir {
+            usage::spawn(&reports, data_dir, Arc::clone(&client) as _, spawner, shutdown);
+        }
+        let volume_host = Arc::clone(&host.volume_host);
+        let calls = VolumeCalls::for_worker(Arc::clone(&links), upstream.clone());
+        let (overlay, routes) =
+            host.start(deps, member_state.clone(), (Arc::clone(&client) as _, client), calls, None)?;
         let subscription = Subscription {
             own,
             seeds,
@@ -127,6 +134,7 @@ impl Worker {
             upgrades,
             metrics,
             reports,
+            volume_host,
             proxy: routes.proxy,
         };
         Ok(Self { services, snapshots, overlay, upstream, member_state, rejected, agent })

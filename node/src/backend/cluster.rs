@@ -13,7 +13,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_agent::Agent;
-use quorate_apiserver::{ClusterBackend, Connection, Destination, NodeReport, ObjectStore as _};
+use quorate_apiserver::{ClusterBackend, Connection, Destination, NodeReport, ObjectStore as _, VolumeBackend};
 use quorate_objects::{identity::token::TokenKey, snapshot::Snapshot};
 use quorate_proto::{
     clock::{Clock, Timestamp},
@@ -45,6 +45,7 @@ use crate::{
         objects::RaftObjectStore,
         problem_cache::ProblemCache,
         task_status,
+        volumes::NodeVolumeBackend,
     },
     cache::Snapshots,
     keys::{clear_text, rotation, sealer::SecretSealer, token_key::ClusterTokenKey},
@@ -100,6 +101,8 @@ pub(crate) struct NodeClusterBackend {
     pub reasons: Arc<PendingReasons>,
     /// The latest list of problems.
     pub problem_cache: ProblemCache,
+    /// Measures volumes, and reads the backup target.
+    pub volumes: NodeVolumeBackend,
     /// Handles image requests.
     pub images: ImageService,
     /// Holds the packages of upgrades, and asks nodes for their progress.
@@ -368,6 +371,10 @@ impl ClusterBackend for NodeClusterBackend {
 
     fn token_key(&self) -> Arc<dyn TokenKey> {
         Arc::new(ClusterTokenKey::new(self.sealer.clone(), self.snapshots.clone()))
+    }
+
+    fn volumes(&self) -> &dyn VolumeBackend {
+        &self.volumes
     }
 }
 

@@ -61,6 +61,7 @@ use crate::{
 mod catalog;
 mod peers;
 mod resolve;
+mod site_backup;
 mod upload;
 
 /// Interval between progress responses.
@@ -246,13 +247,15 @@ impl Shared {
     /// Exports an image for a peer. Returns `None` if the peer is not authorized or this node
     /// cannot serve images yet.
     async fn export_for_peer(&self, to: NodeId, id: &str, revision: Revision) -> Option<Result<Archive, RuntimeError>> {
+        let (id, machine) = site_backup::parse_request(id);
         let snapshot = self.deps.objects.snapshot(ReadConsistency::AtLeast(revision)).await.ok()?;
         let name = registration::name_of(&snapshot, to)?;
         if !peers::is_authorized(&snapshot, &name, id) {
             tracing::debug!(node = %name, %id, "denied image request from a node without a matching pod");
             return None;
         }
-        Some(self.agent().ok()?.images().export(id, peers::architecture(&snapshot, &name)).await)
+        let machine = machine.unwrap_or_else(|| peers::architecture(&snapshot, &name));
+        Some(self.agent().ok()?.images().export(id, machine).await)
     }
 
     async fn load(&self, request: RequestId, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, ApiError> {

@@ -17,9 +17,13 @@ use quorate_raft::Store;
 use super::{Daemon, NOT_STARTED, fatal_error, startup_error};
 use crate::{
     cache,
-    data_dir::NodeRecord,
+    data_dir::{NodeRecord, RecoveryKind},
+    keys::sealer::SecretSealer,
     membership::registration::{self, CreationContext},
-    recovery::member_cleanup::{self, SuccessorNode},
+    recovery::{
+        member_cleanup::{self, SuccessorNode},
+        site_plan,
+    },
 };
 
 /// Time for a restored or recovered store to become leader, which is many election timeouts.
@@ -51,6 +55,7 @@ pub(super) async fn clean_up_former_members(
     record: &mut NodeRecord,
     node: NodeId,
     store: &Store,
+    sealer: &SecretSealer,
 ) -> Result<(), ApiError> {
     let Some(kind) = &record.adoption else { return Ok(()) };
     let mut status = store.status();
@@ -66,6 +71,9 @@ pub(super) async fn clean_up_former_members(
         let Some(txn) = member_cleanup::next_txn(&snapshot, &successor, &context)? else { break };
         // A stale transaction is recomputed in the next iteration.
         store.propose(daemon.random.request_id(), txn).await.map_err(|error| startup_error(&error))?;
+    }
+    if matches!(kind, RecoveryKind::Restored { .. }) {
+        site_plan::apply(daemon.data_dir.path(), store, sealer, &*daemon.random, daemon.clock.wall()).await?;
     }
     tracing::info!(epoch = %record.epoch, "cleaned up the objects of former members");
     record.adoption = None;

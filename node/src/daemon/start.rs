@@ -342,6 +342,7 @@ async fn prepare(
         version: version(),
     };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let data_dir = std::path::absolute(daemon.data_dir.path()).map_err(|error| startup_error(&error))?;
     let deps = NodeDeps {
         local,
         settings: record.cluster.clone(),
@@ -354,6 +355,7 @@ async fn prepare(
             quorate_agent::Config::parallel_starts(cores)
         },
         kubelet_dir,
+        data_dir: (!simulated).then_some(data_dir),
         verify_incremental: false,
         allowed_unsafe_sysctls: daemon.settings.allowed_unsafe_sysctls.clone(),
         dns: Some((responder, dns_settings)),

@@ -1,4 +1,5 @@
-//! The subsystems that run pods, which members and workers share: the agent, DNS and the data plane.
+//! The subsystems that run pods, which members and workers share: the agent, DNS, the data plane and
+//! the steps of volume operations.
 //!
 //! Invariant: the agent does not start until the local snapshot contains this node's Node object
 //! with its current ID. An empty store, or one that is still catching up and shows old state, is
@@ -14,7 +15,7 @@ use quorate_apiserver::ObjectStore;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState, task_health::TaskHandle};
 use tokio::sync::{OnceCell, watch};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use super::{NodeDeps, StartError};
 use crate::{
@@ -30,14 +31,24 @@ use crate::{
     metrics::MetricsReader,
     peer::proxy_tunnel::LinkTunnel,
     task::{OnChange, Spawner},
+    volumes::{
+        calls::{VolumeCalls, simulated},
+        runner,
+        step::VolumeHost,
+    },
     worker_sync::hub::WorkerHub,
 };
+
+/// The name of the task that runs a node's steps of volume operations.
+const VOLUME_TASK: &str = "volume_steps";
 
 /// The handles that other subsystems need before the agent can start.
 pub(crate) struct PodHost<'a> {
     pub agent: Arc<OnceCell<Agent>>,
     pub images: ImageService,
     pub metrics: MetricsReader,
+    /// Set once the agent has started, unless the node is simulated.
+    pub volume_host: Arc<OnceCell<VolumeHost>>,
     snapshots: Snapshots,
     spawner: &'a Spawner,
     shutdown: &'a CancellationToken,
@@ -74,6 +85,7 @@ impl<'a> PodHost<'a> {
             agent,
             images: ImageService::new(images, &spawner.tracker, shutdown),
             metrics,
+            volume_host: Arc::default(),
             snapshots,
             spawner,
             shutdown,
@@ -86,9 +98,10 @@ impl<'a> PodHost<'a> {
         deps: NodeDeps,
         member_state: watch::Receiver<MemberState>,
         (reporter, tokens): (Arc<dyn Reporter>, Arc<dyn TokenSource>),
+        volume_calls: VolumeCalls,
         workers: Option<WorkerHub>,
     ) -> Result<(LocalOverlay, RouteProgress), StartError> {
-        let Self { agent, images, snapshots, spawner, shutdown, .. } = self;
+        let Self { agent, images, volume_host, snapshots, spawner, shutdown, .. } = self;
         let NodeDeps { local, links, .. } = &deps;
         let (data_plane, proxy, network) = match &deps.pod_network {
             Some(setup) => {
@@ -154,7 +167,9 @@ impl<'a> PodHost<'a> {
             presence,
             network,
             network_gate,
-            tasks: spawner.tracker.clone(),
+            volume_calls,
+            volume_host,
+            spawner: spawner.clone(),
         };
         spawner.spawn("node_status", |task| agent_task.run(deps, snapshots, task, shutdown.clone()));
         Ok((overlay, routed))
@@ -210,7 +225,9 @@ struct AgentTask {
     presence: watch::Sender<Vec<LocalEndpoint>>,
     network: Option<NetworkStatus>,
     network_gate: Option<Arc<dyn NetworkGate>>,
-    tasks: TaskTracker,
+    volume_calls: VolumeCalls,
+    volume_host: Arc<OnceCell<VolumeHost>>,
+    spawner: Spawner,
 }
 
 impl AgentTask {
@@ -223,7 +240,7 @@ impl AgentTask {
         let for_agent = quorate_agent::AgentDependencies {
             config: deps.agent_config(),
             runtime: Arc::clone(&deps.runtime),
-            snapshots: self.agent_snapshots,
+            snapshots: self.agent_snapshots.clone(),
             reporter: Arc::clone(&self.reporter),
             withdrawal: self.withdrawal,
             network_gate: self.network_gate,
@@ -235,8 +252,25 @@ impl AgentTask {
             clock: Arc::clone(&deps.clock),
             random: Arc::clone(&deps.random),
         };
-        let agent = Agent::start(for_agent, &self.tasks, &shutdown);
+        let agent = Agent::start(for_agent, &self.spawner.tracker, &shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
+        if let Some(data_dir) = deps.data_dir.clone() {
+            let host = VolumeHost {
+                own: deps.local.node,
+                data_dir,
+                agent: agent.clone(),
+                snapshots: self.agent_snapshots,
+                calls: self.volume_calls,
+                links: Arc::clone(&deps.links),
+                clock: Arc::clone(&deps.clock),
+            };
+            let host = self.volume_host.get_or_init(|| std::future::ready(host)).await;
+            self.spawner.spawn_until(VOLUME_TASK, &shutdown, |task| runner::run(host.clone(), task));
+        } else {
+            self.spawner.spawn_until(VOLUME_TASK, &shutdown, |task| {
+                simulated::refuse_steps(self.volume_calls, Some(deps.local.node), self.agent_snapshots, task)
+            });
+        }
         let kubelet_port = deps.kubelet_port.subscribe();
         let sources =
             StatusSources { own: &deps.local, agent, network: self.network, faults: &deps.faults, kubelet_port };

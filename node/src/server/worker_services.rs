@@ -1,4 +1,4 @@
-//! A worker's stream server: logs, pod connections, metrics, images and relayed pod traffic.
+//! A worker's stream server: logs, pod connections, metrics, images, volumes and relayed pod traffic.
 //!
 //! Invariant: a worker takes requests about its pods only from members, which have authorized the user.
 
@@ -21,12 +21,13 @@ use quorate_proto::{
 };
 use tokio::{io::AsyncWriteExt as _, sync::OnceCell};
 
-use super::{limited_api::LimitedApi, pod_streams, send_error, until_cancelled};
+use super::{limited_api::LimitedApi, pod_streams, send_error, serve_transfer, until_cancelled};
 use crate::{
     backend::images::ImageService,
     metrics::{MetricsReader, reports::NodeReports},
     peer::{self, LinkError, Reader, StreamHeader, Writer},
     upgrade::service::UpgradeService,
+    volumes::step::VolumeHost,
 };
 
 /// Maximum number of log bytes per frame.
@@ -43,6 +44,7 @@ pub struct WorkerServices {
     pub(crate) upgrades: UpgradeService,
     pub(crate) metrics: MetricsReader,
     pub(crate) reports: NodeReports,
+    pub(crate) volume_host: Arc<OnceCell<VolumeHost>>,
     pub(crate) proxy: Option<Proxy>,
 }
 
@@ -69,6 +71,7 @@ impl WorkerServices {
                 Ok(())
             }
             (StreamHeader::Image, _) => self.images.serve_peer(from, writer, reader).await,
+            (StreamHeader::VolumeTransfer, _) => serve_transfer(&self.volume_host, from, writer, reader).await,
             (StreamHeader::Report, _) if is_member => Box::pin(self.reports.serve_peer(writer, reader)).await,
             (StreamHeader::Upgrade, _) if is_member => {
                 Box::pin(self.upgrades.serve_peer(from, true, writer, reader)).await

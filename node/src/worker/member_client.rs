@@ -119,15 +119,16 @@ impl MemberClient {
 #[async_trait]
 impl Reporter for MemberClient {
     async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
-        let is_about_plugins = |update: &StatusUpdate| {
+        let needs_release_0_3 = |update: &StatusUpdate| {
             matches!(
                 update,
                 StatusUpdate::CsiDrivers { .. }
                     | StatusUpdate::ClaimExpansion { .. }
                     | StatusUpdate::DraDriverRemoved { .. }
+                    | StatusUpdate::VolumeSpace(_)
             )
         };
-        if updates.iter().any(is_about_plugins) && !self.is_member_of_release_0_3() {
+        if updates.iter().any(needs_release_0_3) && !self.is_member_of_release_0_3() {
             let because = "this worker is not connected to a member of release 0.3 or later";
             return Err(ReportError(
                 ApiError::new(Reason::Unavailable, "failed to report the state of plugins", because).into(),

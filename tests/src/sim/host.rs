@@ -277,6 +277,7 @@ impl Host {
             // A fixed core count makes runs identical across machines.
             parallel_starts: quorate_agent::Config::parallel_starts(CPUS as usize),
             kubelet_dir: None,
+            data_dir: None,
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),
             dns: None,

@@ -121,7 +121,7 @@ fn candidates(snapshot: &Snapshot, own: NodeId, id: &str) -> Vec<(String, NodeId
 }
 
 /// Requests an image from `node`, which authorizes the request at `revision` or later.
-async fn request_image(
+pub(super) async fn request_image(
     links: &dyn PeerTransport,
     node: NodeId,
     id: &str,
@@ -134,7 +134,7 @@ async fn request_image(
 }
 
 /// Streams the archive that follows an offer.
-fn archive_stream(reader: Reader) -> Archive {
+pub(super) fn archive_stream(reader: Reader) -> Archive {
     let pieces = stream::unfold(Some(reader), async |reader| {
         let mut reader = reader?;
         let piece = match timeout(STALL_TIMEOUT, read(&mut reader)).await {

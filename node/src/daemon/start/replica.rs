@@ -126,7 +126,7 @@ pub(super) async fn start(
         daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
     }
     bootstrap_store(daemon, record, node, &store).await?;
-    clean_up_former_members(daemon, record, node, &store).await?;
+    Box::pin(clean_up_former_members(daemon, record, node, &store, &sealer)).await?;
 
     let is_witness = mesh.identity().role == NodeRole::Witness;
     let backups = (!is_witness).then(|| daemon.data_dir.backups());

@@ -1,0 +1,56 @@
+//! Starts the leader's tasks for volumes: its steps of operations, and the images of a restored site.
+
+use std::{path::PathBuf, sync::Arc};
+
+use tokio_util::sync::CancellationToken;
+
+use super::LeaderTasks;
+use crate::{
+    task::Spawner,
+    volumes::{
+        calls::{VolumeCalls, simulated},
+        keeper::{self, Keeper},
+        site::{
+            SiteSources,
+            image_import::{self, ImageImport},
+            images::ImageArchives,
+        },
+    },
+};
+
+const KEEPER_TASK: &str = "volume_keeper";
+
+/// What only these tasks need.
+#[derive(Clone)]
+pub(crate) struct VolumeDeps {
+    pub calls: VolumeCalls,
+    pub images: Arc<dyn ImageArchives>,
+    /// The absolute path of the data directory. `None` on a simulated node.
+    pub data_dir: Option<PathBuf>,
+}
+
+/// Starts the tasks, which end when `end` is cancelled.
+pub(super) fn spawn(leader: &LeaderTasks, spawner: &Spawner, end: &CancellationToken) {
+    let VolumeDeps { calls, images, data_dir } = leader.volumes.clone();
+    let snapshots = leader.snapshots.clone();
+    let Some(data_dir) = data_dir else {
+        spawner.spawn_until(KEEPER_TASK, end, |task| simulated::refuse_steps(calls, None, snapshots, task));
+        return;
+    };
+    let import = ImageImport {
+        objects: Arc::clone(&leader.objects),
+        images: Arc::clone(&images),
+        data_dir: data_dir.clone(),
+        random: Arc::clone(&leader.random),
+    };
+    spawner.spawn_until(image_import::TASK_NAME, end, |task| image_import::run(import, task));
+    let keeper = Keeper {
+        calls,
+        objects: Arc::clone(&leader.objects),
+        snapshots,
+        data_dir,
+        clock: Arc::clone(&leader.clock),
+        site: SiteSources { store: leader.store.clone(), sealer: leader.sealer.clone(), images },
+    };
+    spawner.spawn_until(KEEPER_TASK, end, |task| keeper::run(keeper, task));
+}
