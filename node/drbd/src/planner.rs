@@ -1,0 +1,465 @@
+//! The protocol of one node for one volume, as a pure function from state to the next step.
+//!
+//! A volume's task repeats: give the planner the newest record, **then** observe the node, call
+//! [`Planner::next`], run the step, and report how it ended. The order matters, because a proposal
+//! states that its observation is newer than its revision. Steps never overlap, also across a
+//! restart of the daemon. The planner keeps nothing on disk: a new one adopts what it observes.
+
+use std::time::Duration;
+
+use crate::{
+    record::{Phase, Record, Replica, Stored},
+    status::{Connection, Disk, Role, Status},
+    step::{Image, Observation, Operation, Step, Wait, Want},
+    transition::{Proposal, Transition},
+};
+
+/// A primary kills its pods when I/O has been frozen for this long.
+pub const FREEZE_LIMIT: Duration = Duration::from_secs(8);
+/// A standby takes over this long after losing the link. The margin over [`FREEZE_LIMIT`] only
+/// limits the overlap of two pods. The data does not depend on clocks.
+pub const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
+/// The least time between two attempts to attach or to connect.
+pub const JOIN_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A step that has succeeded, and so permits the one that directly follows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Completed {
+    Commit { transition: Transition, term: u64 },
+    Run(Operation),
+}
+
+/// One node's memory of one volume.
+#[derive(Clone, Debug)]
+pub struct Planner {
+    node: String,
+    /// The newest known record. It starts with a linearizable read and never goes back, so it
+    /// includes every commit that this node has acted on.
+    stored: Option<Stored>,
+    previous: Option<Completed>,
+    frozen_since: Option<Duration>,
+    disconnected_since: Option<Duration>,
+    /// Whether the peer was secondary when it was last connected, and so runs no pod.
+    was_peer_secondary: bool,
+    next_join_at: Duration,
+}
+
+impl Planner {
+    /// Returns the planner of a task that has just started on `node`.
+    #[must_use]
+    pub fn new(node: &str) -> Self {
+        Self {
+            node: node.to_owned(),
+            stored: None,
+            previous: None,
+            frozen_since: None,
+            disconnected_since: None,
+            was_peer_secondary: false,
+            next_join_at: Duration::ZERO,
+        }
+    }
+
+    /// Returns the newest known record.
+    #[must_use]
+    pub fn record(&self) -> Option<&Record> {
+        self.stored.as_ref().map(|stored| &stored.record)
+    }
+
+    /// Takes the record from the node's snapshot, which may be stale.
+    pub fn offer_record(&mut self, stored: &Stored) {
+        if self.stored.as_ref().is_some_and(|known| known.revision < stored.revision) {
+            self.stored = Some(stored.clone());
+        }
+    }
+
+    /// Takes the result of [`Step::Read`].
+    pub fn read_succeeded(&mut self, stored: &Stored) {
+        if self.stored.as_ref().is_none_or(|known| known.revision < stored.revision) {
+            self.stored = Some(stored.clone());
+        }
+    }
+
+    /// Takes the record that [`Step::Commit`] wrote. A failed step needs no report.
+    pub fn commit_succeeded(&mut self, transition: Transition, written: &Stored) {
+        self.read_succeeded(written);
+        self.previous = Some(Completed::Commit { transition, term: written.record.term });
+    }
+
+    /// Notes that every command of [`Step::Run`] has succeeded.
+    pub fn run_succeeded(&mut self, operation: Operation) {
+        self.previous = Some(Completed::Run(operation));
+    }
+
+    /// Returns whether the agent may start a container on the volume.
+    #[must_use]
+    pub fn may_start_pods(&self, seen: &Observation, want: Want) -> bool {
+        let is_owner = self.record().is_some_and(|record| record.owner == self.node && record.phase != Phase::Deleting);
+        let is_usable = seen.is_mounted && !seen.status.is_suspended && has_data(&seen.status);
+        is_owner && is_usable && matches!(want, Want::Serve | Want::TakeOver)
+    }
+
+    /// Returns the next step. `now` is monotonic time.
+    pub fn next(&mut self, seen: &Observation, want: Want, now: Duration) -> Step {
+        let status = &seen.status;
+        self.frozen_since = status.is_suspended.then(|| self.frozen_since.unwrap_or(now));
+        if status.connection.is_established() {
+            self.disconnected_since = None;
+            self.was_peer_secondary = status.peer_role == Role::Secondary;
+        } else {
+            self.disconnected_since.get_or_insert(now);
+        }
+        let previous = self.previous.take();
+
+        // These two need no record, because the store may be unreachable.
+        if want == Want::Shutdown {
+            return tear_down(seen).unwrap_or(Step::Idle);
+        }
+        // The device stays frozen and attached, so that a late grant can still resume it.
+        if seen.has_users && self.frozen_since.is_some_and(|since| now >= since + FREEZE_LIMIT) {
+            return Step::Run(Operation::KillUsers);
+        }
+
+        let Some(stored) = &self.stored else {
+            return Step::Read;
+        };
+        let situation = Situation {
+            node: &self.node,
+            record: &stored.record,
+            revision: stored.revision,
+            seen,
+            want,
+            previous,
+            may_join: now >= self.next_join_at,
+            has_peer_stopped: self.was_peer_secondary
+                || self.disconnected_since.is_some_and(|since| now >= since + TAKEOVER_DELAY),
+        };
+        let step = situation.decide();
+        if matches!(step, Step::Run(Operation::Attach | Operation::Connect { .. })) {
+            self.next_join_at = now + JOIN_INTERVAL;
+        }
+        step
+    }
+}
+
+fn has_data(status: &Status) -> bool {
+    status.disk == Disk::UpToDate || status.connection.is_established() && status.peer_disk == Disk::UpToDate
+}
+
+/// Returns the next step that makes this node secondary, whatever its pods are doing.
+fn release(seen: &Observation) -> Option<Step> {
+    let status = &seen.status;
+    // Resuming reports frozen writes as successful, so no process may be left to see that.
+    let operation = if seen.has_users {
+        Operation::KillUsers
+    } else if status.is_suspended && status.connection != Connection::StandAlone {
+        Operation::Disconnect
+    } else if status.is_suspended && status.disk == Disk::Changing {
+        return Some(Step::Wait(Wait::DiskChanging));
+    } else if status.is_suspended && status.disk != Disk::Diskless {
+        Operation::Detach
+    } else if status.is_suspended {
+        Operation::ResumeIo
+    } else if seen.is_mounted {
+        Operation::Unmount
+    } else if status.role == Role::Primary {
+        Operation::Demote
+    } else {
+        return None;
+    };
+    Some(Step::Run(operation))
+}
+
+/// Returns the next step that leaves only the copy's files.
+fn tear_down(seen: &Observation) -> Option<Step> {
+    if let Some(step) = release(seen) {
+        return Some(step);
+    }
+    if seen.status.connection != Connection::StandAlone {
+        return Some(Step::Run(Operation::Disconnect));
+    }
+    let has_devices = seen.status.disk != Disk::Diskless || seen.data_loop_bytes.is_some() || seen.has_metadata_loop;
+    has_devices.then_some(Step::Run(Operation::Down))
+}
+
+/// Everything that one decision depends on.
+struct Situation<'a> {
+    node: &'a str,
+    record: &'a Record,
+    revision: u64,
+    seen: &'a Observation,
+    want: Want,
+    previous: Option<Completed>,
+    may_join: bool,
+    has_peer_stopped: bool,
+}
+
+impl Situation<'_> {
+    fn decide(&self) -> Step {
+        if let Some(retired) = self.record.retired.iter().find(|replica| replica.node == self.node) {
+            return self.delete(retired);
+        }
+        let replica = self.record.replica(self.node).filter(|_| self.record.phase != Phase::Deleting);
+        if self.seen.generation.is_some_and(|found| replica.is_none_or(|replica| replica.generation != found)) {
+            return tear_down(self.seen).unwrap_or(Step::Wait(Wait::UnknownCopy));
+        }
+        let Some(replica) = replica else {
+            return Step::Idle;
+        };
+        self.step_down()
+            .or_else(|| self.prepare(replica))
+            .or_else(|| self.promote())
+            .or_else(|| self.replace())
+            // A file system that does not mount must not keep the peer from resynchronising.
+            .or_else(|| self.join())
+            .or_else(|| self.arm())
+            .or_else(|| self.serve())
+            .or_else(|| self.allocate(replica))
+            .or_else(|| self.grow())
+            .unwrap_or_else(|| self.reason_to_wait().map_or(Step::Idle, Step::Wait))
+    }
+
+    fn is_owner(&self) -> bool {
+        self.record.owner == self.node
+    }
+
+    fn is_primary(&self) -> bool {
+        self.seen.status.role == Role::Primary
+    }
+
+    fn wants_mount(&self) -> bool {
+        matches!(self.want, Want::Serve | Want::TakeOver)
+    }
+
+    fn must_replace_peer(&self) -> bool {
+        self.record.replacement.as_ref().is_some_and(|replacement| replacement.lost != self.node)
+    }
+
+    fn peer(&self) -> String {
+        self.record.peer(self.node).node.clone()
+    }
+
+    fn commit(&self, transition: Transition) -> Step {
+        Step::Commit(Proposal { transition, revision: Some(self.revision) })
+    }
+
+    fn just_committed(&self, transition: Transition) -> bool {
+        self.previous == Some(Completed::Commit { transition, term: self.record.term })
+    }
+
+    fn just_ran(&self, operation: &Operation) -> bool {
+        matches!(&self.previous, Some(Completed::Run(previous)) if previous == operation)
+    }
+
+    /// Runs `operation` only directly after a commit of `transition`.
+    fn run_after(&self, transition: Transition, operation: Operation) -> Step {
+        if self.just_committed(transition) { Step::Run(operation) } else { self.commit(transition) }
+    }
+
+    /// Commits `transition` only while this copy is durable and can receive nothing more.
+    fn commit_in_isolation(&self, transition: Transition) -> Step {
+        if self.seen.status.connection != Connection::StandAlone {
+            return Step::Run(Operation::Disconnect);
+        }
+        if self.just_ran(&Operation::Flush) { self.commit(transition) } else { Step::Run(Operation::Flush) }
+    }
+
+    fn delete(&self, retired: &Replica) -> Step {
+        let is_other_copy = self.seen.generation.is_some_and(|found| found != retired.generation);
+        if is_other_copy || self.just_ran(&Operation::Delete) {
+            return self.commit(Transition::Deleted { generation: retired.generation });
+        }
+        tear_down(self.seen).unwrap_or(Step::Run(Operation::Delete))
+    }
+
+    fn step_down(&self) -> Option<Step> {
+        if !self.is_primary() {
+            return None;
+        }
+        let status = &self.seen.status;
+        // The handler is refused in a restored cluster, so this freeze would never end.
+        let is_frozen_for_good = status.is_suspended && self.record.phase == Phase::Restored;
+        if !self.is_owner() || is_frozen_for_good || !has_data(status) {
+            return release(self.seen);
+        }
+        let is_unused = !self.wants_mount() && !self.seen.has_users;
+        if is_unused && !status.is_suspended { release(self.seen) } else { None }
+    }
+
+    /// Creates the copy and attaches it.
+    fn prepare(&self, replica: &Replica) -> Option<Step> {
+        let status = &self.seen.status;
+        if status.disk == Disk::Changing {
+            return Some(Step::Wait(Wait::DiskChanging));
+        }
+        if status.disk != Disk::Diskless || self.is_primary() {
+            return None;
+        }
+        if status.connection != Connection::StandAlone {
+            return Some(Step::Run(Operation::Disconnect));
+        }
+        if self.seen.generation.is_none() {
+            // An empty copy in place of the newer one would be filled from the older one.
+            if replica.allocated_bytes > 0 {
+                return Some(Step::Wait(Wait::CopyMissing));
+            }
+            return Some(Step::Run(Operation::Create {
+                generation: replica.generation,
+                bytes: self.record.size_bytes,
+            }));
+        }
+        let Some(bytes) = self.seen.data_loop_bytes else {
+            return Some(Step::Run(Operation::BindLoop(Image::Data)));
+        };
+        if !self.seen.has_metadata_loop {
+            return Some(Step::Run(Operation::BindLoop(Image::Metadata)));
+        }
+        if replica.allocated_bytes == 0 {
+            return Some(self.commit(Transition::Allocated { bytes: bytes.min(self.record.size_bytes) }));
+        }
+        if !self.may_join {
+            return Some(Step::Wait(Wait::Backoff));
+        }
+        // The primary continues without fencing when its peer's disk fails. That disk can become
+        // `UpToDate` again before the primary knows it, so `standby` must not survive from before.
+        let transition = if self.is_owner() { Transition::Confirm } else { Transition::Disarm };
+        Some(self.run_after(transition, Operation::Attach))
+    }
+
+    fn promote(&self) -> Option<Step> {
+        if self.is_primary() {
+            return None;
+        }
+        let status = &self.seen.status;
+        let is_complete = matches!(status.disk, Disk::UpToDate | Disk::Consistent | Disk::Outdated);
+        if self.just_committed(Transition::ForcePromote) && is_complete {
+            return Some(Step::Run(Operation::Promote { force: true }));
+        }
+        if self.just_committed(Transition::Promote) && status.disk == Disk::UpToDate {
+            return Some(Step::Run(Operation::Promote { force: false }));
+        }
+        // With a link, DRBD brings the copy up to date and nothing needs to be lost.
+        if self.record.is_forced(self.node) && is_complete && !status.connection.is_established() {
+            return Some(self.commit_in_isolation(Transition::ForcePromote));
+        }
+        let is_needed = self.wants_mount() || self.must_replace_peer() && !self.is_owner();
+        if !is_needed || self.obstacle_to_promotion().is_some() {
+            return None;
+        }
+        if !self.is_owner() && !self.has_peer_stopped {
+            if status.connection.is_established() {
+                return Some(Step::Run(Operation::Disconnect));
+            }
+            return Some(Step::Wait(Wait::TakeoverDelay(self.peer())));
+        }
+        Some(self.commit_in_isolation(Transition::Promote))
+    }
+
+    fn obstacle_to_promotion(&self) -> Option<Wait> {
+        let status = &self.seen.status;
+        if status.disk == Disk::Inconsistent {
+            return Some(Wait::Incomplete(self.peer()));
+        }
+        if self.record.phase == Phase::Restored {
+            return Some(Wait::Restored(self.peer()));
+        }
+        // DRBD would also promote a `Consistent` disk, which may have failed or lost its cache.
+        if status.disk != Disk::UpToDate {
+            return Some(Wait::NotUpToDate { disk: status.disk, peer: self.peer() });
+        }
+        if !self.is_owner() && !self.record.standby {
+            return Some(Wait::NotStandby(self.peer()));
+        }
+        if status.peer_role == Role::Primary && self.want != Want::TakeOver {
+            return Some(Wait::PeerIsPrimary(self.peer()));
+        }
+        None
+    }
+
+    /// Gives up the other copy. Only this node can tell that its own has every write.
+    fn replace(&self) -> Option<Step> {
+        let is_authoritative =
+            self.is_owner() && self.record.phase == Phase::Formatted && self.seen.status.disk == Disk::UpToDate;
+        (self.must_replace_peer() && is_authoritative).then(|| self.commit_in_isolation(Transition::Replace))
+    }
+
+    fn serve(&self) -> Option<Step> {
+        if !self.is_primary() || !self.wants_mount() || self.seen.status.is_suspended || self.seen.is_mounted {
+            return None;
+        }
+        if self.record.phase != Phase::Unformatted {
+            return Some(Step::Run(Operation::Mount));
+        }
+        if self.just_ran(&Operation::Format) {
+            return Some(self.commit(Transition::Formatted));
+        }
+        // The commit cancels an earlier `Formatted`, which could otherwise land during this run.
+        Some(self.run_after(Transition::Confirm, Operation::Format))
+    }
+
+    fn join(&self) -> Option<Step> {
+        let status = &self.seen.status;
+        if status.connection == Connection::StandAlone {
+            if !self.may_join {
+                return None;
+            }
+            let discard = !self.is_owner() && self.record.phase != Phase::Restored;
+            let connect = Operation::Connect { peer: self.peer(), token: self.record.connection_token(), discard };
+            return Some(self.run_after(Transition::Confirm, connect));
+        }
+        let are_both_new = status.connection == Connection::Connected
+            && status.disk == Disk::Inconsistent
+            && status.peer_disk == Disk::Inconsistent;
+        let may_skip = are_both_new && self.is_owner() && self.record.phase == Phase::Unformatted;
+        may_skip.then_some(Step::Run(Operation::SkipInitialSync))
+    }
+
+    fn arm(&self) -> Option<Step> {
+        let is_due = !self.record.standby || self.record.forced.is_some();
+        (is_due && self.is_owner() && self.seen.status.is_in_sync()).then(|| self.commit(Transition::Arm))
+    }
+
+    /// Enlarges the images. This comes late, so that a full disk delays nothing else.
+    fn allocate(&self, replica: &Replica) -> Option<Step> {
+        let bytes = self.record.size_bytes;
+        if self.seen.data_loop_bytes? < bytes {
+            return Some(Step::Run(Operation::Extend { bytes }));
+        }
+        (replica.allocated_bytes < bytes).then(|| self.commit(Transition::Allocated { bytes }))
+    }
+
+    fn grow(&self) -> Option<Step> {
+        let bytes = self.record.size_bytes;
+        if self.record.capacity_bytes >= bytes || !self.seen.is_mounted || self.seen.status.is_suspended {
+            return None;
+        }
+        if self.seen.device_bytes >= bytes {
+            let resize = Operation::ResizeFilesystem { bytes };
+            let is_resized = self.just_ran(&resize);
+            return Some(if is_resized { self.commit(Transition::Grown { bytes }) } else { Step::Run(resize) });
+        }
+        if self.record.peer(self.node).allocated_bytes < bytes {
+            return Some(Step::Wait(Wait::PeerSpace(self.peer())));
+        }
+        self.seen.status.is_in_sync().then_some(Step::Run(Operation::ResizeDevice))
+    }
+
+    fn reason_to_wait(&self) -> Option<Wait> {
+        let status = &self.seen.status;
+        if status.is_suspended {
+            return Some(Wait::Frozen);
+        }
+        if self.is_primary() && !self.wants_mount() {
+            return Some(Wait::InUse);
+        }
+        match status.connection {
+            Connection::SyncSource | Connection::SyncTarget => {
+                Some(Wait::Resync { remaining_kib: status.out_of_sync_kib })
+            }
+            _ if self.wants_mount() && !self.is_primary() => self.obstacle_to_promotion(),
+            Connection::StandAlone => Some(Wait::Backoff),
+            Connection::Connecting => Some(Wait::Peer(self.peer())),
+            Connection::Connected if status.disk == Disk::Diskless => Some(Wait::DiskFailed),
+            Connection::Connected => (!status.is_in_sync()).then(|| Wait::PeerDisk(self.peer())),
+        }
+    }
+}
