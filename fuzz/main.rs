@@ -21,11 +21,12 @@ use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static NON_STORE_TARGETS: [Target; 21] = [
+static NON_STORE_TARGETS: [Target; 22] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "versions", run: readers::read_version, seeds: readers::version_seeds },
     Target { name: "podoptions", run: readers::read_container_options, seeds: readers::container_options_seeds },
+    Target { name: "schedules", run: readers::read_backup_annotation, seeds: readers::backup_annotation_seeds },
     Target { name: "portals", run: readers::read_portal, seeds: readers::portal_seeds },
     Target { name: "compose", run: compose::convert_project, seeds: compose::seeds },
     Target { name: "cel", run: api::run_expression, seeds: api::expression_seeds },

@@ -1,9 +1,35 @@
-//! Fuzz targets for the readers of manifests, env files, versions, container options and iSCSI portals.
+//! Fuzz targets for the readers of manifests, env files, versions, container options, iSCSI portals
+//! and backup annotations.
 //!
 //! `make fuzz` runs libFuzzer on these targets. The unit tests run each one on its seeds, on
 //! mutations of them and on the regression corpus. A target panics only on a bug.
 
-use crate::{disk::Portal, env_file, manifest, pod::container_options::PodOptions, release::Release};
+use serde_json::json;
+
+use crate::{
+    disk::Portal,
+    env_file, manifest,
+    pod::container_options::{PodDefinition, PodOptions},
+    release::Release,
+    volume_backup::{self, COMMAND, FREEZE_LIMIT, ScheduleSettings},
+};
+
+/// Reads a text as each backup annotation. None may be dropped without an error.
+pub fn read_backup_annotation(bytes: &[u8]) {
+    let text: &str = &String::from_utf8_lossy(bytes);
+    let settings = ScheduleSettings::parse(Some(text), Some(text));
+    assert!(settings.every.is_some() || !settings.errors.is_empty());
+    let annotations = json!({COMMAND: text, FREEZE_LIMIT: text});
+    let spec = json!({});
+    let pod = PodDefinition { metadata_path: "metadata", annotation: None, annotations: &annotations, spec: &spec };
+    assert!(!volume_backup::check_pod(pod).is_empty(), "no text is both a command and a duration");
+}
+
+/// Returns valid backup annotations for the seed corpus.
+#[must_use]
+pub fn backup_annotation_seeds() -> Vec<Vec<u8>> {
+    vec!["1d2h3m4s".into(), "never".into(), "28".into(), r#"["sh", "-c", "sync"]"#.into()]
+}
 
 /// Reads the release of a version. It must round-trip, whatever build follows it.
 pub fn read_version(bytes: &[u8]) {

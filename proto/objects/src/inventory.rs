@@ -9,6 +9,7 @@
 mod enforcement;
 mod kubernetes_entries;
 mod own_entries;
+mod volume_entries;
 
 pub use self::enforcement::{
     RequiredPermission, enforce, is_exempt_from_collection, remove_protected, required_permissions,
@@ -109,7 +110,7 @@ impl Location {
 
 /// Iterates over all entries.
 pub fn entries() -> impl Iterator<Item = &'static Entry> {
-    own_entries::ENTRIES.iter().chain(kubernetes_entries::ENTRIES)
+    own_entries::ENTRIES.iter().chain(volume_entries::ENTRIES).chain(kubernetes_entries::ENTRIES)
 }
 
 /// Returns whether the prefix of a key is [`DOMAIN`] or one of its subdomains.

@@ -2,6 +2,7 @@
 
 pub mod age;
 mod autoscaler_annotations;
+pub mod duration;
 pub mod finalizers;
 pub mod int_or_percent;
 pub mod jsonpath;

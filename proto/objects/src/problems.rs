@@ -7,12 +7,14 @@
 //! Invariant: a fault is reported on the object that must change. An Ingress has no problem because
 //! its pods crash, but their Deployment has.
 
+mod backup;
 pub mod certificate;
 pub mod claim;
 pub mod deletion;
 mod finding;
 pub mod ingress;
 mod inspector;
+mod local_volume;
 pub mod near_match;
 mod node;
 pub mod pod;
@@ -47,6 +49,8 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     node::report(inspector, &mut report);
     workload::report(inspector, &Warnings::collect(snapshot, now), &mut report);
     claim::report(inspector, &mut report);
+    backup::report(inspector, &mut report);
+    local_volume::report(inspector, &mut report);
     volume::report(inspector, &mut report);
     service::report(inspector, &mut report);
     ingress::report(inspector, &mut report);

@@ -46,6 +46,11 @@ fn env_file_reader_survives_mutations() {
 }
 
 #[test]
+fn backup_annotation_reader_survives_mutations() {
+    exercise("schedules", read_backup_annotation, backup_annotation_seeds());
+}
+
+#[test]
 fn version_reader_survives_mutations() {
     exercise("versions", read_version, version_seeds());
 }

@@ -406,7 +406,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::Editors,
-        effect: "Records that `quorate compose up` has filled the volume.",
+        effect: "Records that `quorate compose up` or `quorate volume import` has filled the volume.",
     },
     Entry {
         key: "quorate.dev/compose-fill",
@@ -414,7 +414,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::Editors,
         effect: "The source from which `quorate compose up` began to fill the volume. It repeats an unfinished fill, \
-            and deletes the pod that it used.",
+            and deletes the pod that it used. `quorate volume import` sets it too.",
     },
     Entry {
         key: "network.compose.quorate.dev/",

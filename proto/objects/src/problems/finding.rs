@@ -118,9 +118,14 @@ impl Report {
 
     pub(super) fn add(&mut self, object: &Object, findings: impl IntoIterator<Item = Finding>) {
         for finding in findings {
-            if finding.is_due(self.now) {
-                self.findings.entry((subject(object), finding.reason)).or_insert(finding);
-            }
+            self.add_to(subject(object), finding);
+        }
+    }
+
+    /// Adds a finding whose subject need not be an object.
+    pub(super) fn add_to(&mut self, subject: Subject, finding: Finding) {
+        if finding.is_due(self.now) {
+            self.findings.entry((subject, finding.reason)).or_insert(finding);
         }
     }
 

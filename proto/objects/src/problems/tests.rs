@@ -11,6 +11,7 @@ use crate::{
     object::Object,
 };
 
+mod local_volumes;
 mod resource_claims;
 mod volumes;
 
