@@ -13,6 +13,7 @@ mod affinity;
 mod apparmor;
 pub(crate) mod apps;
 pub(crate) mod autoscaling;
+mod backup;
 pub(crate) mod batch;
 mod container;
 mod container_options;
@@ -48,8 +49,8 @@ use quorate_objects::{
 };
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::rules::UnionReasons;
 pub use self::syntax_error::SyntaxError;
+pub(crate) use self::{backup::claim_templates, rules::UnionReasons};
 use crate::errors::{FieldError, FieldReason, truncate};
 
 /// The node port range, as in Kubernetes.
@@ -103,6 +104,7 @@ pub(crate) fn metadata(object: &Object, errors: &mut Vec<FieldError>) {
     labels("metadata.labels", object.labels(), errors);
     container_options::validate(object, errors);
     apparmor::validate(object, errors);
+    backup::validate(object, errors);
     for key in object.strings(&["metadata", "annotations"]).into_keys() {
         if !is_label_name(&key.to_ascii_lowercase()) {
             let message = format!("has the key `{}`, which is not a qualified name", truncate(key));

@@ -55,3 +55,22 @@ pub enum ExpansionStep {
         is_final: bool,
     },
 }
+
+/// A measurement of the space of local volumes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpaceReport {
+    /// The file system that holds the node's volumes.
+    Free {
+        /// The free space.
+        bytes: u64,
+    },
+    /// A volume on the node.
+    Used {
+        /// The PersistentVolume's name.
+        volume: String,
+        /// The PersistentVolume's UID.
+        uid: String,
+        /// The used space, or `None` if the volume is within its request again.
+        bytes: Option<u64>,
+    },
+}

@@ -1,11 +1,12 @@
-//! Authorization of the writes for which the inventory demands a permission of its own, because
-//! they expose Secrets or decide who authenticates.
+//! Authorization of the writes that need a permission of their own, because they expose Secrets,
+//! decide who authenticates, or run a command in a pod.
 
 use quorate_objects::{
     inventory::{self, RequiredPermission},
-    kinds::Kind,
+    kinds::{Kind, PODS},
     object::Object,
     snapshot::Snapshot,
+    volume_backup,
 };
 use quorate_proto::{error::ApiError, rpc::ChangeKind};
 
@@ -23,6 +24,13 @@ pub(crate) fn check(
     // The inventory guards nothing on custom resources.
     let Some(kind) = Kind::from_type_meta(planned.api_version(), planned.kind()) else { return Ok(()) };
     let stored = snapshot.find(kind, planned.namespace(), planned.name()).map(|stored| &stored.object);
+    // Whoever creates a pod chooses its commands anyway. Whoever may only annotate one must not.
+    if kind == &PODS && stored.is_some_and(|stored| volume_backup::changes_command(stored, planned)) {
+        let exec =
+            Attributes::new("create", "", "pods/exec").on(planned.namespace().unwrap_or_default(), planned.name());
+        let hint = "a backup command runs in the pod's container, so changing it needs this permission";
+        rbac::check(user, &exec, snapshot).map_err(|denial| denial.hint(hint))?;
+    }
     let required = inventory::required_permissions(kind, stored, planned, change == ChangeKind::Deleted);
     for RequiredPermission { permission, name, subject } in required {
         let attributes = Attributes::new(permission.verb, inventory::DOMAIN, permission.resource).on("", &name);
@@ -31,4 +39,28 @@ pub(crate) fn check(
         })?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::kv::txn::Txn;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn new_backup_command_of_an_existing_pod_needs_exec() {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "shop", "name": "db"}});
+        let plain = Object::from_value(pod).unwrap();
+        let mut annotated = plain.clone();
+        annotated.set(&["metadata", "annotations", volume_backup::COMMAND], r#"["sync"]"#);
+        let user = UserInfo::new("ann", ["annotators"]);
+        let mut snapshot = Snapshot::default();
+        check(&user, ChangeKind::Created, &annotated, &snapshot).unwrap();
+
+        snapshot.commit(&Txn::new().put(PODS.key(Some("shop"), "db").unwrap(), plain.to_document())).unwrap();
+        check(&user, ChangeKind::Configured, &plain, &snapshot).unwrap();
+        let denial = check(&user, ChangeKind::Configured, &annotated, &snapshot).unwrap_err();
+        assert!(denial.because.contains("pods/exec"), "{denial:?}");
+    }
 }

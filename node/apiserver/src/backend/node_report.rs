@@ -20,6 +20,11 @@ pub enum NodeReport {
     },
     /// `/metrics/probes`: the results of the containers' probes. Release 0.2 cannot decode it.
     Probes,
+    /// The bytes that the node's local volumes use, by name. Release 0.2 cannot decode it.
+    VolumeUsage {
+        /// Selects the volumes whose claims are in this namespace.
+        namespace: Option<String>,
+    },
 }
 
 impl NodeReport {
@@ -41,7 +46,7 @@ impl NodeReport {
         match self {
             Self::Cadvisor | Self::Resource | Self::Probes => Some("metrics"),
             Self::Summary => Some("stats"),
-            Self::Metrics | Self::History { .. } => None,
+            Self::Metrics | Self::History { .. } | Self::VolumeUsage { .. } => None,
         }
     }
 
@@ -50,7 +55,7 @@ impl NodeReport {
             Self::Metrics | Self::Cadvisor | Self::Resource | Self::Probes => {
                 "text/plain; version=0.0.4; charset=utf-8"
             }
-            Self::Summary | Self::History { .. } => "application/json",
+            Self::Summary | Self::History { .. } | Self::VolumeUsage { .. } => "application/json",
         }
     }
 }

@@ -12,6 +12,7 @@ mod csi_node;
 mod events;
 mod fields;
 mod resource_slices;
+mod volume_space;
 mod volumes;
 
 use std::{
@@ -289,6 +290,7 @@ fn apply_update(
             writes.truncate(MAX_WRITTEN);
             return Ok(writes);
         }
+        StatusUpdate::VolumeSpace(report) => Ok(volume_space::record(report, sender, &present)),
     };
     changed.map(Vec::from_iter)
 }

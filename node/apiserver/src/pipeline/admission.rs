@@ -7,6 +7,7 @@
 //! Invariant: a create compares the revision of its namespace, so nothing is created in a namespace
 //! that was deleted concurrently.
 
+mod backup;
 pub(crate) mod claims;
 pub(crate) mod isolation;
 pub(crate) mod networking;
@@ -114,6 +115,18 @@ fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError, sna
 /// Returns the admission warnings for a write, beyond those from the schema check. `before` is the
 /// existing object, if any.
 pub(crate) fn warnings(
+    kind: &Kind,
+    strategy: &dyn Strategy,
+    before: Option<&Object>,
+    after: &Object,
+    snapshot: &Snapshot,
+) -> Vec<String> {
+    let mut warnings = kind_warnings(kind, strategy, before, after, snapshot);
+    warnings.extend(backup::warnings(before, after, snapshot));
+    warnings
+}
+
+fn kind_warnings(
     kind: &Kind,
     strategy: &dyn Strategy,
     before: Option<&Object>,

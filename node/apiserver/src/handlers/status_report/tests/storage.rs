@@ -1,7 +1,11 @@
 //! The reports of the node `n1` about CSI drivers and volumes.
 
-use quorate_objects::{csi, single_writer::OBSERVED_GENERATION};
-use quorate_proto::rpc::storage::{CsiDriverReport, ExpansionStep};
+use quorate_objects::{
+    csi,
+    single_writer::OBSERVED_GENERATION,
+    volume_space::{free_bytes, used_bytes},
+};
+use quorate_proto::rpc::storage::{CsiDriverReport, ExpansionStep, SpaceReport};
 
 use super::*;
 
@@ -174,5 +178,29 @@ fn expansion_is_ignored_for_a_foreign_claim_or_while_the_resizer_works() {
         let before = world.get("pvc", "data");
         apply_report(&mut world, &[expansion(2 << 30, ExpansionStep::Finished)]);
         assert_eq!(world.get("pvc", "data"), before, "{state}");
+    }
+}
+
+#[test]
+fn free_space_is_written_once() {
+    let mut world = TestCluster::new();
+    let report = [StatusUpdate::VolumeSpace(SpaceReport::Free { bytes: 7 })];
+    assert_eq!([apply_report(&mut world, &report), apply_report(&mut world, &report)], [1, 0]);
+    assert_eq!(free_bytes(&world.get("node", "n1").unwrap()), Some(7));
+}
+
+#[test]
+fn usage_is_recorded_only_for_a_volume_of_the_node() {
+    let mut world = TestCluster::new();
+    let own_uid = world.get("node", "n1").unwrap().uid().to_owned();
+    for (name, node_uid, recorded) in [("own", own_uid.as_str(), Some(7)), ("foreign", "other", None)] {
+        let metadata = json!({"name": name, "uid": name, "annotations": {persistent_volume::NODE_UID: node_uid}});
+        world.put(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata}));
+        let uid = world.get("pv", name).unwrap().uid().to_owned();
+        for (bytes, expected) in [(Some(7), recorded), (None, None)] {
+            let report = SpaceReport::Used { volume: name.to_owned(), uid: uid.clone(), bytes };
+            apply_report(&mut world, &[StatusUpdate::VolumeSpace(report)]);
+            assert_eq!(used_bytes(&world.get("pv", name).unwrap()), expected, "{name}");
+        }
     }
 }
