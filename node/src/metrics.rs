@@ -4,6 +4,7 @@
 //! not respond in time is reported as failed instead of delaying the result. [`reports`] serves the
 //! Prometheus endpoints, the kubelet's summary and the usage history of one node.
 
+mod backups;
 pub(crate) mod certificates;
 mod containers;
 pub(crate) mod credentials;
@@ -15,6 +16,7 @@ mod machine;
 pub(crate) mod reports;
 mod summary;
 mod tasks;
+pub(crate) mod volume_meter;
 mod volumes;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

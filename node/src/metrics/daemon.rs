@@ -16,7 +16,7 @@ use quorate_proto::{clock::Timestamp, task_health::TaskRegistry};
 use quorate_raft::Store;
 
 use super::{
-    credentials,
+    backups, credentials,
     exposition::{Exposition, labels},
     leader, tasks, volumes,
 };
@@ -45,6 +45,7 @@ pub(super) fn collect(
     tasks::add(&mut metrics, &task_health);
     credentials::add(&mut metrics, &task_health, wall);
     volumes::add(&mut metrics, measured);
+    backups::add(&mut metrics, snapshot, local.node);
     add_kubernetes(&mut metrics, snapshot);
     metrics.add("quorate_build_info", "The daemon's version", [(labels([("version", local.version)]), 1.0)]);
     metrics.add("kubelet_node_name", "The node's name", [(labels([("node", &local.name)]), 1.0)]);

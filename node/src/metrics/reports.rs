@@ -1,6 +1,7 @@
 //! Produces this node's reports, fetches those of other nodes, and samples the usage history.
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -28,6 +29,7 @@ use super::{
     exposition::Exposition,
     history::{self, History, Series},
     machine, summary,
+    volume_meter::{self, VolumeMeter},
 };
 use crate::{
     membership::registration,
@@ -45,7 +47,9 @@ type Failure = Box<dyn Error + Send + Sync>;
 /// The source of node reports. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NodeReports {
-    reader: MetricsReader,
+    pub reader: MetricsReader,
+    /// The usage of the local volumes, which the task `volume_space` measures.
+    pub volume_meter: VolumeMeter,
     /// `None` on a worker.
     store: Option<Store>,
     task_registry: TaskRegistry,
@@ -60,7 +64,7 @@ impl NodeReports {
         task_registry: TaskRegistry,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        Self { reader, store, task_registry, clock, history: Arc::default() }
+        Self { reader, volume_meter: VolumeMeter::default(), store, task_registry, clock, history: Arc::default() }
     }
 
     /// Returns the body of a report by `node`, or by this node.
@@ -114,7 +118,17 @@ impl NodeReports {
     async fn produce(&self, report: &NodeReport) -> Result<Bytes, Failure> {
         let pods = match report {
             NodeReport::Cadvisor | NodeReport::Resource | NodeReport::Summary => self.pods().await?,
-            NodeReport::Metrics | NodeReport::Probes | NodeReport::History { .. } => Vec::new(),
+            NodeReport::Metrics | NodeReport::Probes | NodeReport::History { .. } | NodeReport::VolumeUsage { .. } => {
+                Vec::new()
+            }
+        };
+        let used_bytes = match report {
+            NodeReport::VolumeUsage { namespace } if !self.reader.simulated => {
+                let snapshot = Arc::clone(&self.reader.snapshots.borrow());
+                let volumes = volume_meter::volumes_on(&snapshot, self.reader.local.node, namespace.as_deref());
+                self.volume_meter.request(&volumes, self.clock.now()).await
+            }
+            _ => BTreeMap::new(),
         };
         // A witness and a node that is starting have no agent, but still have the daemon's metrics.
         let volumes = match (report, self.reader.agent.get()) {
@@ -154,6 +168,7 @@ impl NodeReports {
                     }
                     report.to_string()
                 }
+                NodeReport::VolumeUsage { .. } => json!(used_bytes).to_string(),
             };
             Ok(text.into())
         })

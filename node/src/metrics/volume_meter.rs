@@ -1,0 +1,209 @@
+//! Measurement of the space that this node's local volumes use, whether or not a pod mounts them.
+//!
+//! One task runs `du`, and requests only wait for its results. So a request that is cancelled loses no
+//! work, and no number of requests makes a volume be measured for more than a twentieth of the time.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use quorate_objects::{persistent_volume, snapshot::Snapshot};
+use quorate_proto::{
+    clock::{Clock, Instant},
+    error::chain,
+    ids::NodeId,
+};
+use quorate_volume::{error::VolumeError, files, layout::Layout};
+use tokio::sync::{Notify, watch};
+
+use crate::cache::Snapshots;
+
+/// Maximum number of volumes that are measured at once. A huge one thus does not hold up the others.
+const MAX_RUNNING: usize = 4;
+
+/// Interval at which the task looks for volumes that are due.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The time for which a request waits for new measurements. It then returns the previous ones.
+const REQUEST_WAIT: Duration = Duration::from_secs(3);
+
+/// How long a measurement is reused: for `minimum`, or for `factor` times as long as it took.
+#[derive(Debug, Clone, Copy)]
+struct Reuse {
+    minimum: Duration,
+    factor: u32,
+}
+
+const ON_REQUEST: Reuse = Reuse { minimum: Duration::from_secs(3), factor: 20 };
+const UNREQUESTED: Reuse = Reuse { minimum: Duration::from_secs(60), factor: 200 };
+
+#[derive(Debug)]
+struct Measurement {
+    /// The used bytes, or `None` if the volume has no directory.
+    result: Result<Option<u64>, VolumeError>,
+    ended: Instant,
+    took: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    last: Option<Measurement>,
+    /// Whether a request waits for the next measurement.
+    is_requested: bool,
+    is_running: bool,
+}
+
+impl Entry {
+    fn is_stale(&self, reuse: Reuse, now: Instant) -> bool {
+        let Some(last) = &self.last else { return true };
+        now.since(last.ended) >= reuse.minimum.max(last.took.saturating_mul(reuse.factor))
+    }
+
+    fn used_bytes(&self) -> Option<u64> {
+        *self.last.as_ref()?.result.as_ref().ok()?
+    }
+}
+
+/// The measurements of one node's volumes, by name. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VolumeMeter {
+    entries: Arc<watch::Sender<BTreeMap<String, Entry>>>,
+    requested: Arc<Notify>,
+}
+
+impl VolumeMeter {
+    /// Returns the bytes that volumes use. It leaves out those that have no measurement yet.
+    pub(crate) async fn request(&self, volumes: &[String], now: Instant) -> BTreeMap<String, u64> {
+        self.entries.send_modify(|entries| {
+            for volume in volumes {
+                let entry = entries.entry(volume.clone()).or_default();
+                entry.is_requested |= entry.is_stale(ON_REQUEST, now);
+            }
+        });
+        self.requested.notify_one();
+        let mut changes = self.entries.subscribe();
+        let measured = changes.wait_for(|entries| {
+            volumes.iter().all(|volume| entries.get(volume).is_none_or(|entry| !entry.is_requested))
+        });
+        if tokio::time::timeout(REQUEST_WAIT, measured).await.is_err() {
+            tracing::debug!("volumes are still being measured; returning their previous usage");
+        }
+        volumes.iter().filter_map(|volume| Some((volume.clone(), self.used_bytes(volume)?))).collect()
+    }
+
+    /// Returns the last measurement of a volume.
+    pub(crate) fn used_bytes(&self, volume: &str) -> Option<u64> {
+        self.entries.borrow().get(volume)?.used_bytes()
+    }
+
+    /// Returns the error of a volume whose last measurement has failed.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let entries = self.entries.borrow();
+        let error = entries.values().find_map(|entry| entry.last.as_ref()?.result.as_ref().err());
+        error.map(|error| chain(error))
+    }
+
+    /// Measures the volumes of `node` when they are due. Never returns.
+    pub(crate) async fn run(&self, layout: &Layout, node: NodeId, snapshots: &Snapshots, clock: &dyn Clock) {
+        let mut running = FuturesUnordered::new();
+        loop {
+            let snapshot = Arc::clone(&snapshots.borrow());
+            let volumes = volumes_on(&snapshot, node, None);
+            drop(snapshot);
+            for volume in self.start_due(volumes, MAX_RUNNING - running.len(), clock.now()) {
+                running.push(self.measure(layout, volume, clock));
+            }
+            tokio::select! {
+                Some(()) = running.next() => {}
+                () = self.requested.notified() => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Forgets all but `volumes`. Marks up to `limit` due ones as running, and returns them.
+    fn start_due(&self, volumes: Vec<String>, limit: usize, now: Instant) -> Vec<String> {
+        let mut started = Vec::new();
+        self.entries.send_modify(|entries| {
+            let mut known = std::mem::take(entries);
+            for volume in volumes {
+                let entry = known.remove(&volume).unwrap_or_default();
+                entries.insert(volume, entry);
+            }
+            let is_due = |entry: &Entry| !entry.is_running && (entry.is_requested || entry.is_stale(UNREQUESTED, now));
+            let mut due: Vec<(&String, &mut Entry)> = entries.iter_mut().filter(|(_, entry)| is_due(entry)).collect();
+            // The oldest goes first, so that the requests of one namespace cannot starve another.
+            due.sort_by_key(|(_, entry)| entry.last.as_ref().map(|last| last.ended));
+            for (volume, entry) in due.into_iter().take(limit) {
+                entry.is_running = true;
+                started.push(volume.clone());
+            }
+        });
+        started
+    }
+
+    async fn measure(&self, layout: &Layout, volume: String, clock: &dyn Clock) {
+        let started = clock.now();
+        let result = directory_usage(layout, &volume).await;
+        let ended = clock.now();
+        let last = Some(Measurement { result, ended, took: ended.since(started) });
+        self.entries.send_modify(|entries| {
+            entries.insert(volume, Entry { last, is_requested: false, is_running: false });
+        });
+    }
+}
+
+async fn directory_usage(layout: &Layout, volume: &str) -> Result<Option<u64>, VolumeError> {
+    let path = layout.volume(volume)?;
+    // The directory appears when the first pod starts. A pod that misses it says so.
+    if !files::blocking("inspect", &path, Path::try_exists).await? {
+        return Ok(None);
+    }
+    Box::pin(files::usage(&path)).await.map(Some)
+}
+
+/// Returns the names of a node's volumes, or of those whose claims are in one namespace.
+pub(super) fn volumes_on(snapshot: &Snapshot, node: NodeId, namespace: Option<&str>) -> Vec<String> {
+    let Some(node) = snapshot.node_by_id(node) else { return Vec::new() };
+    let volumes = persistent_volume::on_node(snapshot, &node.object).map(|stored| &stored.object);
+    let selected =
+        volumes.filter(|volume| namespace.is_none() || volume.text(&["spec", "claimRef", "namespace"]) == namespace);
+    selected.map(|volume| volume.name().to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::testing::FakeClock;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn measurement_is_reused_until_it_is_stale() {
+        let directory = tempfile::tempdir().unwrap();
+        let layout = Layout::new(directory.path());
+        let path = layout.volume("data").unwrap();
+        std::fs::create_dir_all(&path).unwrap();
+        std::fs::write(path.join("rows"), vec![1; 1 << 20]).unwrap();
+        let (meter, clock) = (VolumeMeter::default(), FakeClock::default());
+        let volumes = vec!["data".to_owned(), "unused".to_owned()];
+
+        let started = meter.start_due(volumes.clone(), MAX_RUNNING, clock.now());
+        assert_eq!(started, volumes);
+        assert!(meter.start_due(volumes.clone(), MAX_RUNNING, clock.now()).is_empty());
+        for volume in started {
+            meter.measure(&layout, volume, &clock).await;
+        }
+        let usage = meter.request(&volumes, clock.now()).await;
+        assert!((1 << 20..2 << 20).contains(&usage["data"]), "{usage:?}");
+        assert_eq!((usage.len(), meter.failure()), (1, None));
+        assert!(meter.start_due(volumes.clone(), MAX_RUNNING, clock.now()).is_empty());
+        assert_eq!(meter.start_due(volumes, 1, clock.now() + UNREQUESTED.minimum).len(), 1);
+    }
+
+    #[test]
+    fn slow_measurement_is_reused_for_longer() {
+        let last = Measurement { result: Ok(Some(1)), ended: Instant::default(), took: Duration::from_secs(10) };
+        let entry = Entry { last: Some(last), ..Entry::default() };
+        let is_stale = |seconds| entry.is_stale(ON_REQUEST, Instant(Duration::from_secs(seconds)));
+        assert_eq!([is_stale(199), is_stale(200)], [false, true]);
+    }
+}
