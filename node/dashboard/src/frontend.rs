@@ -11,7 +11,7 @@ use quorate_apiserver::rest::{Authenticator, Frontend, UserHandler};
 use quorate_proto::{
     error::{ApiError, Reason},
     random::Random,
-    rpc::{Request, Response, cluster_status::ClusterHealth},
+    rpc::{Request, Response, cluster_status::ClusterHealth, volume::VolumeRequest},
 };
 
 use crate::{
@@ -61,6 +61,7 @@ impl Dashboard {
             Route::SignOut => origin.end_session(),
             Route::Health => health(authenticator.authenticate(&head.headers).await?).await,
             Route::Problems => problems(authenticator.authenticate(&head.headers).await?).await,
+            Route::Volumes(namespace) => volumes(authenticator.authenticate(&head.headers).await?, namespace).await,
             Route::Command => {
                 let party = authenticator.party(&head.headers).await?;
                 self.executor.execute(body, &party, authenticator.authenticate(&head.headers).await?).await
@@ -119,6 +120,20 @@ async fn problems(handler: UserHandler) -> Result<Reply, ApiError> {
         _ => Err(ApiError::new(
             Reason::Internal,
             "failed to list problems",
+            "the API server returned an unexpected response",
+        )),
+    }
+}
+
+/// Returns the list that `quorate volume list` shows to the same user.
+async fn volumes(handler: UserHandler, namespace: Option<String>) -> Result<Reply, ApiError> {
+    let mut responses = handler(Request::Volume(VolumeRequest::List { namespace }));
+    match responses.next().await {
+        Some(Response::Volume(document)) => Ok(http::buffered(StatusCode::OK, JSON, document.0)),
+        Some(Response::Error(error)) => Err(error),
+        _ => Err(ApiError::new(
+            Reason::Internal,
+            "failed to list volumes",
             "the API server returned an unexpected response",
         )),
     }

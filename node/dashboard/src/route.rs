@@ -20,6 +20,8 @@ pub(crate) enum Route {
     PollLogin,
     Health,
     Problems,
+    /// The local volumes of one namespace, or of all.
+    Volumes(Option<String>),
     Command,
     /// The REST API.
     Api,
@@ -35,6 +37,7 @@ impl Route {
             (&Method::GET, "/dashboard/") => Self::Asset("index.html".to_owned()),
             (&Method::GET, HEALTH_PATH) => Self::Health,
             (&Method::GET, "/dashboard/problems") => Self::Problems,
+            (&Method::GET, "/dashboard/volumes") => Self::Volumes(namespace(request)),
             (&Method::POST, "/dashboard/session") => Self::SignIn,
             (&Method::DELETE, "/dashboard/session") => Self::SignOut,
             (&Method::GET, "/dashboard/session/sso") => Self::DescribeLogin,
@@ -49,6 +52,12 @@ impl Route {
     }
 }
 
+/// Returns the query parameter `namespace`. The name of a namespace needs no decoding.
+fn namespace<Body>(request: &Request<Body>) -> Option<String> {
+    let value = request.uri().query()?.split('&').find_map(|pair| pair.strip_prefix("namespace="))?;
+    (!value.is_empty()).then(|| value.to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,5 +69,12 @@ mod tests {
         assert_eq!(route("/", "application/json"), Route::Api);
         assert_eq!(route("/api/v1/pods", "text/html"), Route::Api);
         assert_eq!(route("/dashboard/main.js", "*/*"), Route::Asset("main.js".to_owned()));
+    }
+
+    #[test]
+    fn volumes_are_selected_by_namespace() {
+        let route = |path: &str| Route::of(&Request::get(path).body(()).unwrap());
+        assert_eq!(route("/dashboard/volumes?namespace=shop"), Route::Volumes(Some("shop".to_owned())));
+        assert_eq!(route("/dashboard/volumes?namespace="), Route::Volumes(None));
     }
 }

@@ -12,6 +12,7 @@ import { empty, pageHeader, pending, searchBox, tabs } from "../ui/widgets.js";
 import { addNodeButton } from "./actions.js";
 import { OWN_COLUMNS, newestFirst, serverColumns, workloadColumns } from "./columns.js";
 import { sectionOf } from "./sections.js";
+import { volumeColumns } from "./volumes.js";
 
 /** @import { Child } from "../ui/dom.js" */
 
@@ -46,7 +47,10 @@ export function listPage(kind) {
   const informer = useObjects(kind, { namespace, table: !own });
   const withNamespace = kind.namespaced && !namespace;
   const rows = kind === KINDS.events ? newestFirst(informer.items) : informer.items;
-  return list(kind, own?.(withNamespace) ?? serverColumns(informer, withNamespace), rows, pending(informer));
+  const columns = own?.(withNamespace) ?? serverColumns(informer, withNamespace);
+  // The age stays the last column.
+  if (kind === KINDS.persistentvolumeclaims) columns.splice(-1, 0, ...volumeColumns(namespace));
+  return list(kind, columns, rows, pending(informer));
 }
 
 /** Lists the workloads of every kind that the user may read. */

@@ -1,11 +1,18 @@
 // @ts-check
 // The summaries of PersistentVolumes and their claims.
 
+import { useVolumes } from "../../api/volumes.js";
 import { objectLink } from "../../ui/widgets.js";
+import { volumeFacts } from "../volumes.js";
 
 /** @param {import("../../api/kinds.js").KubeObject} object @returns {import("../summary.js").Summary} */
-export function volumeSummary({ spec, status = {} }) {
+export function volumeSummary({ kind, metadata, spec, status = {} }) {
   const { claimRef, nodeAffinity } = spec;
+  const isClaim = kind === "PersistentVolumeClaim";
+  const claim = isClaim ? metadata : claimRef;
+  const found = claim?.namespace ? useVolumes(claim.namespace)(claim) : undefined;
+  // A released volume still names its claim, whose successor has another volume.
+  const local = isClaim || found?.volume === metadata.name ? found : undefined;
   return {
     facts: [
       ["Phase", status.phase],
@@ -14,7 +21,8 @@ export function volumeSummary({ spec, status = {} }) {
       ["Storage class", objectLink({ kind: "StorageClass", name: spec.storageClassName })],
       ["Volume", objectLink({ kind: "PersistentVolume", name: spec.volumeName })],
       ["Claim", claimRef && objectLink({ ...claimRef, kind: "PersistentVolumeClaim" }, `${claimRef.namespace}/${claimRef.name}`)],
-      ["Node", nodeAffinity?.required?.nodeSelectorTerms?.[0]?.matchExpressions?.[0]?.values?.join(", ")],
+      ["Node", local ? undefined : nodeAffinity?.required?.nodeSelectorTerms?.[0]?.matchExpressions?.[0]?.values?.join(", ")],
+      ...(local ? volumeFacts(local) : []),
       ["Path", (spec.local ?? spec.hostPath)?.path],
       ["Reclaim policy", spec.persistentVolumeReclaimPolicy],
     ],
