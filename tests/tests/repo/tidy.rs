@@ -31,7 +31,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/offload", &[]),
     ("node/fs", &[]),
     ("node/plugins", &[]),
-    ("node/agent", &["proto", "proto/objects", "node/offload", "node/fs", "node/plugins"]),
+    ("node/volume", &["proto", "proto/objects", "node/fs"]),
+    ("node/drbd", &[]),
+    ("node/agent", &["proto", "proto/objects", "node/offload", "node/fs", "node/plugins", "node/volume"]),
     ("node/network", &["proto", "proto/objects", "node/fs"]),
     ("node/ingress", &["proto", "proto/objects"]),
     ("node/apiserver", &["proto", "proto/objects", "node/cel", "node/offload"]),
@@ -50,11 +52,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node/apiserver",
             "node/offload",
             "node/fs",
+            "node/volume",
         ],
     ),
     ("node/dashboard", &["proto", "node/apiserver"]),
     ("cli/compose", &["proto", "proto/objects"]),
-    ("cli", &["proto", "proto/objects", "node/fs", "node/mesh", "node", "node/dashboard", "cli/compose"]),
+    ("cli", &["proto", "proto/objects", "node/fs", "node/mesh", "node/volume", "node", "node/dashboard", "cli/compose"]),
     ("tests/bench", &["proto", "proto/objects", "node/control", "node/mesh", "node", "tests"]),
     (FEATURES_CRATE, &[]),
 ];
@@ -63,7 +66,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const FEATURES_CRATE: &str = "tests/features";
 
 /// Crates that perform no I/O.
-const PURE_CRATES: &[&str] = &["proto", "proto/objects", "node/cel", "node/control"];
+const PURE_CRATES: &[&str] = &["proto", "proto/objects", "node/cel", "node/control", "node/drbd"];
 
 /// Crates that a pure crate must not depend on, even transitively: runtimes, networking, storage
 /// and system randomness.
