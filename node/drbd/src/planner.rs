@@ -42,6 +42,8 @@ pub struct Planner {
     /// Whether the peer was secondary when it was last connected, and so runs no pod.
     was_peer_secondary: bool,
     next_join_at: Duration,
+    /// The shared secret of the last connection that this planner started.
+    token: Option<String>,
 }
 
 impl Planner {
@@ -56,6 +58,7 @@ impl Planner {
             disconnected_since: None,
             was_peer_secondary: false,
             next_join_at: Duration::ZERO,
+            token: None,
         }
     }
 
@@ -87,6 +90,9 @@ impl Planner {
 
     /// Notes that every command of [`Step::Run`] has succeeded.
     pub fn run_succeeded(&mut self, operation: Operation) {
+        if let Operation::Connect { token, .. } = &operation {
+            self.token = Some(token.clone());
+        }
         self.previous = Some(Completed::Run(operation));
     }
 
@@ -129,6 +135,7 @@ impl Planner {
             seen,
             want,
             previous,
+            token: self.token.as_deref(),
             may_join: now >= self.next_join_at,
             has_peer_stopped: self.was_peer_secondary
                 || self.disconnected_since.is_some_and(|since| now >= since + TAKEOVER_DELAY),
@@ -189,6 +196,7 @@ struct Situation<'a> {
     seen: &'a Observation,
     want: Want,
     previous: Option<Completed>,
+    token: Option<&'a str>,
     may_join: bool,
     has_peer_stopped: bool,
 }
@@ -280,6 +288,9 @@ impl Situation<'_> {
         let is_frozen_for_good = status.is_suspended && self.record.phase == Phase::Restored;
         if !self.is_owner() || is_frozen_for_good || !has_data(status) {
             return release(self.seen);
+        }
+        if self.record.is_forced(self.node) && !status.is_suspended {
+            return Some(self.commit(Transition::EndForce));
         }
         let is_unused = !self.wants_mount() && !self.seen.has_users;
         if is_unused && !status.is_suspended { release(self.seen) } else { None }
@@ -405,6 +416,10 @@ impl Situation<'_> {
             let discard = !self.is_owner() && self.record.phase != Phase::Restored;
             let connect = Operation::Connect { peer: self.peer(), token: self.record.connection_token(), discard };
             return Some(self.run_after(Transition::Confirm, connect));
+        }
+        // A link from before a restore proves nothing: it may be broken, and the fence forgotten.
+        if self.record.phase == Phase::Restored && self.token != Some(&self.record.connection_token()) {
+            return Some(Step::Run(Operation::Disconnect));
         }
         let are_both_new = status.connection == Connection::Connected
             && status.disk == Disk::Inconsistent

@@ -25,7 +25,6 @@ enum Mutant {
     PromoteConsistent,
     AttachKeepsStandby,
     ArmIgnoresRevision,
-    PromoteIgnoresRevision,
     FenceSkipsUnchangedWrite,
     FenceIgnoresOwner,
     ReleaseWithoutKill,
@@ -164,8 +163,7 @@ impl Simulation {
     fn commit(&mut self, from: usize, mut proposal: Proposal) -> Result<Stored, TransitionError> {
         let mut stored = self.stored().clone();
         match (self.mutant, proposal.transition) {
-            (Some(Mutant::ArmIgnoresRevision), Transition::Arm)
-            | (Some(Mutant::PromoteIgnoresRevision), Transition::Promote) => proposal.revision = Some(stored.revision),
+            (Some(Mutant::ArmIgnoresRevision), Transition::Arm) => proposal.revision = Some(stored.revision),
             (Some(Mutant::AttachKeepsStandby), Transition::Disarm) => proposal.transition = Transition::Confirm,
             (Some(Mutant::FenceIgnoresOwner), Transition::Fence) if stored.record.owner != NODES[from] => {
                 return Ok(stored);

@@ -21,6 +21,9 @@ pub enum Transition {
     Promote,
     /// Makes the caller the owner in a new term, on an operator's permission.
     ForcePromote,
+    /// Ends that permission. It lasts until the owner is primary, so that an interrupted forced
+    /// promotion is repeated and not completed as an ordinary one.
+    EndForce,
     /// Sets `standby`. The owner has seen both disks `UpToDate` since it read the revision.
     Arm,
     /// Records that the file system exists.
@@ -98,7 +101,9 @@ impl Proposal {
                 caller.clone_into(&mut record.owner);
                 begin_term(&mut record);
                 end_restore(&mut record);
+                record.forced = (self.transition == Transition::ForcePromote).then(|| caller.to_owned());
             }
+            Transition::EndForce => record.forced = None,
             Transition::Arm => {
                 record.standby = true;
                 // The copies are equal, so an unused permission must not discard later writes.
@@ -138,7 +143,9 @@ fn authorize(transition: Transition, record: &Record, caller: &str) -> Result<()
             require_phase(record.phase != Phase::Restored)?;
             require(record.owner == caller || record.standby, TransitionError::NotStandby)
         }
-        Transition::ForcePromote => require(record.is_forced(caller), TransitionError::NotStandby),
+        Transition::ForcePromote | Transition::EndForce => {
+            require(record.is_forced(caller), TransitionError::NotStandby)
+        }
         Transition::Arm => require_owner(),
         // The owner in a restored record may have been deposed since the backup.
         Transition::Fence | Transition::Replace => require_owner().and(require_phase(record.phase != Phase::Restored)),

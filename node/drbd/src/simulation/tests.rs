@@ -34,15 +34,14 @@ fn every_mutant_is_detected() {
         (Mutant::PromoteConsistent, 5),
         (Mutant::AttachKeepsStandby, 1_327),
         (Mutant::ArmIgnoresRevision, 40),
-        (Mutant::PromoteIgnoresRevision, 11_101),
         (Mutant::FenceSkipsUnchangedWrite, 1_608),
         (Mutant::FenceIgnoresOwner, 28_144),
-        (Mutant::ReleaseWithoutKill, 158),
-        (Mutant::ConstantToken, 4_785),
+        (Mutant::ReleaseWithoutKill, 574),
+        (Mutant::ConstantToken, 4_786),
         (Mutant::PromoteWithoutFlush, 2_338),
-        (Mutant::NeverDiscard, 24),
+        (Mutant::NeverDiscard, 64),
         (Mutant::RestoreTrustsRecord, 211),
-        (Mutant::FirstReadIsStale, 4_968),
+        (Mutant::FirstReadIsStale, 15_006),
     ] {
         let fails = |seed: u64, mutant| Simulation::new(seed, mutant).run().is_err();
         match (first..first + MUTANT_SEEDS).find(|seed| fails(*seed, Some(mutant))) {
@@ -114,5 +113,14 @@ fn member_refuses_what_the_caller_may_not_do() {
         ("a", Transition::Grown { bytes: u64::MAX }, TransitionError::TooLarge(MIN_SIZE_BYTES)),
     ] {
         assert_eq!(Proposal { transition, revision: Some(stored.revision) }.apply(&stored, caller), Err(error));
+    }
+}
+
+#[test]
+fn proposal_on_an_old_revision_conflicts() {
+    let stored = serving().stored().clone();
+    for revision in [None, Some(stored.revision - 1)] {
+        let proposal = Proposal { transition: Transition::Promote, revision };
+        assert_eq!(proposal.apply(&stored, "b"), Err(TransitionError::Conflict));
     }
 }
