@@ -34,6 +34,7 @@ pub use self::admission_holds::{HeldProposal, Ticket};
 use crate::{
     controllers::{CONTROLLERS, Controller},
     decision::{Decision, Reasons, ReconcileContext},
+    scheduler::simulation,
     state::ClusterState,
     work_queue::WorkQueue,
     workload::events,
@@ -209,6 +210,7 @@ impl Task {
         let mut decision = Decision { wake_at: denial.map(|denial| denial.until), ..Decision::default() };
         match &CONTROLLERS[self.controller] {
             Controller::Cluster(reconcile) | Controller::Observer(reconcile) => decision = reconcile(state, context),
+            Controller::Placing(reconcile) => decision = reconcile(state, context, simulation::fit_nodes),
             Controller::Each(scope, reconcile) => {
                 if let Some(object) = object.filter(|object| scope.contains(object)) {
                     reconcile(state, context, object, &mut decision);

@@ -6,6 +6,7 @@
 
 pub(crate) mod attach_detach;
 pub(crate) mod autoscaler;
+pub(crate) mod backup_schedule;
 pub(crate) mod claims;
 pub(crate) mod cronjob;
 pub(crate) mod custom_resource_definition;
@@ -34,6 +35,9 @@ pub(crate) mod standard_objects;
 pub(crate) mod statefulset;
 pub(crate) mod taint_eviction;
 pub(crate) mod ttl;
+pub(crate) mod volume_operation;
+
+use std::collections::BTreeMap;
 
 use quorate_objects::{
     kinds::{
@@ -42,7 +46,7 @@ use quorate_objects::{
         PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS, RESOURCECLAIMS, RESOURCEQUOTAS, RESOURCESLICES,
         SERVICES, STATEFULSETS, VOLUMEATTACHMENTS,
     },
-    snapshot::Stored,
+    snapshot::{Snapshot, Stored},
 };
 
 use crate::{
@@ -56,6 +60,10 @@ pub(crate) type ReconcileObject = fn(&ClusterState<'_>, &ReconcileContext<'_>, &
 /// Reconciles several objects together.
 pub(crate) type ReconcileCluster = fn(&ClusterState<'_>, &ReconcileContext<'_>) -> Decision;
 
+/// Simulates the scheduler for pods that must share a node, after adding some bound pods. Returns for
+/// each node its place in the scheduler's order, where lower is better, or why the pods do not fit.
+pub(crate) type FitNodes = fn(&Snapshot, &[Stored], Vec<Stored>) -> BTreeMap<String, Result<usize, String>>;
+
 /// A level-triggered reconcile function. It receives the current state, not the changes.
 pub(crate) enum Controller {
     /// Reconciles each object in a scope separately.
@@ -65,6 +73,9 @@ pub(crate) enum Controller {
     /// Like `Cluster`, but also reads the leader's observations, such as heartbeats. All observers
     /// run together, ahead of any queued work.
     Observer(ReconcileCluster),
+    /// Like `Cluster`, but chooses nodes. The simulation is passed in, because the scheduler builds on
+    /// the controllers.
+    Placing(fn(&ClusterState<'_>, &ReconcileContext<'_>, FitNodes) -> Decision),
 }
 
 /// The objects that a controller reconciles.
@@ -120,8 +131,12 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&RESOURCECLAIMS), resource_claim::reconcile_claim),
     Controller::Each(Scope::Kind(&RESOURCESLICES), resource_claim::reconcile_slice),
     Controller::Each(Scope::Kind(&RESOURCEQUOTAS), resource_quota::reconcile),
+    Controller::Placing(volume_operation::reconcile),
+    Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), volume_operation::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), persistent_volume::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),
+    Controller::Each(Scope::Kind(&NAMESPACES), backup_schedule::reconcile_namespace),
+    Controller::Cluster(backup_schedule::reconcile_site),
     Controller::Each(Scope::Kind(&NODES), attach_detach::reconcile_node),
     Controller::Each(Scope::Kind(&VOLUMEATTACHMENTS), attach_detach::reconcile_attachment),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), attach_detach::reconcile_volume),

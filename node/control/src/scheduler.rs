@@ -5,6 +5,7 @@
 //!
 //! Feasible nodes are ranked by these criteria, in order:
 //!
+//! - enough free disk space for the pod's new local volumes
 //! - fewest untolerated `PreferNoSchedule` taints
 //! - highest affinity preference
 //! - most even topology spread
@@ -72,6 +73,7 @@ pub(crate) mod rebalance_plan;
 mod resources;
 mod rollout_deadlock;
 mod select_node;
+pub(crate) mod simulation;
 pub(crate) mod standby_images;
 mod volume_binding;
 
@@ -242,7 +244,7 @@ impl SchedulingPass<'_> {
         {
             return Err(Unschedulable::on_every_node(conflict));
         }
-        let volumes = PodVolumes::from_pod(objects, &pod.stored.object).map_err(Unschedulable::on_every_node)?;
+        let mut volumes = PodVolumes::from_pod(objects, &pod.stored.object).map_err(Unschedulable::on_every_node)?;
         devices.look_up(objects, &pod.stored.object).map_err(Unschedulable::for_devices)?;
         if volumes.keys().chain(devices.keys()).any(|claim| self.claimed.contains(claim)) {
             // Another binding of this pass writes the claim, so this one would be stale.
@@ -261,7 +263,7 @@ impl SchedulingPass<'_> {
             return Err(earlier.result.clone());
         }
 
-        let mut reason = match select_node::select_node(self.cache, pod, &volumes, devices) {
+        let mut reason = match select_node::select_node_with_space(self.cache, pod, &mut volumes, devices) {
             Ok(slot) => return self.bind(pod, &volumes, devices, slot),
             Err(fit_errors) => fit_errors.to_string(),
         };

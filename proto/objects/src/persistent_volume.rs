@@ -59,6 +59,12 @@ pub fn class() -> Value {
     })
 }
 
+/// Returns the name of the volume that is provisioned for a claim.
+#[must_use]
+pub fn name_for(claim: &Object) -> String {
+    format!("pvc-{}", claim.uid())
+}
+
 /// Returns a volume's path relative to the daemon's data directory.
 #[must_use]
 pub fn path(volume: &str) -> String {
@@ -214,7 +220,8 @@ pub fn builtin_class<'a>(snapshot: &'a Snapshot, claim: &Object) -> Option<&'a S
 #[must_use]
 pub fn cloned_claim(source: &Value) -> Option<&str> {
     let is_core = source["apiGroup"].as_str().is_none_or(str::is_empty);
-    source["name"].as_str().filter(|_| is_core && source["kind"] == PERSISTENTVOLUMECLAIMS.kind)
+    let is_claim = source["kind"].as_str() == Some(&*PERSISTENTVOLUMECLAIMS.kind);
+    source["name"].as_str().filter(|_| is_core && is_claim)
 }
 
 /// Iterates over the volumes stored on `node`.

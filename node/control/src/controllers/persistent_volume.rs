@@ -11,6 +11,8 @@
 //! If another scheduler selects the node, or a pod names it, this controller binds or provisions the
 //! volume for that node.
 //!
+//! A claim whose data source is another claim gets its volume from a clone operation.
+//!
 //! Invariant: a volume is released only if the snapshot has no claim with the UID that it is bound
 //! to.
 
@@ -18,7 +20,7 @@ pub(crate) use quorate_objects::persistent_volume::is_block;
 use quorate_objects::{
     kinds::STORAGECLASSES,
     object::Object,
-    persistent_volume::DEFAULT_CLASS,
+    persistent_volume::default_class,
     snapshot::{Snapshot, Stored},
 };
 
@@ -77,12 +79,7 @@ pub(crate) fn storage_class<'a>(objects: &'a Snapshot, claim: &Object) -> Result
             let class = objects.find(&STORAGECLASSES, None, name).map(AsRef::as_ref);
             class.ok_or_else(|| ProvisionError::ClassNotFound { class: name.to_owned() })
         }
-        None => {
-            let defaults = objects.list(&STORAGECLASSES).map(AsRef::as_ref);
-            let defaults = defaults.filter(|class: &&Stored| class.object.annotation(DEFAULT_CLASS) == Some("true"));
-            let newest = defaults.max_by_key(|class| (class.created, class.key.clone()));
-            newest.ok_or(ProvisionError::NoDefaultClass)
-        }
+        None => default_class(objects).ok_or(ProvisionError::NoDefaultClass),
     }
 }
 

@@ -160,7 +160,8 @@ impl SchedulerCache {
         self.pods.insert(key.clone(), (pod, slot));
     }
 
-    fn parse_pod(&mut self, stored: &Stored) -> PodInfo {
+    /// Parses a pod, and interns its class and its node constraints.
+    pub(super) fn parse_pod(&mut self, stored: &Stored) -> PodInfo {
         let pod = &stored.object;
         let controller = pod.controller_id();
         let controller = controller.as_ref().map_or("", ControllerId::as_str);

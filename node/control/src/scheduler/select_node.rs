@@ -6,6 +6,8 @@
 //!
 //! Invariant: the result does not depend on slot numbers.
 
+use quorate_objects::volume_space;
+
 use super::{
     cache::SchedulerCache,
     device_allocation::PodDevices,
@@ -19,6 +21,36 @@ use super::{
 
 /// Number of additional nodes to visit for image locality.
 const IMAGE_LOOKAHEAD: usize = 16;
+
+/// Like [`select_node`], but prefers the nodes with space for the pod's new local volumes.
+///
+/// Requests are not enforced, and charts often ask for more than any disk has. The second choice is
+/// therefore a node with at least half of the largest free space, and the last is any node.
+pub(super) fn select_node_with_space(
+    cache: &mut SchedulerCache,
+    pod: &PodInfo,
+    volumes: &mut PodVolumes<'_>,
+    devices: &PodDevices<'_>,
+) -> Result<usize, FitErrors> {
+    let requested = volumes.new_local_bytes();
+    let mut thresholds = Vec::new();
+    if requested > 0 {
+        let nodes = cache.nodes.iter().filter_map(|(_, node)| node.registered.as_ref());
+        if let Some(most_free) = nodes.filter_map(|node| volume_space::free_bytes(node.object())).max() {
+            thresholds.extend((requested <= most_free).then_some(requested));
+            thresholds.extend((most_free / 2 < requested).then_some(most_free / 2));
+        }
+    }
+    for threshold in thresholds {
+        volumes.min_free_bytes = threshold;
+        let selected = select_node(cache, pod, volumes, devices);
+        volumes.min_free_bytes = 0;
+        if selected.is_ok() {
+            return selected;
+        }
+    }
+    select_node(cache, pod, volumes, devices)
+}
 
 /// Returns the slot of the best node for a pod, or the reasons why no node fits.
 pub(super) fn select_node(

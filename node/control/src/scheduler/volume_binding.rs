@@ -8,7 +8,7 @@
 
 use std::{borrow::Cow, collections::BTreeSet};
 
-use quorate_objects::{object::Object, snapshot::Snapshot};
+use quorate_objects::{object::Object, snapshot::Snapshot, volume_space};
 use quorate_proto::kv::{key::Key, txn::Txn};
 use thiserror::Error;
 
@@ -40,6 +40,8 @@ pub(super) struct ClaimError {
 #[derive(Debug, Default)]
 pub(super) struct PodVolumes<'a> {
     claims: Vec<Claim<'a>>,
+    /// The free space below which a node gets no new local volume. A node that reports none passes.
+    pub(super) min_free_bytes: u64,
 }
 
 /// The volumes that must be provisioned before a pod is bound.
@@ -79,6 +81,12 @@ impl<'a> PodVolumes<'a> {
         self.claims.iter().map(|claim| &claim.stored.key)
     }
 
+    /// Returns the sum of the requests for which the built-in provisioner may create volumes.
+    pub(super) fn new_local_bytes(&self) -> u64 {
+        let local = self.claims.iter().filter(|claim| claim.needs_local_volume());
+        local.map(|claim| volume_space::requested_bytes(&claim.stored.object)).fold(0, u64::saturating_add)
+    }
+
     /// Chooses a volume for each claim, or returns why one has none on this node.
     fn choose(&self, node: &Object) -> Result<Vec<Choice<'a>>, FitError> {
         let mut taken = BTreeSet::new();
@@ -95,8 +103,13 @@ impl<'a> PodVolumes<'a> {
             Ok(choices) => choices,
             Err(error) => return Some(error),
         };
+        let lacks_space = self.min_free_bytes > 0
+            && volume_space::free_bytes(registered.object()).is_some_and(|free| free < self.min_free_bytes);
         let mut wanted = BTreeSet::new();
         for (claim, choice) in self.claims.iter().zip(choices) {
+            if lacks_space && matches!(choice, Choice::Provision(_)) {
+                return Some(FitError::VolumeCapacity(claim.stored.object.name().to_owned()));
+            }
             wanted.extend(match choice {
                 Choice::Bound(volume) => DriverVolume::existing(volume),
                 Choice::Static(volume) => DriverVolume::existing(&volume.object),

@@ -12,7 +12,9 @@ use quorate_proto::{
 };
 
 pub use self::{
-    claims::{ClaimData, check_node, check_target, claim_data, common_node, live_node, with_shared_claims},
+    claims::{
+        ClaimData, check_imports, check_node, check_target, claim_data, common_node, live_node, with_shared_claims,
+    },
     error::CreateError,
     hold::{Hold, held_reason},
     pods::{check_movable_pods, check_replaceable_pods, pods_using},
@@ -112,6 +114,7 @@ impl NewOperation {
         let node = common_node(snapshot, &named)?;
         check_node(&node.object)?;
         let claims = with_shared_claims(snapshot, &named, &node.object)?;
+        check_imports(&claims)?;
         let volumes = claims.into_iter().map(operation_volume).collect();
         self.finish(snapshot, Some(namespace), Action::Backup { is_scheduled }, volumes)
     }
@@ -160,6 +163,7 @@ impl NewOperation {
         let namespace = claim.namespace().unwrap_or_default();
         let source = find_claim(snapshot, namespace, source)?;
         check_node(&common_node(snapshot, &[source])?.object)?;
+        check_imports(&[source])?;
         let action = Action::Clone { source: operation_volume(source) };
         self.finish(snapshot, Some(namespace), action, vec![operation_volume(claim)])
     }
@@ -229,6 +233,8 @@ pub fn move_away_from(snapshot: &Snapshot, node: &Object) -> Option<Operation> {
         let is_source = match operation.phase {
             Phase::Pending => operation.volumes.iter().any(|volume| is_on_node(operation, volume)),
             Phase::Aborting | Phase::Succeeded | Phase::Failed => false,
+            // A machine that is gone for good must be able to leave.
+            Phase::Cleaning if !node.as_node().is_ready() => false,
             _ => operation.node.as_ref().is_some_and(|source| source.uid == node.uid()),
         };
         is_source && matches!(operation.action, Action::Move { .. })

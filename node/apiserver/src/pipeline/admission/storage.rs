@@ -118,7 +118,7 @@ fn claim_specs(object: &Object) -> Vec<ClaimSpec<'_>> {
 }
 
 /// Returns whether the built-in provisioner serves a claim.
-fn is_local(claim: &Value, snapshot: &Snapshot) -> bool {
+pub(super) fn is_local(claim: &Value, snapshot: &Snapshot) -> bool {
     if let Some(name) = claim["volumeName"].as_str().filter(|name| !name.is_empty()) {
         let volume = snapshot.find(&PERSISTENTVOLUMES, None, name);
         return volume.is_some_and(|volume| persistent_volume::is_provisioned(&volume.object));
@@ -144,7 +144,7 @@ fn driver_fields<'a>(claim: &ClaimSpec<'a>) -> Vec<DriverField<'a>> {
     // Defaulting gives a claim both sources, and one error is enough.
     let source = if is_set(&spec["dataSource"]) { "dataSource" } else { "dataSourceRef" };
     let candidates = [
-        (source, &spec[source], "its volumes start empty"),
+        (source, &spec[source], "it can copy only another claim"),
         ("volumeMode", &spec["volumeMode"], "its volumes are directories, not block devices"),
         ("volumeAttributesClassName", &spec["volumeAttributesClassName"], "its volumes have no attributes"),
         ("resources.limits", &spec["resources"]["limits"], "its volumes can grow until the disk is full"),
@@ -162,7 +162,9 @@ fn driver_fields<'a>(claim: &ClaimSpec<'a>) -> Vec<DriverField<'a>> {
 /// Returns the fields of an object's claims that their provisioner cannot honour.
 fn unsupported_fields<'a>(object: &'a Object, snapshot: &Snapshot) -> Vec<DriverField<'a>> {
     let claims = claim_specs(object);
-    claims.iter().filter(|claim| is_local(claim.spec, snapshot)).flat_map(driver_fields).collect()
+    let fields = claims.iter().filter(|claim| is_local(claim.spec, snapshot)).flat_map(driver_fields);
+    // A clone is supported, but stays among the fields that members before release 0.3 would ignore.
+    fields.filter(|field| persistent_volume::cloned_claim(field.value).is_none()).collect()
 }
 
 /// Returns the paths of the fields of an object's claims that only a CSI driver can honour.

@@ -62,6 +62,15 @@ fn only_the_class_of_a_driver_accepts_its_fields() {
 }
 
 #[test]
+fn built_in_class_accepts_a_claim_as_data_source() {
+    for field in ["dataSource", "dataSourceRef"] {
+        let fields = json!({field: {"kind": "PersistentVolumeClaim", "name": "original"}});
+        let stored = cluster().apply(&claim("local", &fields)).unwrap().object;
+        assert_eq!(stored.text(&["spec", "dataSourceRef", "name"]), Some("original"), "{field}");
+    }
+}
+
+#[test]
 fn data_sources_are_mirrored_and_must_agree() {
     for field in ["dataSource", "dataSourceRef"] {
         let (mut world, manifest) = (cluster(), claim("fast", &json!({field: snapshot_source()})));

@@ -13,11 +13,16 @@ use quorate_objects::{
     object::Object,
     persistent_volume::{self, CLAIM_IN_USE},
     snapshot::{Snapshot, Stored},
+    volume_operation::{
+        LOCK,
+        create::{self, Hold, NewOperation, held_reason},
+    },
 };
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
 
 use super::{
+    error::ProvisionError,
     matching::{
         Provisioner, attributes_class, is_reserved_for, matching_volumes, mismatched_field, waits_for_consumer,
     },
@@ -51,6 +56,8 @@ enum ClaimPhase<'a> {
     Binding(&'a Stored),
     /// The built-in provisioner can create the volume on this node.
     Provision { class: &'a Object, node: &'a Stored },
+    /// The claim must become a copy of the claim with this name.
+    Clone(String),
     /// The claim waits for an external provisioner. `node` must still be selected for it.
     Provisioning { provisioner: &'a str, node: Option<&'a str> },
     /// The claim has no volume yet. Holds the condition's reason and message.
@@ -69,6 +76,11 @@ pub(super) fn reconcile(
 ) {
     let mut next = claim.object.clone();
     if next.is_terminating() {
+        // The node would otherwise remove the data while a step still writes it.
+        if let Some(operation) = next.annotation(LOCK) {
+            decision.explain(&claim.key, format!("the claim will be deleted when operation {operation} releases it"));
+            return;
+        }
         match users.iter().find(|pod| pod.as_pod().node_name().is_some()) {
             Some(pod) => {
                 decision.explain(
@@ -119,6 +131,18 @@ pub(super) fn reconcile(
             txn = txn.expect(node.key.clone(), Some(node.modified));
             decision.propose(provision(txn, claim, class, &node.object, context));
             return;
+        }
+        ClaimPhase::Clone(source) => {
+            let identity = NewOperation::new(context.random, context.wall.as_second());
+            match identity.clone_claim(objects, &next, &source).and_then(|clone| create::transaction(&clone)) {
+                Ok(creation) => {
+                    txn = creation;
+                    // The hold also keeps the next reconcile from creating a second operation.
+                    Hold::Uncloned.set(&mut next);
+                    ("Pending", "WaitForData", Hold::Uncloned.reason().to_owned())
+                }
+                Err(error) => ("Pending", "WaitForSource", format!("waiting to copy claim {source}: {error}")),
+            }
         }
         ClaimPhase::Provisioning { provisioner, node } => {
             for key in PROVISIONER_ANNOTATIONS {
@@ -181,6 +205,10 @@ fn claim_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> 
 
 /// Returns the state of a claim that names no volume.
 fn unbound_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -> ClaimPhase<'a> {
+    // Its operation provisions the volume.
+    if let Some(reason) = held_reason(claim) {
+        return ClaimPhase::Pending("WaitForData", reason.to_owned());
+    }
     let class = storage_class(objects, claim).map(|class| &class.object);
     let waits = class.as_ref().is_ok_and(|class| waits_for_consumer(class));
     let selected = claim.annotation(SELECTED_NODE);
@@ -219,6 +247,9 @@ fn unbound_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -
                 }
                 return ClaimPhase::Provisioning { provisioner, node: Some(node) };
             }
+        }
+        Err(ProvisionError::AwaitsClone { claim: source }) if candidates.is_empty() => {
+            return ClaimPhase::Clone(source);
         }
         Err(error) if candidates.is_empty() || pod_node.is_some() => {
             return ClaimPhase::Pending("FailedBinding", error.to_string());

@@ -17,7 +17,11 @@ pub(crate) enum ProvisionError {
     SharedAccess { class: String },
     #[error("no volume matches the claim, and class `{class}` cannot satisfy a selector")]
     Selector { class: String },
-    #[error("class `{class}` cannot fill a volume from a data source: use the class of a CSI driver")]
+    #[error("it waits to become a copy of claim {claim}")]
+    AwaitsClone { claim: String },
+    #[error(
+        "class `{class}` cannot fill a volume from a data source other than a claim: use the class of a CSI driver"
+    )]
     DataSource { class: String },
     #[error("no volume matches the claim, and class `{class}` cannot provision a block device")]
     BlockMode { class: String },

@@ -44,11 +44,14 @@ impl<'a> Provisioner<'a> {
             PROVISIONER if claim.at(&["spec", "selector"]).is_some() => {
                 Err(ProvisionError::Selector { class: class_name() })
             }
-            PROVISIONER if has_data_source(claim) => Err(ProvisionError::DataSource { class: class_name() }),
             PROVISIONER if is_block(claim) => Err(ProvisionError::BlockMode { class: class_name() }),
             PROVISIONER if attributes_class(claim).is_some() => {
                 Err(ProvisionError::AttributesClass { class: class_name() })
             }
+            PROVISIONER if has_data_source(claim) => Err(match cloned_claim(claim) {
+                Some(source) => ProvisionError::AwaitsClone { claim: source.to_owned() },
+                None => ProvisionError::DataSource { class: class_name() },
+            }),
             PROVISIONER => Ok(Self::Builtin),
             name => Ok(Self::External(name)),
         }
@@ -128,6 +131,11 @@ pub(super) fn attributes_class(object: &Object) -> Option<&str> {
 
 fn has_data_source(claim: &Object) -> bool {
     ["dataSource", "dataSourceRef"].into_iter().any(|field| claim.text(&["spec", field, "name"]).is_some())
+}
+
+fn cloned_claim(claim: &Object) -> Option<&str> {
+    let source = ["dataSourceRef", "dataSource"].into_iter().find_map(|field| claim.at(&["spec", field]))?;
+    persistent_volume::cloned_claim(source)
 }
 
 fn has_access_modes(volume: &Object, claim: &Object) -> bool {

@@ -6,14 +6,18 @@
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
-    persistent_volume::{DATA_FINALIZER, NODE_UID, PROVISIONER, VOLUME_IN_USE, path},
+    persistent_volume::{DATA_FINALIZER, NODE_UID, PROVISIONER, VOLUME_IN_USE, name_for, path},
     snapshot::Stored,
+    volume_space,
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 use serde_json::{Value, json};
 
 use super::claim::mark_bound;
-use crate::decision::ReconcileContext;
+use crate::{
+    decision::ReconcileContext,
+    object::event::{self, Event},
+};
 
 /// Adds the creation of a volume for an unbound claim to a transaction, and binds the claim to it.
 pub(crate) fn provision(
@@ -29,10 +33,32 @@ pub(crate) fn provision(
             let mut bound = claim.object.clone();
             bound.set(&["spec", "storageClassName"], class.name());
             mark_bound(&mut bound, &volume);
-            txn.create(key, volume.to_document()).update(claim.key.clone(), claim.modified, bound.to_document())
+            let txn = txn.create(key, volume.to_document());
+            let txn = txn.update(claim.key.clone(), claim.modified, bound.to_document());
+            warn_of_missing_space(txn, claim, node, context)
         }
         None => txn,
     }
+}
+
+/// Adds an event if the node has less free space than the claim requests. The request is not enforced,
+/// so the volume works until the disk is full.
+fn warn_of_missing_space(txn: Txn, claim: &Stored, node: &Object, context: &ReconcileContext<'_>) -> Txn {
+    let requested = volume_space::requested_bytes(&claim.object);
+    let Some(free) = volume_space::free_bytes(node).filter(|free| *free < requested) else { return txn };
+    let message = format!(
+        "the volume is on node {}, which has {} MiB free for a request of {} MiB",
+        node.name(),
+        free >> 20,
+        requested >> 20
+    );
+    let event = Event {
+        kind: "Warning",
+        reason: "InsufficientSpace",
+        message: &message,
+        component: "persistentvolume-controller",
+    };
+    event::attach(txn, claim, event, context)
 }
 
 /// Adds the binding of an unbound claim to a static volume to a transaction.
@@ -56,7 +82,7 @@ pub(super) fn claim_ref(claim: &Object) -> Value {
 }
 
 fn new_volume(claim: &Object, class: &Object, node: &Object, context: &ReconcileContext<'_>) -> Option<Object> {
-    let name = format!("pvc-{}", claim.uid());
+    let name = name_for(claim);
     let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node.name()]});
     let volume = json!({
         "apiVersion": PERSISTENTVOLUMES.api_version(),

@@ -8,6 +8,7 @@ use quorate_objects::{
     object::Object,
     persistent_volume,
     snapshot::{Snapshot, Stored},
+    volume_operation::create::held_reason,
 };
 use quorate_proto::kv::key::Key;
 use thiserror::Error;
@@ -35,6 +36,8 @@ pub(super) enum ClaimProblem {
     NotOwned,
     #[error("is being deleted")]
     Terminating,
+    #[error("is on hold: {reason}")]
+    Held { reason: String },
     #[error("has access mode ReadWriteOncePod and is already used by pod {pod}")]
     InUse { pod: String },
     /// The claim controller or an external provisioner must bind the claim first.
@@ -121,6 +124,9 @@ impl<'a> Claim<'a> {
         if !pod.as_pod().uses_claim(claim) {
             return Err(ClaimProblem::NotOwned);
         }
+        if let Some(reason) = held_reason(claim) {
+            return Err(ClaimProblem::Held { reason: reason.to_owned() });
+        }
         let is_exclusive = claim.items(&["spec", "accessModes"]).iter().any(|mode| mode == "ReadWriteOncePod");
         if is_exclusive
             && let Some(other) = claim_users(objects, claim).iter().find(|user| user.as_pod().node_name().is_some())
@@ -132,6 +138,11 @@ impl<'a> Claim<'a> {
             None => Source::unbound(objects, claim)?,
         };
         Ok(Self { stored, is_exclusive, source })
+    }
+
+    /// Returns whether the claim is unbound, and the built-in provisioner can create its volume.
+    pub(super) const fn needs_local_volume(&self) -> bool {
+        matches!(self.source, Source::Unbound { supply: Supply::Builtin, .. })
     }
 
     /// Chooses the claim's volume on a node. `taken` has the static volumes of the pod's other claims.

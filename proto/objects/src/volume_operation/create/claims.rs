@@ -4,6 +4,7 @@ use quorate_proto::rpc::volume::MAX_VOLUMES;
 
 use super::{error::CreateError, hold::Hold, pods::pods_using};
 use crate::{
+    compose,
     kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     node_role,
     object::Object,
@@ -139,6 +140,17 @@ pub fn with_shared_claims<'a>(
     }
     group.sort_by(|first, second| first.name().cmp(second.name()));
     Ok(group)
+}
+
+/// Checks that claims have data that is worth copying.
+///
+/// # Errors
+/// Fails if an import into one is running or was interrupted.
+pub fn check_imports(claims: &[&Object]) -> Result<(), CreateError> {
+    match claims.iter().find(|claim| compose::is_import_unfinished(claim)) {
+        Some(claim) => Err(CreateError::UnfinishedImport { claim: claim.name().to_owned() }),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a node can run the steps of an operation.

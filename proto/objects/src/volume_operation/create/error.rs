@@ -51,6 +51,12 @@ pub enum CreateError {
         /// The claim.
         claim: String,
     },
+    /// A claim has only a part of its data.
+    #[error("the import into claim {claim} is unfinished: wait for it, or run it again")]
+    UnfinishedImport {
+        /// The claim.
+        claim: String,
+    },
     /// A claim would be deleted with the pod that must be stopped.
     #[error("claim {claim} is an ephemeral volume, which is deleted when pod {pod} stops")]
     Ephemeral {
@@ -166,6 +172,7 @@ impl CreateError {
         match self {
             Self::ClaimNotFound { .. } | Self::NodeNotFound { .. } => Reason::NotFound,
             Self::Duplicate { .. } => Reason::AlreadyExists,
+            Self::TooManyOperations { .. } => Reason::TooManyRequests,
             Self::NoCluster => Reason::Unavailable,
             Self::InvalidId(_) => Reason::Internal,
             _ => Reason::Invalid,

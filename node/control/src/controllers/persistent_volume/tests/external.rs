@@ -65,8 +65,9 @@ fn status_of_an_expansion_is_preserved() {
 
 #[test]
 fn special_claim_gets_no_plain_volume() {
-    let source = json!({"kind": "PersistentVolumeClaim", "name": "other"});
+    let source = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "other"});
     for (field, value, refusal) in [
+        ("dataSource", json!({"kind": "PersistentVolumeClaim", "name": "other"}), "claim other not found"),
         ("dataSource", source.clone(), "cannot fill a volume from a data source"),
         ("dataSourceRef", source, "cannot fill a volume from a data source"),
         ("volumeMode", json!("Block"), "cannot provision a block device"),

@@ -1,0 +1,278 @@
+//! The changes that one decision makes to one operation, collected into a single transaction.
+
+use std::{collections::BTreeMap, mem, time::Duration};
+
+use quorate_objects::{
+    kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
+    object::Object,
+    snapshot::{Snapshot, Stored},
+    volume_operation::{
+        Action, NodeRef, Operation, OperationVolume,
+        create::{self, ClaimData, CreateError},
+    },
+};
+use quorate_proto::{
+    clock::{Instant, Timestamp},
+    kv::{
+        key::Key,
+        txn::{MAX_TXN, Txn},
+    },
+    rpc::volume::Phase,
+};
+
+use crate::{
+    controllers::{FitNodes, persistent_volume::provision},
+    decision::{Decision, ReconcileContext, add_step},
+    object::{
+        edit::condition_field,
+        event::{self, Event},
+    },
+    state::ClusterState,
+};
+
+/// The error of a cancelled operation.
+pub(super) const CANCELLED: &str = "the operation was cancelled";
+
+/// The reason why an operation does not advance.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    /// The operation waits. Holds the text of `waiting`.
+    Wait(String),
+    /// The operation cannot succeed. Holds the text of `error`.
+    Fail(String),
+}
+
+impl From<CreateError> for Obstacle {
+    fn from(error: CreateError) -> Self {
+        Self::Fail(error.to_string())
+    }
+}
+
+/// An event for each claim of the operation.
+struct Announcement {
+    kind: &'static str,
+    reason: String,
+    message: String,
+}
+
+/// One operation and the objects that change with it.
+pub(super) struct Change<'a> {
+    pub(super) objects: &'a Snapshot,
+    pub(super) context: &'a ReconcileContext<'a>,
+    pub(super) fit_nodes: FitNodes,
+    /// The record as it will be written.
+    pub(super) operation: Operation,
+    /// Further compares and writes that must commit with the record.
+    pub(super) txn: Txn,
+    /// The deletions of pods. Those that do not fit are left to the next decision.
+    pub(super) deletions: Vec<Txn>,
+    stored: &'a Stored,
+    leader_start: Timestamp,
+    /// The objects that the decision depends on, each with its next version.
+    edits: BTreeMap<Key, (&'a Stored, Object)>,
+    announcement: Option<Announcement>,
+    wake_at: Option<Instant>,
+}
+
+/// Iterates over the volumes whose claims an operation locks.
+pub(super) fn locked_volumes(operation: &Operation) -> impl Iterator<Item = &OperationVolume> {
+    let source = match &operation.action {
+        Action::Clone { source } => Some(source),
+        _ => None,
+    };
+    operation.volumes.iter().chain(source)
+}
+
+/// Returns the objects of stored claims.
+pub(super) fn objects_of<'a>(claims: &[&'a Stored]) -> Vec<&'a Object> {
+    claims.iter().copied().map(|claim| &claim.object).collect()
+}
+
+impl<'a> Change<'a> {
+    /// Starts without any change.
+    pub(super) fn new(
+        state: &ClusterState<'a>,
+        context: &'a ReconcileContext<'a>,
+        fit_nodes: FitNodes,
+        stored: &'a Stored,
+        operation: Operation,
+    ) -> Self {
+        Self {
+            objects: state.objects,
+            context,
+            fit_nodes,
+            operation,
+            txn: Txn::new(),
+            deletions: Vec::new(),
+            stored,
+            leader_start: state.leader_start_time(context),
+            edits: BTreeMap::new(),
+            announcement: None,
+            wake_at: None,
+        }
+    }
+
+    /// Returns the current Unix time.
+    pub(super) fn now(&self) -> i64 {
+        self.context.wall.as_second()
+    }
+
+    /// Returns a volume's claim. A newer claim with the same name does not count.
+    pub(super) fn claim(&self, volume: &OperationVolume) -> Option<&'a Stored> {
+        let namespace = self.operation.namespace.as_deref();
+        let claim: &'a Stored = self.objects.find(&PERSISTENTVOLUMECLAIMS, namespace, &volume.claim)?;
+        (claim.object.uid() == volume.claim_uid).then_some(claim)
+    }
+
+    /// Returns the claims of `volumes` that still exist.
+    pub(super) fn claims(&self) -> Vec<&'a Stored> {
+        self.operation.volumes.iter().filter_map(|volume| self.claim(volume)).collect()
+    }
+
+    /// Returns the claims of `volumes` whose data is on an existing node.
+    pub(super) fn claims_with_data(&self) -> Vec<&'a Object> {
+        let mut claims = objects_of(&self.claims());
+        claims.retain(|claim| matches!(create::claim_data(self.objects, claim), Ok(ClaimData::Present { .. })));
+        claims
+    }
+
+    /// Returns all claims that the operation locks, with the source of a clone last.
+    ///
+    /// # Errors
+    /// Fails if one has been deleted.
+    pub(super) fn required_claims(&self) -> Result<Vec<&'a Stored>, Obstacle> {
+        let deleted = |volume: &OperationVolume| Obstacle::Fail(format!("claim {} was deleted", volume.claim));
+        locked_volumes(&self.operation).map(|volume| self.claim(volume).ok_or_else(|| deleted(volume))).collect()
+    }
+
+    /// Returns the PersistentVolumes of `volumes` that still exist.
+    pub(super) fn volumes(&self) -> Vec<&'a Stored> {
+        let objects = self.objects;
+        let names = self.operation.volumes.iter().filter_map(|volume| volume.volume.as_deref());
+        names.filter_map(|name| objects.find(&PERSISTENTVOLUMES, None, name)).map(AsRef::as_ref).collect()
+    }
+
+    /// Returns a node of the operation.
+    ///
+    /// # Errors
+    /// Fails if it has been deleted.
+    pub(super) fn node(&self, reference: Option<&NodeRef>) -> Result<&'a Stored, Obstacle> {
+        let reference = reference.ok_or_else(|| Obstacle::Fail("the operation's record names no node".to_owned()))?;
+        let node = create::live_node(self.objects, reference);
+        node.ok_or_else(|| Obstacle::Fail(format!("node {} was deleted", reference.name)))
+    }
+
+    /// Returns the next version of an object. The transaction compares it even if it stays unchanged.
+    pub(super) fn edit(&mut self, stored: &'a Stored) -> &mut Object {
+        let (_, next) = self.edits.entry(stored.key.clone()).or_insert_with(|| (stored, stored.object.clone()));
+        next
+    }
+
+    /// Makes the transaction fail if an object has changed.
+    pub(super) fn expect(&mut self, stored: &Stored) {
+        self.txn = mem::take(&mut self.txn).expect(stored.key.clone(), Some(stored.modified));
+    }
+
+    /// Binds an unbound claim to a new volume on a node. The claim cannot be edited afterwards.
+    pub(super) fn provision(&mut self, claim: &'a Stored, class: &Object, node: &Object) {
+        let edited = self.edits.remove(&claim.key).map_or_else(|| claim.object.clone(), |(_, next)| next);
+        self.txn = provision(mem::take(&mut self.txn), &claim.with_object(edited), class, node, self.context);
+    }
+
+    /// Starts a phase.
+    pub(super) fn enter(&mut self, phase: Phase) {
+        self.operation.phase = phase;
+        self.operation.phase_started = self.now();
+        self.operation.outcome = None;
+        self.operation.progress = None;
+        self.operation.waiting = None;
+    }
+
+    /// Emits an event on the claims. Its reason is the action followed by `what`, as in `VolumeMoveFailed`.
+    pub(super) fn announce(&mut self, kind: &'static str, what: &str, message: &str) {
+        let reason = format!("Volume{}{what}", self.operation.action.name());
+        let message = format!("{message} (operation {})", self.operation.id);
+        self.announcement = Some(Announcement { kind, reason, message });
+    }
+
+    /// Returns whether the phase has lasted for `limit`. Otherwise, requests a reconcile for that time.
+    pub(super) fn has_lasted(&mut self, limit: Duration) -> bool {
+        self.has_passed(self.operation.phase_started, limit)
+    }
+
+    /// Waits for a node to be Ready.
+    ///
+    /// # Errors
+    /// Waits while it is not, and fails once that has lasted for `limit` in this phase.
+    pub(super) fn require_ready(&mut self, node: &Object, limit: Option<Duration>) -> Result<(), Obstacle> {
+        let name = node.name();
+        let waiting = match limit {
+            Some(limit) => format!("waiting up to {} s for node {name} to be Ready", limit.as_secs()),
+            None => format!("waiting for node {name} to be Ready"),
+        };
+        if node.as_node().is_ready() {
+            // The field may also hold the text of a step, which is not the controller's to remove.
+            self.operation.waiting.take_if(|shown| *shown == waiting);
+            return Ok(());
+        }
+        let transition = condition_field(node, "Ready", "lastTransitionTime");
+        let transition = transition.and_then(|time| time.parse::<Timestamp>().ok());
+        // The node's own clock may have written it.
+        let transition = transition.filter(|time| *time <= self.context.wall);
+        let since = transition.map_or(0, Timestamp::as_second).max(self.operation.phase_started);
+        match limit {
+            Some(limit) if self.has_passed(since, limit) => {
+                Err(Obstacle::Fail(format!("node {name} has not been Ready for {} s", limit.as_secs())))
+            }
+            _ => Err(Obstacle::Wait(waiting)),
+        }
+    }
+
+    /// A new leader restarts every timer, so that nodes can boot after a power cut of the whole
+    /// cluster. A start in the future is ignored, because the clock was set back.
+    fn has_passed(&mut self, since: i64, limit: Duration) -> bool {
+        let leader_start = self.leader_start.as_second();
+        let since = if since <= self.now() { since.max(leader_start) } else { leader_start };
+        let Some(left) = time_left(since, limit, self.context.wall) else { return true };
+        let deadline = self.context.now + left;
+        self.wake_at = Some(self.wake_at.map_or(deadline, |earlier| earlier.min(deadline)));
+        false
+    }
+
+    /// Adds the transaction to a decision, unless nothing differs from `before`. Returns the new record.
+    pub(super) fn propose(mut self, before: &Operation, decision: &mut Decision) -> Operation {
+        if let Some(deadline) = self.wake_at {
+            decision.wake_at(deadline);
+        }
+        let mut txn = mem::take(&mut self.txn);
+        for (stored, next) in self.edits.values() {
+            txn = if *next == stored.object {
+                txn.expect(stored.key.clone(), Some(stored.modified))
+            } else {
+                txn.update(stored.key.clone(), stored.modified, next.to_document())
+            };
+        }
+        if self.operation == *before && txn.writes.is_empty() && self.deletions.is_empty() {
+            return self.operation;
+        }
+        txn = txn.update(self.stored.key.clone(), self.stored.modified, self.operation.to_document());
+        for deletion in mem::take(&mut self.deletions) {
+            add_step(&mut txn, deletion, MAX_TXN);
+        }
+        if let Some(Announcement { kind, reason, message }) = &self.announcement {
+            let event = Event { kind, reason, message, component: "volume-operation-controller" };
+            // The namespace of a terminating claim may be terminating too, and then accepts no event.
+            for claim in self.claims().into_iter().filter(|claim| !claim.object.is_terminating()) {
+                add_step(&mut txn, event::record(Txn::new(), &claim.object, event, self.context), MAX_TXN);
+            }
+        }
+        decision.propose(txn);
+        self.operation
+    }
+}
+
+/// Returns the time until `limit` has passed since a Unix time, or `None` if it has.
+pub(super) fn time_left(since: i64, limit: Duration, wall: Timestamp) -> Option<Duration> {
+    let deadline = Timestamp::from_second(since).ok()?.checked_add(limit).ok()?;
+    Duration::try_from(deadline.duration_since(wall)).ok().filter(|left| !left.is_zero())
+}

@@ -1,0 +1,174 @@
+//! The phases of a started operation, up to its commit.
+//!
+//! Invariant: a move is aborted after any failure before its commit, so its pods return to the source.
+//! A restore in `Finishing` may have replaced data, and is therefore repeated instead.
+
+use std::time::Duration;
+
+use quorate_objects::{
+    backup_target::BackupTarget,
+    volume_operation::{
+        Action, Operation, StepOutcome, StepResult,
+        create::{self, ClaimData, CreateError},
+    },
+};
+use quorate_proto::rpc::volume::Phase;
+
+use super::{
+    change::{CANCELLED, Change, Obstacle},
+    commit, ending, limits, stopping,
+};
+
+/// Time for which a node may be not Ready while the application runs. It allows for a reboot.
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+/// Time for which a node may be not Ready while the application is stopped.
+pub(super) const STOPPED_NODE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time after which the last copy of a move is given up if its step reports that it waits.
+const STALLED_FINISH_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+/// Advances a started operation, aborts it, or records what it waits for.
+pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation]) {
+    let result = match (change.operation.phase, &change.operation.action) {
+        (Phase::Cleaning | Phase::Aborting, _) => ending::clean_up(change),
+        (Phase::Pruning, _) => {
+            ending::end_pruning(change);
+            Ok(())
+        }
+        (Phase::Finishing, Action::Restore { .. }) => roll_forward(change),
+        _ => advance(change, all),
+    };
+    match result {
+        Ok(()) => {}
+        Err(Obstacle::Wait(reason)) => change.operation.waiting = Some(reason),
+        Err(Obstacle::Fail(error)) => ending::fail(change, error),
+    }
+}
+
+fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
+    let phase = change.operation.phase;
+    let is_done = take_result(change)?;
+    // The result of these exists now, whatever has happened meanwhile.
+    match change.operation.action {
+        Action::Backup { is_scheduled } if is_done && phase == Phase::Copying => {
+            commit::backup(change, is_scheduled);
+            return Ok(());
+        }
+        Action::SiteBackup { .. } if is_done => return commit::site_backup(change),
+        Action::Clone { .. } if is_done => {
+            commit::filled_claims(change, Phase::Succeeded);
+            return Ok(());
+        }
+        _ => {}
+    }
+    if change.operation.is_cancelled {
+        return Err(Obstacle::Fail(CANCELLED.to_owned()));
+    }
+    let reads_repository = limits::uses_repository(&change.operation) && phase != Phase::Stopping;
+    if reads_repository && BackupTarget::read(change.objects).is_none() {
+        return Err(CreateError::NoBackupTarget.into());
+    }
+    if matches!(change.operation.action, Action::SiteBackup { .. }) {
+        return Ok(());
+    }
+    check_claims(change)?;
+    if phase == Phase::Finishing && is_done {
+        // The target has everything, so the state of the source no longer matters.
+        return commit::moved_volumes(change);
+    }
+    check_nodes(change)?;
+    match (phase, is_done) {
+        (Phase::Opening, true) => change.enter(Phase::Copying),
+        (Phase::Copying, true) => stopping::begin(change, all)?,
+        (Phase::Stopping, true) => stopping::end(change)?,
+        (Phase::Stopping, false) => stopping::supervise(change)?,
+        (Phase::Finishing, false) => {
+            if let Some(waiting) = change.operation.waiting.clone()
+                && change.has_lasted(STALLED_FINISH_TIMEOUT)
+            {
+                let seconds = STALLED_FINISH_TIMEOUT.as_secs();
+                return Err(Obstacle::Fail(format!("the last copy did not finish within {seconds} s: {waiting}")));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Adds the result of the phase's step to the record. Returns whether the step is done.
+fn take_result(change: &mut Change<'_>) -> Result<bool, Obstacle> {
+    let operation = &mut change.operation;
+    match operation.outcome.clone() {
+        None => Ok(false),
+        Some(StepOutcome::Failed { error }) => Err(Obstacle::Fail(error)),
+        Some(StepOutcome::Done(StepResult { snapshot, frozen_millis })) => {
+            operation.snapshot = snapshot.or(operation.snapshot.take());
+            operation.frozen_millis = frozen_millis.or(operation.frozen_millis);
+            Ok(true)
+        }
+    }
+}
+
+/// Fails if a claim is being deleted, or if another node has adopted its volume.
+fn check_claims(change: &Change<'_>) -> Result<(), Obstacle> {
+    let own_uid = change.operation.node.as_ref().map(|node| node.uid.as_str());
+    for claim in change.required_claims()? {
+        if let ClaimData::Present { node, .. } = create::claim_data(change.objects, &claim.object)?
+            && Some(node.object.uid()) != own_uid
+        {
+            let (claim, node) = (claim.object.name(), node.object.name());
+            return Err(Obstacle::Fail(format!("node {node} has adopted the data of claim {claim}")));
+        }
+    }
+    refuse_adopted_data(change)
+}
+
+/// Fails the restore of a site if a machine has returned with a claim's data, which is newer than the
+/// backup. Only such a restore has `minimum_nodes`, and nobody has asked it to replace anything.
+pub(super) fn refuse_adopted_data(change: &Change<'_>) -> Result<(), Obstacle> {
+    if !matches!(change.operation.action, Action::Restore { minimum_nodes: 1.., .. }) {
+        return Ok(());
+    }
+    let Some(claim) = change.claims_with_data().first().copied() else { return Ok(()) };
+    Err(Obstacle::Fail(format!(
+        "a node still had the data of claim {}, which was kept: run `quorate volume restore` to replace it",
+        claim.name()
+    )))
+}
+
+/// Waits for the nodes of the operation to be Ready, and fails if one is gone or stays away.
+fn check_nodes(change: &mut Change<'_>) -> Result<(), Obstacle> {
+    let phase = change.operation.phase;
+    let is_stopped = matches!(phase, Phase::Stopping | Phase::Finishing);
+    let timeout = if is_stopped { STOPPED_NODE_TIMEOUT } else { NODE_TIMEOUT };
+    let source = change.node(change.operation.node.as_ref());
+    // The target may already have the only remaining copy, and merely not have reported that.
+    if source.is_err() && phase == Phase::Finishing && !change.has_lasted(timeout) {
+        return Err(Obstacle::Wait("the source node was deleted: waiting for the target's result".to_owned()));
+    }
+    let source = source?;
+    let mut target_state = Ok(());
+    if change.operation.target().is_some() {
+        let target = change.node(change.operation.target())?;
+        create::check_target(&source.object, &target.object)?;
+        target_state = change.require_ready(&target.object, Some(timeout));
+    }
+    match (change.require_ready(&source.object, Some(timeout)), target_state) {
+        (Err(failure @ Obstacle::Fail(_)), _) | (_, Err(failure @ Obstacle::Fail(_))) => Err(failure),
+        (source_state, target_state) => source_state.and(target_state),
+    }
+}
+
+/// Completes a restore whose node may have swapped some of the volumes.
+fn roll_forward(change: &mut Change<'_>) -> Result<(), Obstacle> {
+    let node = change.node(change.operation.node.as_ref())?;
+    match change.operation.outcome.clone() {
+        Some(StepOutcome::Done(_)) => {
+            commit::filled_claims(change, Phase::Cleaning);
+            Ok(())
+        }
+        Some(StepOutcome::Failed { error }) => Err(ending::retry(change, &error)),
+        None => change.require_ready(&node.object, None),
+    }
+}

@@ -1,0 +1,233 @@
+//! The phase `Pending`: an operation gets its nodes, waits for its turn, and locks its claims.
+//!
+//! A node that the controller has chosen is recorded while the operation still waits, so that the
+//! choice is made once and later choices can take it into account.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use quorate_objects::{
+    backup_target::BackupTarget,
+    kinds::NODES,
+    persistent_volume,
+    snapshot::Stored,
+    volume_operation::{
+        Action, LOCK, NodeRef, Operation,
+        create::{self, ClaimData, CreateError, Hold},
+    },
+};
+use quorate_proto::rpc::volume::Phase;
+
+use super::{
+    change::{CANCELLED, Change, Obstacle, objects_of},
+    ending, limits, placement,
+    running::{NODE_TIMEOUT, refuse_adopted_data},
+};
+
+/// Starts a pending operation, fails it, or records what it waits for. `reserved` has the UIDs of the
+/// claims that operations with precedence lock or wait for.
+pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) {
+    match try_start(change, all, reserved) {
+        Ok(()) => {}
+        Err(Obstacle::Wait(reason)) => change.operation.waiting = Some(reason),
+        Err(Obstacle::Fail(error)) => ending::fail(change, error),
+    }
+}
+
+fn try_start(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
+    if change.operation.is_cancelled {
+        return Err(Obstacle::Fail(CANCELLED.to_owned()));
+    }
+    if limits::uses_repository(&change.operation) && BackupTarget::read(change.objects).is_none() {
+        return Err(CreateError::NoBackupTarget.into());
+    }
+    match change.operation.action {
+        Action::SiteBackup { .. } => {
+            limits::check_turn(&change.operation, all)?;
+            change.enter(Phase::Copying);
+            Ok(())
+        }
+        Action::Backup { .. } => start_backup(change, all, reserved),
+        Action::Move { force, .. } => start_move(change, force, all, reserved),
+        Action::Restore { force, minimum_nodes } => start_restore(change, force, minimum_nodes, all, reserved),
+        Action::Clone { .. } => start_clone(change, all, reserved),
+    }
+}
+
+fn start_backup(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
+    let node = gather_claims(change)?;
+    wait_for_locks(change, reserved)?;
+    create::check_imports(&objects_of(&change.claims()))?;
+    take_turn(change, node, Some(NODE_TIMEOUT), all)?;
+    lock(change, node, Phase::Opening, reserved)
+}
+
+fn start_move(
+    change: &mut Change<'_>,
+    force: bool,
+    all: &[Operation],
+    reserved: &mut BTreeSet<String>,
+) -> Result<(), Obstacle> {
+    let source = gather_claims(change)?;
+    wait_for_locks(change, reserved)?;
+    let claims = objects_of(&change.claims());
+    create::check_replaceable_pods(change.objects, &claims, force)?;
+    let is_chosen_now = change.operation.target().is_none();
+    if is_chosen_now {
+        create::check_movable_pods(change.objects, &claims, None)?;
+        let target = placement::choose(change, Some(&source.object), all).map_err(Obstacle::Fail)?;
+        change.operation.action = Action::Move { target: Some(NodeRef::new(&target.object)), force };
+    }
+    let target = change.node(change.operation.target())?;
+    create::check_target(&source.object, &target.object)?;
+    create::check_movable_pods(change.objects, &claims, Some(&target.object))?;
+    change.require_ready(&target.object, Some(NODE_TIMEOUT))?;
+    take_turn(change, source, Some(NODE_TIMEOUT), all)?;
+    if !is_chosen_now {
+        placement::check_fit(change, &target.object, all)?;
+    }
+    lock(change, source, Phase::Copying, reserved)
+}
+
+fn start_restore(
+    change: &mut Change<'_>,
+    force: bool,
+    minimum_nodes: u32,
+    all: &[Operation],
+    reserved: &mut BTreeSet<String>,
+) -> Result<(), Obstacle> {
+    for claim in change.required_claims()? {
+        let is_unbound = matches!(create::claim_data(change.objects, &claim.object)?, ClaimData::Unbound(_));
+        // Even while the restore waits, the scheduler must not give the claim an empty volume.
+        if is_unbound && !Hold::awaits_data(&claim.object) {
+            Hold::Unrestored.set(change.edit(claim));
+        }
+    }
+    refuse_adopted_data(change)?;
+    wait_for_locks(change, reserved)?;
+    let with_data = change.claims_with_data();
+    create::check_replaceable_pods(change.objects, &with_data, force)?;
+    let node = if with_data.is_empty() {
+        place_restore(change, minimum_nodes, all)?
+    } else {
+        create::common_node(change.objects, &with_data)?
+    };
+    take_turn(change, node, None, all)?;
+    lock(change, node, Phase::Opening, reserved)
+}
+
+/// Returns the node for claims that have no data anywhere.
+fn place_restore<'a>(change: &mut Change<'a>, minimum_nodes: u32, all: &[Operation]) -> Result<&'a Stored, Obstacle> {
+    let is_usable = |node: &Stored| {
+        node.object.as_node().is_ready() && !node.object.is_terminating() && create::check_node(&node.object).is_ok()
+    };
+    let chosen = change.operation.node.take().and_then(|node| create::live_node(change.objects, &node));
+    if let Some(node) = chosen.filter(|node| is_usable(node)) {
+        return Ok(node);
+    }
+    let ready = change.objects.list(&NODES).filter(|node| is_usable(node)).count();
+    if u32::try_from(ready).is_ok_and(|ready| ready < minimum_nodes) {
+        return Err(Obstacle::Wait(format!("waiting for {minimum_nodes} nodes to be Ready: join more machines")));
+    }
+    placement::choose(change, None, all).map_err(|reason| Obstacle::Wait(format!("waiting, because {reason}")))
+}
+
+fn start_clone(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
+    let claims = change.required_claims()?;
+    let [clone, source] = claims[..] else { return Err(CreateError::NoClaims.into()) };
+    wait_for_locks(change, reserved)?;
+    if !matches!(create::claim_data(change.objects, &clone.object)?, ClaimData::Unbound(_)) {
+        return Err(Obstacle::Fail(format!("claim {} already has a volume", clone.object.name())));
+    }
+    let node = create::common_node(change.objects, &[&source.object])?;
+    create::check_imports(&[&source.object])?;
+    take_turn(change, node, None, all)?;
+    Hold::Uncloned.set(change.edit(clone));
+    lock(change, node, Phase::Copying, reserved)
+}
+
+/// Adds the claims that pods have tied to the operation's claims while it waited. Returns their node.
+fn gather_claims<'a>(change: &mut Change<'a>) -> Result<&'a Stored, Obstacle> {
+    let claims = objects_of(&change.required_claims()?);
+    let node = create::common_node(change.objects, &claims)?;
+    // A schedule leaves out the claims that opt out of backups.
+    if !is_scheduled_backup(&change.operation) {
+        let claims = create::with_shared_claims(change.objects, &claims, &node.object)?;
+        change.operation.volumes = claims.into_iter().map(create::operation_volume).collect();
+    }
+    Ok(node)
+}
+
+/// Waits until no other operation has the claims. Reserving them meanwhile keeps a series of backups
+/// from overtaking an operation that needs several.
+fn wait_for_locks(change: &Change<'_>, reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
+    let claims = objects_of(&change.required_claims()?);
+    let reason = claims.iter().find_map(|claim| match claim.annotation(LOCK) {
+        // The restore of a site is created with its locks.
+        Some(owner) if owner == change.operation.id => None,
+        Some(owner) => Some(format!("waiting for operation {owner} to release claim {}", claim.name())),
+        None if reserved.contains(claim.uid()) => {
+            Some(format!("waiting for another operation on claim {}", claim.name()))
+        }
+        None => None,
+    });
+    let Some(reason) = reason else { return Ok(()) };
+    reserved.extend(claims.iter().map(|claim| claim.uid().to_owned()));
+    Err(Obstacle::Wait(reason))
+}
+
+/// Records the node that has the volumes, and waits until it can take the operation.
+fn take_turn(
+    change: &mut Change<'_>,
+    node: &Stored,
+    timeout: Option<Duration>,
+    all: &[Operation],
+) -> Result<(), Obstacle> {
+    create::check_node(&node.object)?;
+    change.operation.node = Some(NodeRef::new(&node.object));
+    change.require_ready(&node.object, timeout)?;
+    limits::check_turn(&change.operation, all)
+}
+
+/// Locks the claims, gives the unbound ones a volume, and starts the first phase.
+fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
+    // Nothing is edited before the last check, because a failure commits the edits too.
+    let mut claims = Vec::new();
+    for claim in change.required_claims()? {
+        claims.push((claim, create::claim_data(change.objects, &claim.object)?));
+    }
+    let id = change.operation.id.clone();
+    for (index, (claim, data)) in claims.into_iter().enumerate() {
+        reserved.insert(claim.object.uid().to_owned());
+        change.edit(claim).set(&["metadata", "annotations", LOCK], id.as_str());
+        let name = match data {
+            ClaimData::Present { volume, .. } | ClaimData::Lost(volume) | ClaimData::Unfilled(volume) => {
+                change.expect(volume);
+                volume.object.name().to_owned()
+            }
+            ClaimData::Unbound(class) => {
+                change.provision(claim, &class.object, &node.object);
+                persistent_volume::name_for(&claim.object)
+            }
+        };
+        if let Some(volume) = change.operation.volumes.get_mut(index) {
+            volume.volume = Some(name);
+        } else if let Action::Clone { source } = &mut change.operation.action {
+            source.volume = Some(name);
+        }
+    }
+    change.expect(node);
+    change.enter(phase);
+    let message = match change.operation.target() {
+        Some(target) => format!("Copying from node {} to node {}", node.object.name(), target.name),
+        None => format!("Started on node {}", node.object.name()),
+    };
+    // A schedule would fill the namespace with these.
+    if !is_scheduled_backup(&change.operation) {
+        change.announce("Normal", "Started", &message);
+    }
+    Ok(())
+}
+
+const fn is_scheduled_backup(operation: &Operation) -> bool {
+    matches!(operation.action, Action::Backup { is_scheduled: true })
+}

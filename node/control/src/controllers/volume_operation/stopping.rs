@@ -1,0 +1,159 @@
+//! The phase `Stopping`: the claims are held, and their pods are deleted.
+//!
+//! Invariant: one transaction holds the claims and deletes their pods, so no replacement starts on
+//! the old data. Everything that could refuse the operation is checked before it.
+
+use std::time::Duration;
+
+use quorate_objects::{
+    object::Object,
+    persistent_volume,
+    snapshot::Stored,
+    volume_operation::{
+        Action, Operation,
+        create::{self, ClaimData, Hold},
+    },
+    workload::disruption_budget::{self, DisruptionReason},
+};
+use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
+
+use super::{
+    change::{Change, Obstacle},
+    placement,
+};
+use crate::object::{
+    edit::{number, time, update},
+    pod::mark_terminating,
+};
+
+/// Time beyond the pods' grace period within which their node must confirm that they have stopped.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+/// Holds the claims and deletes their pods.
+///
+/// # Errors
+/// Waits for a disruption budget. Fails if a pod could not be replaced.
+pub(super) fn begin(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
+    let claims = change.claims_with_data();
+    create::check_replaceable_pods(change.objects, &claims, is_forced(&change.operation))?;
+    let pods = bound_pods(change, &claims);
+    let mut hold = Hold::Restoring;
+    if change.operation.target().is_some() {
+        hold = Hold::Moving;
+        let target = change.node(change.operation.target())?;
+        // Pods may have been created or changed during the copy.
+        create::check_movable_pods(change.objects, &claims, Some(&target.object))?;
+        let charges = charge_budgets(change, &pods)?;
+        placement::check_fit(change, &target.object, all)?;
+        change.txn.compares.extend(charges.compares);
+        change.txn.writes.extend(charges.writes);
+    }
+    for claim in change.claims() {
+        if !Hold::awaits_data(&claim.object) {
+            hold.set(change.edit(claim));
+        }
+    }
+    delete_pods(change, &pods);
+    change.enter(Phase::Stopping);
+    Ok(())
+}
+
+/// Deletes the pods that were bound just before the hold, and limits the time that pods take to stop.
+///
+/// # Errors
+/// Fails if such a pod could not be replaced, or if the time is up.
+pub(super) fn supervise(change: &mut Change<'_>) -> Result<(), Obstacle> {
+    let claims = change.claims_with_data();
+    let mut pods = bound_pods(change, &claims);
+    // A later pod has bypassed the scheduler, and its agent does not start it. Its replacements would
+    // return as fast as they are deleted.
+    let held_since = change.operation.phase_started;
+    pods.retain(|pod| {
+        let created = time(&pod.object, &["metadata", "creationTimestamp"]);
+        let has_started = pod.object.as_pod().status().phase() == Some("Running");
+        has_started || created.is_none_or(|created| created.as_second() <= held_since)
+    });
+    if !pods.is_empty() {
+        create::check_replaceable_pods(change.objects, &claims, is_forced(&change.operation))?;
+        delete_pods(change, &pods);
+    }
+    let users = create::pods_using(change.objects, &claims);
+    let periods = users.iter().filter_map(|pod| number(&pod.object, &["metadata", "deletionGracePeriodSeconds"]));
+    let grace = periods.max().and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or_default();
+    let limit = STOP_TIMEOUT.saturating_add(Duration::from_secs(grace));
+    if change.has_lasted(limit) {
+        let error = format!("the node did not confirm within {} s that the pods have stopped", limit.as_secs());
+        return Err(Obstacle::Fail(error));
+    }
+    Ok(())
+}
+
+/// Starts `Finishing`. Only now does a restore assign its lost volumes, so that a machine with their
+/// data can still adopt them after any earlier failure.
+///
+/// # Errors
+/// Fails if the node or a claim is being deleted.
+pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
+    if matches!(change.operation.action, Action::Restore { .. }) {
+        let node = change.node(change.operation.node.as_ref())?;
+        for claim in change.claims() {
+            match create::claim_data(change.objects, &claim.object)? {
+                ClaimData::Lost(volume) | ClaimData::Unfilled(volume) => {
+                    Hold::Unrestored.set(change.edit(claim));
+                    persistent_volume::assign(change.edit(volume), &node.object);
+                }
+                ClaimData::Present { .. } | ClaimData::Unbound(_) => {}
+            }
+        }
+        change.expect(node);
+    }
+    change.enter(Phase::Finishing);
+    Ok(())
+}
+
+/// Returns the active pods of the claims that are bound to a node.
+pub(super) fn bound_pods<'a>(change: &Change<'a>, claims: &[&Object]) -> Vec<&'a Stored> {
+    let mut pods = create::pods_using(change.objects, claims);
+    pods.retain(|pod| pod.object.as_pod().is_active() && pod.object.as_pod().node_name().is_some());
+    pods
+}
+
+/// Deletes pods gracefully.
+pub(super) fn delete_pods(change: &mut Change<'_>, pods: &[&Stored]) {
+    for pod in pods {
+        let terminating = evicted(change, &pod.object);
+        change.deletions.push(update(Txn::new(), pod, &terminating));
+    }
+}
+
+/// As after a drain, the pod has the condition by which a Job's `podFailurePolicy` can ignore it.
+fn evicted(change: &Change<'_>, pod: &Object) -> Object {
+    let Operation { id, action, .. } = &change.operation;
+    let message = format!("stopped for volume operation {id} ({})", action.name());
+    let mut terminating = pod.clone();
+    disruption_budget::mark_disrupted(&mut terminating, DisruptionReason::Eviction, &message, change.context.wall);
+    mark_terminating(&mut terminating, change.context.wall);
+    terminating
+}
+
+/// Returns the updates of the disruption budgets for evicting all pods at once.
+fn charge_budgets(change: &Change<'_>, pods: &[&Stored]) -> Result<Txn, Obstacle> {
+    let mut remaining = change.objects.clone();
+    let mut charges = Txn::new();
+    for pod in pods {
+        let charge = disruption_budget::charge_eviction(Txn::new(), &pod.object, &remaining).map_err(|error| {
+            Obstacle::Wait(format!("waiting to stop pod {}: {error}; change the budget, or cancel", pod.object.name()))
+        })?;
+        // A later charge of the same budget includes the earlier ones.
+        charges.compares.retain(|earlier| charge.compares.iter().all(|later| later.key != earlier.key));
+        charges.writes.retain(|earlier| charge.writes.iter().all(|later| later.key() != earlier.key()));
+        charges.compares.extend(charge.compares);
+        charges.writes.extend(charge.writes);
+        remaining.replace(&pod.key, Some(pod.with_object(evicted(change, &pod.object))));
+    }
+    Ok(charges)
+}
+
+const fn is_forced(operation: &Operation) -> bool {
+    matches!(operation.action, Action::Move { force: true, .. } | Action::Restore { force: true, .. })
+}

@@ -1,0 +1,151 @@
+//! Tests of volume operations. The tests play the actors by recording the outcome of each step.
+
+use quorate_objects::{
+    backup_target::{BackupTarget, location::Location},
+    kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
+    object::Object,
+    persistent_volume,
+    volume_operation::{
+        LOCK, Operation, StepOutcome, StepResult,
+        create::{self, CreateError, NewOperation, RestoredClaim, held_reason},
+    },
+};
+use quorate_proto::{
+    ids::ClusterId,
+    kv::{key::Key, txn::Txn},
+    rpc::volume::Phase,
+};
+use serde_json::{Value, json};
+
+use crate::testing::{Cluster, statefulset};
+
+mod backups;
+mod moves;
+mod refusals;
+mod restores;
+mod space;
+
+/// The claim of the pod `db-0`.
+const DATA: &str = "data-db-0";
+
+/// Returns three nodes with the built-in class and a backup target.
+fn empty_cluster() -> Cluster {
+    let mut cluster = Cluster::with_nodes(3);
+    cluster.apply(json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
+        "spec": {"clusterId": ClusterId(7)}}));
+    cluster.apply(persistent_volume::class());
+    let target = BackupTarget::new("a".to_owned(), Location::parse("/mnt/backups").unwrap(), 0);
+    let txn = target.write(&cluster.objects, Txn::new()).unwrap();
+    cluster.commit(&txn).unwrap();
+    cluster
+}
+
+/// Returns a cluster in which `db-0` runs on n1.
+fn database() -> Cluster {
+    let mut cluster = empty_cluster();
+    cluster.apply(statefulset("db", 1, "db:1"));
+    cluster.run();
+    assert_eq!(cluster.show(), ["db n1 Ready"]);
+    cluster
+}
+
+fn node_key(name: &str) -> Key {
+    NODES.key(None, name).unwrap()
+}
+
+fn claim_key(name: &str) -> Key {
+    PERSISTENTVOLUMECLAIMS.key(Some("default"), name).unwrap()
+}
+
+fn annotation(key: &str, value: &str) -> Value {
+    json!({"metadata": {"annotations": {key: value}}})
+}
+
+impl Cluster {
+    fn new_operation(&self) -> NewOperation {
+        let context = self.context();
+        NewOperation::new(context.random, context.wall.as_second())
+    }
+
+    fn plan_move(&self, claim: &str, node: Option<&str>) -> Result<Operation, CreateError> {
+        self.new_operation().move_volumes(&self.objects, "default", &[claim.to_owned()], node, false)
+    }
+
+    fn plan_backup(&self, claim: &str, is_scheduled: bool) -> Result<Operation, CreateError> {
+        self.new_operation().backup(&self.objects, "default", &[claim.to_owned()], is_scheduled)
+    }
+
+    fn plan_restore(&self, claim: &str) -> Result<Operation, CreateError> {
+        let claims = [RestoredClaim { claim: self.stored_claim(claim), from: None }];
+        self.new_operation().restore(&self.objects, "default", &claims, None, false)
+    }
+
+    /// Stores an operation, lets the cluster converge, and returns the ID.
+    fn start_operation(&mut self, planned: Result<Operation, CreateError>) -> String {
+        let operation = planned.unwrap();
+        self.commit(&create::transaction(&operation).unwrap()).unwrap();
+        self.run();
+        operation.id
+    }
+
+    fn operation(&self, id: &str) -> Operation {
+        Operation::find(&self.objects, id).unwrap().1
+    }
+
+    fn operation_phase(&self, id: &str) -> Phase {
+        self.operation(id).phase
+    }
+
+    fn waiting_reason(&self, id: &str) -> String {
+        self.operation(id).waiting.unwrap_or_default()
+    }
+
+    fn operation_error(&self, id: &str) -> String {
+        self.operation(id).error.unwrap_or_default()
+    }
+
+    fn edit_operation(&mut self, id: &str, edit: impl FnOnce(&mut Operation)) {
+        let mut operation = self.operation(id);
+        edit(&mut operation);
+        self.commit(&Txn::new().put(operation.key().unwrap(), operation.to_document())).unwrap();
+    }
+
+    fn complete_step(&mut self, id: &str) {
+        self.edit_operation(id, |operation| operation.outcome = Some(StepOutcome::Done(StepResult::default())));
+        self.run();
+    }
+
+    fn fail_step(&mut self, id: &str) {
+        let failed = StepOutcome::Failed { error: "the disk is full".to_owned() };
+        self.edit_operation(id, |operation| operation.outcome = Some(failed));
+        self.run();
+    }
+
+    fn complete_steps_until(&mut self, id: &str, phase: Phase) {
+        for _ in 0..8 {
+            if self.operation_phase(id) == phase {
+                return;
+            }
+            self.complete_step(id);
+        }
+        panic!("{phase:?} was not reached: {:?}", self.operation(id));
+    }
+
+    fn stored_claim(&self, name: &str) -> &Object {
+        &self.get(&claim_key(name)).object
+    }
+
+    fn volume_of(&self, claim: &str) -> &Object {
+        let name = self.stored_claim(claim).text(&["spec", "volumeName"]).unwrap();
+        &self.objects.find(&PERSISTENTVOLUMES, None, name).unwrap().object
+    }
+
+    fn volume_node(&self, claim: &str) -> &str {
+        persistent_volume::node_name(self.volume_of(claim)).unwrap()
+    }
+
+    fn is_released(&self, claim: &str) -> bool {
+        let claim = self.stored_claim(claim);
+        claim.annotation(LOCK).is_none() && held_reason(claim).is_none()
+    }
+}
