@@ -28,7 +28,8 @@ test-long: install build-tests ## The slow tests, cargo deny, the upgrade test i
 	@tools/install test
 	tools/engine
 	. tools/env
-	$(NEXTEST) --profile long
+	PATH=$$(tools/rclone):$$PATH $(NEXTEST) --profile long
+	DRBD_SEEDS=60000 $(NEXTEST) --lib --run-ignored all -E 'package(quorate-drbd)'
 	$(MAKE) --no-print-directory --keep-going deny $(if $(OLD),test-upgrade) mutants fuzz chaos conformance test-vm
 
 deny: ## Check the dependencies for banned crates and licences

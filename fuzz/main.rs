@@ -8,6 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_agent::{device_checkpoint_seeds, restore_device_checkpoint};
 use quorate_apiserver::fuzz as api;
 use quorate_compose::fuzz as compose;
+use quorate_drbd::fuzz as drbd;
 use quorate_mesh::fuzz as mesh;
 use quorate_network::{advertisement_seeds, decode_advertisement, fuzz as network};
 use quorate_node::fuzz as node;
@@ -21,7 +22,7 @@ use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static NON_STORE_TARGETS: [Target; 22] = [
+static NON_STORE_TARGETS: [Target; 23] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "versions", run: readers::read_version, seeds: readers::version_seeds },
@@ -42,6 +43,7 @@ static NON_STORE_TARGETS: [Target; 22] = [
     Target { name: "netlink", run: network::read_notifications, seeds: network::notification_seeds },
     Target { name: "grpc", run: grpc::read_call, seeds: grpc::call_seeds },
     Target { name: "devices", run: restore_device_checkpoint, seeds: device_checkpoint_seeds },
+    Target { name: "drbd", run: drbd::read_status, seeds: drbd::status_seeds },
     Target { name: "packages", run: node::read_package, seeds: node::package_seeds },
     Target { name: "secrets", run: node::open_secret, seeds: node::secret_seeds },
 ];

@@ -57,7 +57,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("node/dashboard", &["proto", "node/apiserver"]),
     ("cli/compose", &["proto", "proto/objects"]),
-    ("cli", &["proto", "proto/objects", "node/fs", "node/mesh", "node/volume", "node", "node/dashboard", "cli/compose"]),
+    (
+        "cli",
+        &["proto", "proto/objects", "node/fs", "node/mesh", "node/volume", "node", "node/dashboard", "cli/compose"],
+    ),
     ("tests/bench", &["proto", "proto/objects", "node/control", "node/mesh", "node", "tests"]),
     (FEATURES_CRATE, &[]),
 ];

@@ -11,15 +11,9 @@ use quorate_proto::{
     rpc::volume::{BackupSnapshot, TargetCredentials},
 };
 use quorate_volume::repository::{Repository, RepositoryError};
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::time::timeout;
 
 use crate::volumes::backup::access;
-
-/// Bounds the memory that tenants' listings take, because each runs a restic.
-static LISTINGS: Semaphore = Semaphore::const_new(3);
-
-/// The time that a listing waits for its turn.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time that a listing may take.
 const LIST_TIMEOUT: Duration = Duration::from_secs(40);
@@ -56,9 +50,6 @@ pub(crate) async fn snapshots(
     let repository = Repository::new(location, credentials.clone(), &cache);
     let site = Repository::new(target.location.site_repository(), credentials, &cache);
 
-    let Ok(_permit) = timeout(QUEUE_TIMEOUT, LISTINGS.acquire()).await else {
-        return Err(failure(Reason::TooManyRequests, "this node is busy with other listings; try again".to_owned()));
-    };
     let mut backups = match timeout(LIST_TIMEOUT, Box::pin(list_backups(&repository, &site))).await {
         Ok(listed) => listed.map_err(|error| failure(Reason::BadRequest, access::describe(&error)))?,
         Err(_) => {
