@@ -295,6 +295,15 @@ pub(crate) enum Verb {
         /// The root directory of the volume
         directory: PathBuf,
     },
+    /// Connect rsync to the daemon's socket, as its remote shell
+    #[command(hide = true)]
+    VolumeRelay {
+        /// The socket
+        socket: PathBuf,
+        /// The host and the command that rsync appends, which are ignored
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        remote: Vec<String>,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -85,6 +85,7 @@ fn execute(arguments: Arguments) -> Result<(), CliError> {
             writeln!(io::stderr(), "{error}")?;
             Err(CliError::Exit(1))
         }
+        Verb::VolumeRelay { socket, .. } => Ok(quorate_volume::rsync::relay(&socket)?),
         verb => block_on(client_verb(arguments.global, verb, console)),
     }
 }
@@ -245,6 +246,7 @@ pub(crate) async fn client_command(
         | Verb::DevInit(_)
         | Verb::IngressProxy(_)
         | Verb::FsGroup { .. }
+        | Verb::VolumeRelay { .. }
         | Verb::Check(_)
         | Verb::Kinds
         | Verb::Context(_)
