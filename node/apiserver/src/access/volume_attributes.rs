@@ -40,7 +40,7 @@ pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes
         permissions.push((Attributes::new("delete", "", "pods").on(namespace, ""), hint));
     }
     if let VolumeRequest::Start { intent: Intent::Move { node: Some(_), .. }, .. } = request {
-        let hint = "only an administrator may choose the node; omit it to let the cluster choose";
+        let hint = "only an administrator may choose the node of a volume";
         permissions.push((Attributes::new("update", "", "persistentvolumes"), hint));
     }
     if let VolumeRequest::SetTarget { .. } = request {

@@ -31,7 +31,7 @@ use quorate_proto::{
     limits::fair_share::FairShareLimiter,
     rpc::{
         Response,
-        volume::{Intent, OperationStatus, Phase, VolumeRequest},
+        volume::{Intent, MAX_VOLUMES, OperationStatus, Phase, VolumeRequest},
     },
 };
 use serde::Serialize;
@@ -75,6 +75,7 @@ impl Shared {
             }
             VolumeRequest::Start { request, namespace, claims, intent } => {
                 check_namespace(&namespace)?;
+                check_claims(&claims)?;
                 respond(&Box::pin(self.start(caller, request, &namespace, &claims, intent)).await?)
             }
             VolumeRequest::BackUpSite { request } => {
@@ -289,6 +290,14 @@ fn operation_not_found(what: &str, id: &str) -> ApiError {
 fn check_namespace(namespace: &str) -> Result<(), ApiError> {
     names::label(namespace)
         .map_err(|error| ApiError::new(Reason::Invalid, "failed to handle the request", format!("namespace: {error}")))
+}
+
+/// Limits the claims of a request, before a restore searches every backup for each of them.
+fn check_claims(claims: &[String]) -> Result<(), ApiError> {
+    if claims.len() <= MAX_VOLUMES {
+        return Ok(());
+    }
+    Err(ApiError::new(Reason::Invalid, "failed to handle the request", CreateError::TooManyVolumes.to_string()))
 }
 
 fn check_release(what: &str, snapshot: &Snapshot) -> Result<(), ApiError> {

@@ -114,6 +114,7 @@ async fn refused_restore_creates_nothing() {
     }));
     for (claims, backup, expected) in [
         (&["db", "wal"][..], None, "quota"),
+        (&["db"; MAX_VOLUMES + 1][..], None, "the limit of 16"),
         (&["db"][..], Some("aa"), "the IDs of 2 backups"),
         (&["db"][..], Some("bb"), "has no backup bb"),
         (&["db"][..], Some("--help"), "hexadecimal"),
