@@ -174,9 +174,7 @@ impl Pull<'_> {
             Selection::Tree => rsync = rsync.args(["--delete", "--sparse"]),
             Selection::Listed { list, is_in_place, is_sparse } => {
                 rsync = rsync.args(["--ignore-times", "--ignore-missing-args", "--from0", "--files-from"]).arg(list);
-                rsync = rsync.arg(if *is_in_place { "--inplace" } else { "--whole-file" });
-                // Looking for holes makes a copy up to three times slower.
-                rsync = rsync.args(is_sparse.then_some("--sparse"));
+                rsync = rsync.args(update_options(*is_in_place, *is_sparse).iter().copied());
             }
         }
         let is_live = self.activity == Activity::Live;
@@ -187,6 +185,19 @@ impl Pull<'_> {
             inherits_environment: false,
             ..rsync.arg("source::volume/").arg(destination.join(""))
         }
+    }
+}
+
+/// Returns the options that say how listed files are written. Only sparse files are searched for holes,
+/// because that makes a copy up to three times slower.
+const fn update_options(is_in_place: bool, is_sparse: bool) -> &'static [&'static str] {
+    match (is_in_place, is_sparse) {
+        (true, false) => &["--inplace"],
+        // With both options, rsync 3.2 silently keeps the old bytes where a file now ends in zeros.
+        // Only the differences are still sent, but they are applied to a new file.
+        (true, true) => &["--sparse"],
+        (false, false) => &["--whole-file"],
+        (false, true) => &["--whole-file", "--sparse"],
     }
 }
 
@@ -330,6 +341,14 @@ mod tests {
     fn progress_is_read_from_its_first_column() {
         assert_eq!(parse_progress("  629,145,603  99%  137.99MB/s    0:00:04 (xfr#4, to-chk=0/7)"), Some(629_145_603));
         assert_eq!(parse_progress("cannot delete non-empty directory: a"), None);
+    }
+
+    #[test]
+    fn sparse_file_is_never_written_in_place() {
+        for is_in_place in [false, true] {
+            let options = update_options(is_in_place, true);
+            assert!(options.contains(&"--sparse") && !options.contains(&"--inplace"));
+        }
     }
 
     #[tokio::test]
