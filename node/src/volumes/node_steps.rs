@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    kinds::{NODES, PERSISTENTVOLUMECLAIMS},
+    kinds::PERSISTENTVOLUMECLAIMS,
     persistent_volume::{source_marker, target_marker},
     volume_operation::{
         Action, NodeRef, OperationVolume, StepResult,
-        create::{Hold, held_reason},
+        create::{Hold, held_reason, live_node},
     },
 };
 use quorate_proto::rpc::volume::{Phase, Progress};
@@ -111,9 +111,7 @@ fn mirror_of<'a>(step: &'a Step, source: &'a RemoteVolume<'a>) -> Mirror<'a> {
 /// cluster, these may be the last ones, and are set aside.
 async fn withdraw(step: &Step, marker: &str, other: Option<&NodeRef>) -> Result<(), StepError> {
     let snapshot = step.host.snapshot();
-    let has_other_copy = other.is_some_and(|other| {
-        snapshot.find(&NODES, None, &other.name).is_some_and(|node| node.object.uid() == other.uid)
-    });
+    let has_other_copy = other.is_some_and(|other| live_node(&snapshot, other).is_some());
     let fate = if has_other_copy { Fate::Delete } else { Fate::Keep };
     for name in step.volumes()? {
         step.layout.withdraw(&step.work, &name, marker, fate).await?;
