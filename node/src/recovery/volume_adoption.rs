@@ -22,7 +22,7 @@ use quorate_objects::{
     object::Object,
     persistent_volume,
     snapshot::{Snapshot, Stored},
-    volume_operation::{HOLD, LOCK},
+    volume_operation::{Action, HOLD, LOCK, Operation, create::Hold},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -90,8 +90,7 @@ async fn adopt_all(
             continue;
         }
         let claim = claim_of(&snapshot, &volume.object);
-        if claim.is_some_and(|claim| [HOLD, LOCK].iter().any(|key| claim.object.annotation(key).is_some())) {
-            // An adoption would let a restore delete this data, which it otherwise sets aside.
+        if claim.is_some_and(|claim| must_wait(&claim.object, owner_action(&snapshot, &claim.object).as_ref())) {
             tracing::debug!(volume = name, "cannot adopt volume while an operation has its claim");
             is_complete = false;
             continue;
@@ -128,6 +127,23 @@ fn claim_of<'a>(snapshot: &'a Snapshot, volume: &Object) -> Option<&'a Stored> {
     let text = |field: &str| volume.text(&["spec", "claimRef", field]);
     let claim: &Stored = snapshot.find(&PERSISTENTVOLUMECLAIMS, text("namespace"), text("name")?)?;
     persistent_volume::is_bound_to(volume, &claim.object).then_some(claim)
+}
+
+/// Returns the action of the operation that has locked a claim.
+fn owner_action(snapshot: &Snapshot, claim: &Object) -> Option<Action> {
+    let (_, operation) = Operation::find(snapshot, claim.annotation(LOCK)?)?;
+    Some(operation.action)
+}
+
+/// Returns whether the adoption of a claim's volume must wait for an operation.
+///
+/// An adoption would let a restore delete this data, which it otherwise sets aside. The restore of a
+/// site is the exception: it gives way to adopted data, which is newer than its backup.
+fn must_wait(claim: &Object, owner: Option<&Action>) -> bool {
+    if matches!(owner, Some(Action::Restore { minimum_nodes: 1.., .. })) {
+        return Hold::awaits_data(claim);
+    }
+    [HOLD, LOCK].iter().any(|key| claim.annotation(key).is_some())
 }
 
 /// Returns the transaction that assigns a volume to `node`. If two nodes have a copy, the first one
@@ -187,6 +203,23 @@ mod tests {
         let adopted = &snapshot.find(&PERSISTENTVOLUMES, None, "orphaned").unwrap().object;
         assert_eq!(persistent_volume::node_name(adopted), Some("n1"));
         assert!(snapshot.commit(&txns[0]).is_err(), "a second node with a copy must get a conflict");
+    }
+
+    #[test]
+    fn only_the_restore_of_a_site_gives_way_to_an_adoption() {
+        let restore = |minimum_nodes: u32| Some(Action::Restore { force: false, minimum_nodes });
+        for (owner, hold, expected) in [
+            (restore(1), Hold::Restoring, false),
+            (restore(1), Hold::Unrestored, true),
+            (restore(0), Hold::Restoring, true),
+            (None, Hold::Moving, true),
+        ] {
+            let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}});
+            let mut claim = Object::from_value(claim).unwrap();
+            assert!(!must_wait(&claim, None));
+            hold.set(&mut claim);
+            assert_eq!(must_wait(&claim, owner.as_ref()), expected, "{owner:?} {hold:?}");
+        }
     }
 
     #[test]
