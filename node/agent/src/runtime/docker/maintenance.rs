@@ -127,8 +127,8 @@ pub fn persistent_volumes(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Unmounts and removes the volumes of all pods, and then the named persistent volumes. Nested
-/// mounts are detached and their contents are preserved. Also removes the image ledger, the only
-/// other content of the directory.
+/// mounts are detached and their contents are preserved. Also removes the image ledger and the
+/// unfinished copies of volume operations.
 ///
 /// # Errors
 /// Fails if a volume cannot be unmounted or removed.
@@ -138,5 +138,56 @@ pub fn remove_volumes(dir: &Path, persistent: &[String]) -> Result<(), RuntimeEr
         because: error.to_string(),
     })?;
     volume::mounted(dir)?.iter().try_for_each(|uid| volume::unmount(dir, uid))?;
-    persistent.iter().try_for_each(|name| volume::remove(dir, name))
+    persistent.iter().try_for_each(|name| volume::remove(dir, name))?;
+    remove_unfinished_copies(&dir.join("volumes")).map_err(|error| RuntimeError::Host {
+        what: "failed to remove the unfinished copies of volumes".to_owned(),
+        because: error.to_string(),
+    })
+}
+
+/// Empties the work directories of volume operations, in which a killed daemon also leaves mounts.
+/// Data that an operation has displaced stays, because it may be the only copy.
+fn remove_unfinished_copies(volumes: &Path) -> io::Result<()> {
+    let works = volumes.join(".work");
+    for work in volume::if_exists(fs::read_dir(&works))?.into_iter().flatten() {
+        let work = fs::canonicalize(work?.path())?;
+        volume::submounts::detach(|mount_point| mount_point.starts_with(&work))?;
+        let displaced = volume::if_exists(fs::read_dir(work.join("displaced")))?;
+        if displaced.is_none_or(|mut entries| entries.next().is_none()) {
+            fs::remove_dir_all(&work)?;
+        }
+    }
+    for directory in [works, volumes.join(volume::COPY_MARKERS)] {
+        match volume::if_exists(fs::remove_dir(directory)) {
+            Err(error) if error.kind() != io::ErrorKind::DirectoryNotEmpty => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MsFlags, mount};
+
+    use super::*;
+
+    #[test]
+    fn root_reset_removes_unfinished_copies_and_keeps_displaced_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = dir.path().join("volumes");
+        for path in ["db", ".markers", ".work/a/staged/db", ".work/a/confined", ".work/b/displaced/db"] {
+            fs::create_dir_all(volumes.join(path)).unwrap();
+        }
+        fs::write(volumes.join(".markers/db"), "a-source").unwrap();
+        let (staged, confined) = (volumes.join(".work/a/staged"), volumes.join(".work/a/confined"));
+        mount(Some(&staged), &confined, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+
+        remove_volumes(dir.path(), &[]).unwrap();
+        assert!(!volumes.join(".work/a").exists());
+        assert!(volumes.join(".markers/db").exists(), "a kept volume may be a stale copy");
+        remove_volumes(dir.path(), &["db".to_owned()]).unwrap();
+        assert!(!volumes.join(".markers").exists());
+        assert!(volumes.join(".work/b/displaced/db").exists());
+    }
 }

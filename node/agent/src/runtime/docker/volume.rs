@@ -37,6 +37,8 @@ const DATA: &str = "..data";
 /// Prefix of the marker file which records that `fsGroup` was applied to a persistent volume. The
 /// volume's name in the pod follows.
 const FS_GROUP_MARKER_PREFIX: &str = ".given-";
+/// The directory among the persistent volumes in which volume operations mark their copies.
+pub(super) const COPY_MARKERS: &str = ".markers";
 /// Size of a secret volume's tmpfs. A projected volume may combine many secrets and holds each
 /// twice during an update.
 const SECRET_SIZE: u64 = 64 << 20;
@@ -88,6 +90,8 @@ pub(super) fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
         submounts::unmount_and_remove(&volumes_dir(dir).join(component(name)?))?;
         // The volume's object is deleted next, so nothing would remove data that a power cut restores.
         if_exists(durable::sync_with_parents(dir, &volumes_dir(dir)))?;
+        // The marker of the last move or restore goes after the data, which it may keep from being adopted.
+        if_exists(fs::remove_file(volumes_dir(dir).join(COPY_MARKERS).join(name)))?;
         if_exists(fs::remove_file(created_marker(dir, name))).map(drop)
     };
     clear().map_err(|error: io::Error| RuntimeError::Host {
