@@ -10,7 +10,10 @@ use quorate_objects::{
 };
 use quorate_proto::rpc::volume::{BackupSnapshot, Phase, Progress};
 use quorate_volume::repository::{self, Repository, RepositoryError, SnapshotId, namespace_password};
-use tokio::sync::{Mutex, watch};
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
 
 use super::{Shared, queries};
 use crate::volumes::{
@@ -20,15 +23,14 @@ use crate::volumes::{
     step::StepError,
 };
 
-/// A manual backup expires no other one, so it looks for incomplete snapshots only after this long.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The longest time for which pruning waits for the repository. New backups and restores in the
+/// namespace wait as long.
+const MAX_PRUNING_WAIT: Duration = Duration::from_secs(5 * 60);
 
 /// What this leader knows about a repository. Its lock makes the steps in the repository take turns.
 #[derive(Default)]
 pub(super) struct RepositoryState {
     opened: Option<Opened>,
-    /// The last time at which it had no incomplete snapshots, as a Unix timestamp.
-    swept: Option<i64>,
 }
 
 /// A repository that had the namespace's key.
@@ -82,11 +84,8 @@ impl LeaderStep<'_> {
         }
         if !is_open {
             let site = self.site_repository(access)?;
-            let is_new = Box::pin(self.initialize(operation, access, &site)).await.map_err(failed)?;
+            Box::pin(self.initialize(operation, access, &site)).await.map_err(failed)?;
             state.opened = Some(Opened { access: access.clone(), time: self.now() });
-            if is_new {
-                state.swept = Some(self.now());
-            }
         }
         Ok(result)
     }
@@ -100,31 +99,29 @@ impl LeaderStep<'_> {
         opened.access == *access && !has_failed_since
     }
 
-    /// Returns whether the repository is new.
+    /// Creates the namespace's repository and its key, unless they exist.
     async fn initialize(
         &self,
         operation: &Operation,
         access: &RepositoryAccess,
         site: &Repository,
-    ) -> Result<bool, RepositoryError> {
+    ) -> Result<(), RepositoryError> {
         let namespace = operation.namespace.as_deref().unwrap_or_default();
         let mut of_nodes = access.clone();
         of_nodes.credentials.password = namespace_password(&access.credentials.password, namespace);
         let repository = self.repository(access);
-        let is_new = match self.repository(&of_nodes).open().await {
-            Ok(()) => return Ok(false),
+        match self.repository(&of_nodes).open().await {
+            Ok(()) => return Ok(()),
             // An earlier attempt has ended before it added the key.
-            Err(RepositoryError::WrongPassword { .. }) => false,
+            Err(RepositoryError::WrongPassword { .. }) => {}
             Err(RepositoryError::NoRepository { .. }) => {
                 // Without the site's repository, this is the empty mount point of a directory target.
                 site.open().await?;
                 repository.create().await?;
-                true
             }
             Err(error) => return Err(error),
-        };
-        repository.add_key(&of_nodes.credentials.password).await?;
-        Ok(is_new)
+        }
+        repository.add_key(&of_nodes.credentials.password).await
     }
 
     async fn run_for_site(&self, operation: &Operation, access: &RepositoryAccess) -> Result<StepResult, StepError> {
@@ -152,20 +149,13 @@ impl LeaderStep<'_> {
         if BackupTarget::read(&self.snapshot()).is_some_and(|target| target.is_suspended) {
             return Ok(());
         }
-        let is_manual = operation.action == Action::Backup { is_scheduled: false };
-        if is_manual && !self.is_sweep_due(operation) {
-            return Ok(());
-        }
         if is_in_use(&self.snapshot(), operation) {
             let reason = "waiting for the namespace's other backups and restores, to delete old backups";
             self.news.send_replace(Some(Report::Waiting(Some(reason.to_owned()))));
-            let mut snapshots = self.shared.keeper.snapshots.clone();
-            if snapshots.wait_for(|snapshot| !is_in_use(snapshot, operation)).await.is_err() {
-                return Err(StepError::Transient("the daemon is stopping".to_owned()));
-            }
+            await_unused(self.shared.keeper.snapshots.clone(), operation, MAX_PRUNING_WAIT).await?;
             self.news.send_replace(Some(Report::Waiting(None)));
         }
-        let mut state = self.state.lock().await;
+        let _turn = self.state.lock().await;
         let _permit = self.shared.pruning.acquire().await;
         let repository = self.repository(access);
         let mut pruned = Box::pin(self.apply_retention(operation, &repository)).await;
@@ -181,16 +171,7 @@ impl LeaderStep<'_> {
             format!("the backup is complete, but old ones in {} were not deleted: {error}", repository.location())
         });
         self.shared.task.report(pruned.as_ref());
-        pruned.map_err(StepError::Failed)?;
-        state.swept = Some(self.now());
-        Ok(())
-    }
-
-    /// A manual backup never waits for the repository.
-    fn is_sweep_due(&self, operation: &Operation) -> bool {
-        let Ok(state) = self.state.try_lock() else { return false };
-        let is_recent = |swept: i64| self.now().abs_diff(swept) < SWEEP_INTERVAL.as_secs();
-        !state.swept.is_some_and(is_recent) && !is_in_use(&self.snapshot(), operation)
+        pruned.map_err(StepError::Failed)
     }
 
     async fn apply_retention(&self, operation: &Operation, repository: &Repository) -> Result<(), RepositoryError> {
@@ -242,6 +223,23 @@ fn is_in_use(snapshot: &Snapshot, operation: &Operation) -> bool {
     })
 }
 
+/// Waits until no other operation uses the repository. After `limit`, it leaves pruning to a later backup.
+async fn await_unused(
+    mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    operation: &Operation,
+    limit: Duration,
+) -> Result<(), StepError> {
+    let unused = async { snapshots.wait_for(|snapshot| !is_in_use(snapshot, operation)).await.is_ok() };
+    match timeout(limit, unused).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(StepError::Transient("the daemon is stopping".to_owned())),
+        Err(_) => Err(StepError::Failed(
+            "the backup is complete, but another operation still uses the repository; a later backup deletes old ones"
+                .to_owned(),
+        )),
+    }
+}
+
 /// Returns the incomplete snapshots of operations that no longer write. Users' own snapshots remain.
 fn abandoned(snapshot: &Snapshot, listed: &[repository::Snapshot]) -> Vec<SnapshotId> {
     let is_writing = |id: &str| Operation::find(snapshot, id).is_some_and(|(_, found)| found.phase == Phase::Copying);
@@ -256,4 +254,36 @@ fn is_being_restored(snapshot: &Snapshot, id: &SnapshotId) -> bool {
         let is_restore = matches!(other.action, Action::Restore { .. }) && !other.phase.is_final();
         is_restore && other.snapshot.is_some_and(|start| id.as_str().starts_with(&start))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_objects::{kinds::Kind, object::Object};
+    use quorate_proto::{ids::ClusterId, kv::txn::Txn};
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn pruning_gives_way_to_a_long_backup() {
+        let cluster = ClusterId(7);
+        let record = json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
+            "spec": {"clusterId": cluster.to_string()}});
+        let record = Object::from_value(record).unwrap();
+        let key = Kind::from_type_meta(record.api_version(), record.kind()).unwrap().key(None, record.name()).unwrap();
+        let backup = |id: &str, phase: Phase| {
+            let action = Action::Backup { is_scheduled: true };
+            Operation { phase, ..Operation::new(id.to_owned(), cluster, Some("shop".to_owned()), action, 0) }
+        };
+        let (pruning, long) = (backup("pruning", Phase::Pruning), backup("long", Phase::Copying));
+        let mut snapshot = Snapshot::default();
+        snapshot.commit(&Txn::new().put(key, record.to_document())).unwrap();
+        snapshot.commit(&Txn::new().create(long.key().unwrap(), long.to_document())).unwrap();
+
+        let (sender, snapshots) = watch::channel(Arc::new(snapshot));
+        let waited = await_unused(snapshots.clone(), &pruning, Duration::ZERO).await;
+        assert!(matches!(waited, Err(StepError::Failed(_))));
+        sender.send_replace(Arc::default());
+        assert!(matches!(await_unused(snapshots, &pruning, Duration::ZERO).await, Ok(())));
+    }
 }
