@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_agent::VolumeUserError;
-use quorate_proto::rpc::volume::Progress;
+use quorate_proto::{clock::Timestamp, rpc::volume::Progress};
 use quorate_volume::{
     capture::{self, Capture, Original},
     error::VolumeError,
@@ -22,8 +22,11 @@ use tokio::time::{sleep, timeout};
 use super::Session;
 use crate::volumes::step::{Step, StepError};
 
-/// The time after its last change at which a scan takes a file as settled.
-const SETTLE_TIME: Duration = Duration::from_millis(2100);
+/// A scan takes a file as settled once the clock has passed this many full seconds since its last change.
+const SETTLE_SECONDS: i64 = 2;
+
+/// The time by which the clock of ctimes can lag.
+const CLOCK_TICK: Duration = Duration::from_millis(20);
 
 /// Maximum number of live passes before a frozen one. A pass fails if a file vanishes under it.
 const MAX_LIVE_PASSES: u32 = 3;
@@ -124,10 +127,18 @@ impl<'a> Volumes<'a> {
 
     /// Returns whether the volumes are quiet. It gives the output of a backup command time to settle.
     async fn await_quiet(&self) -> Result<bool, VolumeError> {
-        if self.scan_is_settled().await? {
-            return Ok(true);
+        let clock = &self.session.step.host.clock;
+        let settled_at = clock.system_wall().as_second() + SETTLE_SECONDS;
+        for _ in 0..SETTLE_SECONDS {
+            if self.scan_is_settled().await? {
+                return Ok(true);
+            }
+            // Files settle only at full seconds.
+            sleep(until_next_second(clock.system_wall())).await;
+            if clock.system_wall().as_second() >= settled_at {
+                break;
+            }
         }
-        sleep(SETTLE_TIME).await;
         self.scan_is_settled().await
     }
 
@@ -268,6 +279,12 @@ impl<'a> Volumes<'a> {
     }
 }
 
+/// Returns the time until new ctimes are in the next second.
+fn until_next_second(now: Timestamp) -> Duration {
+    let elapsed = Duration::from_nanos(now.subsec_nanosecond().unsigned_abs().into());
+    Duration::from_secs(1).saturating_sub(elapsed) + CLOCK_TICK
+}
+
 /// Runs `work` while the pods are frozen. Returns its result, and how long they were frozen.
 async fn while_frozen<T>(
     step: &Step,
@@ -286,6 +303,14 @@ async fn while_frozen<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wait_ends_just_after_the_next_full_second() {
+        for (nanosecond, millis) in [(0, 1020), (900_000_000, 120)] {
+            let now = Timestamp::new(1_800_000_000, nanosecond).unwrap();
+            assert_eq!(until_next_second(now), Duration::from_millis(millis));
+        }
+    }
 
     #[test]
     fn method_with_the_shortest_freeze_is_chosen() {
