@@ -22,7 +22,7 @@ use quorate_raft::testing::fuzz::{TARGETS, Target};
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static NON_STORE_TARGETS: [Target; 23] = [
+static NON_STORE_TARGETS: [Target; 25] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "versions", run: readers::read_version, seeds: readers::version_seeds },
@@ -46,6 +46,8 @@ static NON_STORE_TARGETS: [Target; 23] = [
     Target { name: "drbd", run: drbd::read_status, seeds: drbd::status_seeds },
     Target { name: "packages", run: node::read_package, seeds: node::package_seeds },
     Target { name: "secrets", run: node::open_secret, seeds: node::secret_seeds },
+    Target { name: "restic", run: node::read_restic_output, seeds: node::restic_output_seeds },
+    Target { name: "locations", run: node::parse_backup_location, seeds: node::backup_location_seeds },
 ];
 
 /// Parses `KEY=VALUE` entries, separated by `;`, as network settings and as annotations. Also

@@ -1,11 +1,15 @@
-//! Fuzz targets for age keys, encrypted Secrets, packages and a worker's local copy.
+//! Fuzz targets for age keys, encrypted Secrets, packages, a worker's local copy, and backup targets.
 
 use std::sync::Arc;
 
 use data_encoding::BASE64;
 use quorate_mesh::ClusterKey;
-use quorate_objects::kinds::{CONFIGMAPS, SECRETS};
+use quorate_objects::{
+    backup_target::location::Location,
+    kinds::{CONFIGMAPS, SECRETS},
+};
 use quorate_proto::kv::txn::{Document, Revision, Versioned};
+use quorate_volume::repository::{self, RepositoryError};
 
 use crate::{
     clock::SystemRandom,
@@ -124,6 +128,48 @@ pub fn local_copy_seeds() -> Vec<Vec<u8>> {
     Vec::from_iter(local_copy::encode(Revision(7), keys.map(|key| Entry::new(key, value.clone(), true))))
 }
 
+/// Reads the input as restic's list of snapshots with their tags, and as its error messages.
+///
+/// # Panics
+/// If a backup has a directory that is not a plain name, or an error has a control character.
+pub fn read_restic_output(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let snapshots = repository::parse_list(&text).unwrap_or_default();
+    for volume in snapshots.iter().filter_map(repository::Snapshot::to_backup).flat_map(|backup| backup.volumes) {
+        let name = volume.directory;
+        assert!(!name.is_empty() && !name.starts_with(['.', '-']) && !name.contains(['/', '*', '?', '[']), "{name}");
+    }
+    let error = RepositoryError::from_exit("/mnt/backups", 1, &text).to_string();
+    assert!(!error.contains(char::is_control), "{error:?}");
+}
+
+/// Returns inputs for [`read_restic_output`].
+#[must_use]
+pub fn restic_output_seeds() -> Vec<Vec<u8>> {
+    let list = r#"[{"id":"a961bc90","time":"2026-01-02T03:04:05.6Z","tags":["complete","volume=data:pvc-1:5"]}]"#;
+    let error = r#"{"message_type":"exit_error","code":1,"message":"failed to load snapshot 888d4f75"}"#;
+    vec![list.into(), error.into(), "Fatal: unable to open config file: Stat: Access Denied.\n".into()]
+}
+
+/// Parses the input as the location of a backup target.
+///
+/// # Panics
+/// If an accepted location has a control character, or it or its site repository does not round-trip.
+pub fn parse_backup_location(bytes: &[u8]) {
+    let Ok(target) = Location::parse(&String::from_utf8_lossy(bytes)) else { return };
+    assert!(!target.as_str().contains(char::is_control));
+    for location in [target.site_repository(), target] {
+        assert_eq!(Location::try_from(location.to_string()), Ok(location));
+    }
+}
+
+/// Returns inputs for [`parse_backup_location`].
+#[must_use]
+pub fn backup_location_seeds() -> Vec<Vec<u8>> {
+    let seeds = ["/mnt/backups/", "sftp:me@nas:/a", "sftp://me@[2001:db8::1]:22//a", "s3:https://s3.example:9000/b/a"];
+    seeds.into_iter().map(Vec::from).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_proto::testing::run_mutations;
@@ -138,5 +184,7 @@ mod tests {
         run_mutations(decode_local_copy, local_copy_seeds());
         assert_eq!(package_seeds().len(), 1);
         run_mutations(read_package, package_seeds());
+        run_mutations(read_restic_output, restic_output_seeds());
+        run_mutations(parse_backup_location, backup_location_seeds());
     }
 }

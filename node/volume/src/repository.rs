@@ -31,7 +31,7 @@ use self::{cache::Cache, command::Limit};
 pub use self::{
     error::RepositoryError,
     key::namespace_password,
-    snapshot::{COMPLETE, SelectError, Snapshot, SnapshotId, backup_tags, operation_tag, select},
+    snapshot::{COMPLETE, SelectError, Snapshot, SnapshotId, backup_tags, operation_tag, parse_list, select},
     write::Source,
 };
 
@@ -142,7 +142,7 @@ impl Repository {
     /// Fails if the repository cannot be opened or read.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, RepositoryError> {
         let output = self.run(&["snapshots", "--no-lock", "--json"], Limit::Total(METADATA_TIMEOUT)).await?;
-        Ok(snapshot::parse_list(&output)?)
+        Ok(parse_list(&output)?)
     }
 
     /// Lists the complete backups of volumes, oldest first.

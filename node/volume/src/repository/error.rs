@@ -145,7 +145,8 @@ impl RepositoryError {
     }
 
     /// Classifies a failed call of restic.
-    pub(super) fn from_exit(location: &str, code: i32, stderr: &str) -> Self {
+    #[must_use]
+    pub fn from_exit(location: &str, code: i32, stderr: &str) -> Self {
         let text = plain_text(stderr);
         // The location is the administrator's text, and could contain any of the phrases.
         let lowercase = text.replace(location, "").to_lowercase();

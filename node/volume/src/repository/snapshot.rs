@@ -84,7 +84,10 @@ struct ListedSnapshot {
 }
 
 /// Parses the output of `restic snapshots --json`, and sorts it by time.
-pub(super) fn parse_list(output: &str) -> serde_json::Result<Vec<Snapshot>> {
+///
+/// # Errors
+/// Fails if it is not a list of snapshots with valid IDs.
+pub fn parse_list(output: &str) -> serde_json::Result<Vec<Snapshot>> {
     let listed: Option<Vec<ListedSnapshot>> = serde_json::from_str(output)?;
     let convert = |listed: ListedSnapshot| Snapshot {
         id: listed.id,
