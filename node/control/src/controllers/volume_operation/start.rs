@@ -23,6 +23,9 @@ use super::{
     running::{NODE_TIMEOUT, refuse_adopted_data},
 };
 
+/// The empty claim that keeps a Compose project on the node that has its bind mounts and devices.
+const COMPOSE_PIN_CLAIM: &str = "compose-node";
+
 /// Starts a pending operation, fails it, or records what it waits for. `reserved` has the UIDs of the
 /// claims that operations with precedence lock or wait for.
 pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) {
@@ -70,6 +73,14 @@ fn start_move(
     let source = gather_claims(change)?;
     wait_for_locks(change, reserved)?;
     let claims = objects_of(&change.claims());
+    // On another node, the services would start with empty directories.
+    if claims.iter().any(|claim| claim.name() == COMPOSE_PIN_CLAIM) {
+        return Err(Obstacle::Fail(format!(
+            "claim {COMPOSE_PIN_CLAIM} keeps a Compose project with the directories and devices of node {}, which do \
+             not move: run `quorate compose down`, delete that claim, and copy the directories yourself",
+            source.object.name()
+        )));
+    }
     create::check_replaceable_pods(change.objects, &claims, force)?;
     let is_chosen_now = change.operation.target().is_none();
     if is_chosen_now {

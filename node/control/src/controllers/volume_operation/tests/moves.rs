@@ -198,6 +198,19 @@ fn changes_during_the_copy_abort_before_any_pod_stops() {
 }
 
 #[test]
+fn claim_that_pins_a_compose_project_stays() {
+    let mut cluster = empty_cluster();
+    cluster.apply(claim("compose-node"));
+    let pod = cluster.apply(pod_with_claim("web", "compose-node"));
+    cluster.run();
+    cluster.remove(&pod);
+    cluster.run();
+    let id = cluster.start_operation(cluster.plan_move("compose-node", None));
+    assert_eq!(cluster.operation_phase(&id), Phase::Failed);
+    assert!(cluster.operation_error(&id).contains("keeps a Compose project"));
+}
+
+#[test]
 fn chosen_target_can_run_the_pods() {
     for (cordoned, target) in [(&[][..], Some("n2")), (&["n2"][..], Some("n3")), (&["n2", "n3"][..], None)] {
         let mut cluster = database();
