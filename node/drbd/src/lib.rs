@@ -1,8 +1,8 @@
 //! Replicated volumes: two synchronous copies on DRBD 8.4, with the store as their arbiter.
 //!
-//! The crate performs no I/O. The daemon runs one task per volume, which asks
+//! The crate performs no I/O. It is meant for one task per volume, which asks
 //! [`planner::Planner`] for the next step and runs the [`commands`] of that step.
-//! `docs/decisions/0043-replicated-volumes.md` explains the protocol.
+//! `docs/decisions/0043-replicated-volumes.md` explains the protocol. The daemon does not use it yet.
 
 pub mod commands;
 #[cfg(test)]

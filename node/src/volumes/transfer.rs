@@ -177,8 +177,9 @@ async fn authorize(host: &VolumeHost, from: NodeId, request: &Request) -> Result
     let snapshot = host.snapshot();
     let uid = |node: NodeId| snapshot.node_by_id(node).map(|node| node.object.uid().to_owned()).unwrap_or_default();
     let (own_uid, peer_uid) = (uid(host.own), uid(from));
-    let activity = operation.and_then(|operation| permitted(&operation, &own_uid, &peer_uid, request));
-    let activity = activity.ok_or_else(|| Refusal::Unavailable("it has no such move in this phase".to_owned()))?;
+    let unknown = || Refusal::Unavailable("it has no such move in this phase".to_owned());
+    let operation = operation.ok_or_else(unknown)?;
+    let activity = permitted(&operation, &own_uid, &peer_uid, request).ok_or_else(unknown)?;
 
     rsync::check_installed()?;
     let layout = host.layout();
@@ -186,6 +187,14 @@ async fn authorize(host: &VolumeHost, from: NodeId, request: &Request) -> Result
     let marker = persistent_volume::source_marker(&request.operation);
     if activity == Activity::Quiet && layout.marker(&request.volume).await? != Some(marker) {
         return Err(Refusal::Failed("the volume's disk has changed since its pods were stopped".to_owned()));
+    }
+    if activity == Activity::Quiet {
+        // After a power cut, this node may have started a pod from a snapshot that had no hold yet.
+        let claims: Vec<String> = operation.volumes.iter().map(|volume| volume.claim.clone()).collect();
+        let users = host.agent.pods_using(operation.namespace.as_deref().unwrap_or_default(), &claims).await;
+        if let Some(pod) = users.map_err(|error| Refusal::Unavailable(error.to_string()))?.first() {
+            return Err(Refusal::Unavailable(format!("pod {pod} has not stopped yet")));
+        }
     }
     Ok(Grant { work: layout.open_work(&request.operation).await?, volume, activity })
 }

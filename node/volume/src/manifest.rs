@@ -88,7 +88,7 @@ pub async fn scan(work: &WorkDir, volume: &Path, activity: Activity, file: &Path
     // A file that a live scan misses is new in the next one.
     let accepted: &[i32] = if activity == Activity::Live { &[1] } else { &[] };
     Program { stdout: Some(output.into()), accepted, ..find }.run().await?;
-    let sort = work.program("sort", &["--zero-terminated", "--field-separator= ", "--key=2", "--buffer-size=32M"]);
+    let sort = work.program("sort", &["--zero-terminated", "--field-separator", " ", "--key=2", "--buffer-size=32M"]);
     sort.arg("-T").arg(work.path()).arg("-o").arg(file).arg(file).run().await?;
     if activity == Activity::Live {
         // A write through mmap changes the ctime only if its page has been written back since the last one.

@@ -13,10 +13,10 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use tar::{Archive, Entry, EntryType};
+use tar::{Entry, EntryType};
 use tempfile::NamedTempFile;
 
-use super::pack::with_path;
+use super::{pack::with_path, pax};
 
 /// The result of extracting an archive.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) enum EntryKind {
 
 /// Returns the file type of the requested path, from the first entry of its archive.
 pub(super) fn kind(archive: impl Read) -> io::Result<EntryKind> {
-    let mut archive = Archive::new(archive);
+    let mut archive = pax::open(archive);
     let first = archive.entries()?.next().ok_or_else(truncated_error)??;
     kind_of(&first)
 }
@@ -63,7 +63,7 @@ fn link_target(entry: &Entry<'_, impl Read>) -> io::Result<PathBuf> {
 ///
 /// `name` is the requested file name. The name in the archive is ignored.
 pub(super) fn unpack(archive: impl Read, to: &Path, name: Option<&OsStr>) -> io::Result<Unpacked> {
-    let mut archive = Archive::new(archive);
+    let mut archive = pax::open(archive);
     let mut entries = archive.entries()?;
     let mut first = entries.next().ok_or_else(truncated_error)??;
     match kind_of(&first)? {

@@ -17,10 +17,13 @@ use nix::{
     unistd::{geteuid, mkfifo, syncfs},
 };
 use quorate_fs::if_exists;
-use tar::{Archive, Entry, EntryType, Header};
+use tar::{Entry, EntryType, Header};
 use tempfile::TempDir;
 
-use crate::commands::{copy::with_path, volume_copy::archive};
+use crate::commands::{
+    copy::{pax, with_path},
+    volume_copy::archive,
+};
 
 /// The start of the name of an export that is being written.
 pub(super) const TEMPORARY_PREFIX: &str = ".quorate-export-";
@@ -95,7 +98,7 @@ pub(super) struct Extracted {
 pub(super) fn extract(from: impl Read, staging: Staging) -> io::Result<Extracted> {
     let keeps_owners = geteuid().is_root();
     let mut extracted = Extracted { staging, keeps_owners, directories: BTreeMap::new(), notes: Vec::new() };
-    let mut source = Archive::new(from);
+    let mut source = pax::open(from);
     source.set_overwrite(false);
     source.set_preserve_ownerships(keeps_owners);
     // Without its owner, a setuid program would run as this user.

@@ -90,7 +90,7 @@ pub(super) fn result(operation: &OperationStatus, current: &str) -> String {
 /// Describes the phase of an operation, and what it waits for.
 pub(super) fn state(operation: &OperationStatus) -> String {
     match &operation.waiting {
-        Some(waiting) => format!("{:?}, waiting: {waiting}", operation.phase),
+        Some(waiting) => format!("{:?}: {waiting}", operation.phase),
         None => format!("{:?}", operation.phase),
     }
 }

@@ -17,7 +17,7 @@ use std::{
 use quorate_proto::rpc::streaming::MAX_DATA;
 use tar::{Archive, Builder, Entry, EntryType, Header, HeaderMode};
 
-use crate::commands::copy::{plain_path, with_path};
+use crate::commands::copy::{pax, plain_path, with_path};
 
 /// The prefix of the PAX records that hold extended attributes, such as a program's capabilities.
 const XATTR_PREFIX: &str = "SCHILY.xattr.";
@@ -133,7 +133,7 @@ pub(crate) fn relative(path: &Path) -> io::Result<PathBuf> {
 
 /// Returns whether the engine's archive of `DIRECTORY/.` has a file. Stops at the first one.
 pub(crate) fn has_files(from: impl Read) -> io::Result<bool> {
-    let mut archive = Archive::new(from);
+    let mut archive = pax::open(from);
     for entry in archive.entries()? {
         let path = relative(&entry?.path()?)?;
         // The root of a new file system has `lost+found`.
@@ -146,7 +146,7 @@ pub(crate) fn has_files(from: impl Read) -> io::Result<bool> {
 
 /// Copies an archive of `DIRECTORY/.` to one of `root`, without the `excluded` paths.
 pub(crate) fn rename_root(from: impl Read, root: &str, to: impl Write, excluded: &[PathBuf]) -> io::Result<()> {
-    let mut source = Archive::new(from);
+    let mut source = pax::open(from);
     let mut archive = Builder::new(BufWriter::with_capacity(MAX_DATA, to));
     let mut symlinks: BTreeSet<PathBuf> = BTreeSet::new();
     for entry in source.entries()? {
@@ -194,17 +194,17 @@ fn copy_entry(
     let mut attributes = Vec::new();
     for record in entry.pax_extensions()?.into_iter().flatten() {
         let record = record?;
-        let key = record.key().map_err(io::Error::other)?;
+        let (key, value) = pax::decode(record.key().map_err(io::Error::other)?, record.value_bytes())?;
         if key.starts_with(SPARSE_PREFIX) {
             return Err(io::Error::other(
                 "sparse files in the PAX format are not supported; extract the archive first",
             ));
         }
         if key.starts_with(XATTR_PREFIX) {
-            attributes.push((key, record.value_bytes()));
+            attributes.push((key, value));
         }
     }
-    archive.append_pax_extensions(attributes)?;
+    archive.append_pax_extensions(attributes.iter().map(|(key, value)| (*key, &**value)))?;
 
     let original = entry.header();
     // The parser fills the holes of a sparse file.

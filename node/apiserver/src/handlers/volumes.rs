@@ -228,7 +228,13 @@ fn plan_operation(
     snapshot: &Snapshot,
     constructed: Result<Operation, CreateError>,
 ) -> Planned<OperationStatus> {
-    let refused = |error: CreateError| ApiError::new(error.reason(), what, error.to_string());
+    let refused = |error: CreateError| {
+        let refusal = ApiError::new(error.reason(), what, error.to_string());
+        match error {
+            CreateError::NoBackupTarget => refusal.hint("see `quorate volume target set`"),
+            _ => refusal,
+        }
+    };
     let operation = constructed.map_err(refused)?;
     let mut txn = create::transaction(&operation).map_err(refused)?;
     if uses_target(&operation) {

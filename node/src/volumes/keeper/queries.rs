@@ -25,10 +25,17 @@ pub(crate) async fn check_target(
     credentials: &TargetCredentials,
     data_dir: &Path,
 ) -> Result<(), ApiError> {
+    let failure = |because: String| {
+        ApiError::new(Reason::BadRequest, format!("failed to open the backup target {location}"), because)
+    };
+    // restic would create a mistyped or unmounted directory on this node's own disk.
+    if let Some(directory) = location.directory()
+        && let Err(error) = tokio::fs::metadata(directory).await
+    {
+        return Err(failure(error.to_string()).hint("mount or create the directory on every node first"));
+    }
     let site = Repository::new(location.site_repository(), credentials.clone(), &access::cache_directory(data_dir));
-    Box::pin(site.initialize()).await.map_err(|error| {
-        ApiError::new(Reason::BadRequest, format!("failed to open the backup target {location}"), error.to_string())
-    })
+    Box::pin(site.initialize()).await.map_err(|error| failure(error.to_string()))
 }
 
 /// Lists the complete backups of a namespace, or those of them that contain `claim`, oldest first.

@@ -116,11 +116,11 @@ impl<'a> Call<'a> {
         let SshServer { destination, port } = SshServer::parse(repository.location.as_str());
         // restic splits this at spaces, without a shell. A valid location has none in these parts.
         let option = format!(
-            "--option=sftp.command=ssh {SSH_OPTIONS} -i {} -o UserKnownHostsFile={} -p {port} -s -- {destination} sftp",
+            "sftp.command=ssh {SSH_OPTIONS} -i {} -o UserKnownHostsFile={} -p {port} -s -- {destination} sftp",
             key.display(),
             hosts.display()
         );
-        self.program.arguments.insert(0, option.into());
+        self.program.arguments.splice(0..0, ["--option".into(), option.into()]);
         Ok(())
     }
 

@@ -15,7 +15,7 @@ fn exercise(name: &str, target: fn(&[u8]), seeds: Vec<Vec<u8>>) {
         let property = |edits: Vec<(Index, usize, Vec<u8>)>| {
             let mut bytes = seed.clone();
             for (index, removed, inserted) in edits {
-                let start = index.index(bytes.len());
+                let start = index.index(bytes.len().max(1));
                 bytes.splice(start..bytes.len().min(start + removed), inserted);
             }
             target(&bytes);

@@ -19,8 +19,10 @@ fn files_are_restored_in_place_to_a_new_claim_and_by_plain_restic() {
     let cluster = DevCluster::single_node();
     cluster.load_images();
     let expected = files::deploy_filled(&cluster, "files");
-    cluster.run("volume backup files").assert_error_hint_optional(1, &["no backup target"]);
+    cluster.run("volume backup files").assert_error(1, &["volume target set"]);
     let target = set_directory_target(&cluster);
+    let mistyped = format!("volume target set {}/share --password-file password", target.display());
+    cluster.run(&mistyped).assert_error(1, &["mount or create the directory"]);
     let _ = cluster.run_ok("volume backup files");
     assert!(summary(&cluster, "files")["lastBackup"].is_i64());
 

@@ -4,7 +4,7 @@ use std::{
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
 };
 
-use tar::{Builder, Header};
+use tar::{Archive, Builder, Header};
 
 use super::*;
 use crate::commands::copy::pack::{self, Owner};

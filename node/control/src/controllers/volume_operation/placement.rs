@@ -29,6 +29,9 @@ use super::{
 };
 use crate::{controllers::FitNodes, object::edit::number};
 
+/// The space that even small volumes prefer, because their usage is measured rarely and may have grown.
+const MIN_ROOM: u64 = 1 << 30;
+
 /// Maximum number of nodes whose reasons a message lists.
 const MAX_LISTED_NODES: usize = 4;
 
@@ -90,7 +93,7 @@ pub(super) fn choose<'a>(
         Score {
             has_old_copy: limits::unfinished_cleanup(operation, &reference, all).is_some(),
             lacks_requested_space: lacks(sizes.wanted),
-            lacks_half_of_best_space: lacks(sizes.wanted.min(most_free.unwrap_or_default() / 2)),
+            lacks_half_of_best_space: lacks(sizes.wanted.max(MIN_ROOM).min(most_free.unwrap_or_default() / 2)),
             preference: (!placement.pods.is_empty()).then_some(*preference),
             space: Reverse(i128::from(free.unwrap_or_default()) - incoming_bytes(&reference, operation, all)),
         }
