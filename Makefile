@@ -119,7 +119,7 @@ bench-network: install ## Benchmark the pod network, Services, Ingress and DNS, 
 	@tools/install network
 	tools/bench-network
 
-bench-volumes: install ## Benchmark volume moves and backups against rsync and restic by hand: 10 minutes; needs root
+bench-volumes: install ## Benchmark volume moves and backups against rsync and restic by hand: 15 minutes; needs root
 	@tools/bench-volumes $(ARGS)
 
 build: install ## Build the release binary
