@@ -73,6 +73,11 @@ pub(crate) fn has_failure_eviction_taint(node: &Object) -> bool {
     [UNREACHABLE, NOT_READY].iter().any(|key| find(node, key, NO_EXECUTE).is_some())
 }
 
+/// Returns whether a node has a taint of any effect for being unreachable or not ready.
+pub(crate) fn has_failure_taint(node: &Object) -> bool {
+    taints(node).iter().any(|taint| [UNREACHABLE, NOT_READY].contains(&taint.key.as_str()))
+}
+
 /// Returns the taint with this key and effect.
 pub(crate) fn find<'a>(node: &'a Object, key: &str, effect: &str) -> Option<accessors::Taint<'a>> {
     node.as_node().taints().find(|taint| has_key_and_effect(*taint, key, effect))

@@ -26,6 +26,7 @@ use crate::{
     object::{
         edit::condition_field,
         event::{self, Event},
+        taint,
     },
     state::ClusterState,
 };
@@ -210,7 +211,8 @@ impl<'a> Change<'a> {
             Some(limit) => format!("waiting up to {} s for node {name} to be Ready", limit.as_secs()),
             None => format!("waiting for node {name} to be Ready"),
         };
-        if node.as_node().is_ready() {
+        // The taints outlast the condition for a moment, in which no pod would fit on the node.
+        if node.as_node().is_ready() && !taint::has_failure_taint(node) {
             // The field may also hold the text of a step, which is not the controller's to remove.
             self.operation.waiting.take_if(|shown| *shown == waiting);
             return Ok(());
