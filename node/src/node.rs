@@ -88,6 +88,8 @@ pub struct NodeDeps {
     pub kubelet_dir: Option<std::path::PathBuf>,
     /// The absolute path of the data directory, which holds the volumes. `None` if the runtime is simulated.
     pub data_dir: Option<std::path::PathBuf>,
+    /// The machine that keeps copies of replicated volumes. `None` if the node keeps none.
+    pub replica_machine: Option<Arc<dyn crate::volumes::replicated::Machine>>,
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
     /// the simulator can afford this.
     pub verify_incremental: bool,

@@ -1,8 +1,8 @@
 //! Replicated volumes: two synchronous copies on DRBD 8.4, with the store as their arbiter.
 //!
-//! The crate performs no I/O. It is meant for one task per volume, which asks
+//! The crate performs no I/O. The daemon has one task per volume, which asks
 //! [`planner::Planner`] for the next step and runs the [`commands`] of that step.
-//! `docs/decisions/0043-replicated-volumes.md` explains the protocol. The daemon does not use it yet.
+//! `docs/decisions/0043-replicated-volumes.md` explains the protocol.
 
 pub mod commands;
 #[cfg(test)]
@@ -15,9 +15,7 @@ pub mod model;
 pub mod planner;
 #[cfg(test)]
 mod random;
-pub mod record;
 #[cfg(test)]
 mod simulation;
 pub mod status;
 pub mod step;
-pub mod transition;

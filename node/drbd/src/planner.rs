@@ -7,11 +7,14 @@
 
 use std::time::Duration;
 
-use crate::{
+use quorate_objects::replicated_volume::{
     record::{Phase, Record, Replica, Stored},
+    transition::{Proposal, Transition},
+};
+
+use crate::{
     status::{Connection, Disk, Role, Status},
     step::{Image, Observation, Operation, Step, Wait, Want},
-    transition::{Proposal, Transition},
 };
 
 /// A primary kills its pods when I/O has been frozen for this long.

@@ -4,15 +4,18 @@ mod tests;
 
 use std::time::Duration;
 
+use quorate_objects::replicated_volume::{
+    record::{MIN_SIZE_BYTES, Phase, Record, Replica, Stored},
+    transition::{Proposal, Transition, TransitionError},
+};
+
 use crate::{
     fence::{FENCE_PROPOSAL, Verdict},
     model::{FILESYSTEM, Model, Writes},
     planner::Planner,
     random::Random,
-    record::{MIN_SIZE_BYTES, Phase, Record, Replica, Stored},
     status::{Disk, Role},
     step::{Observation, Operation, Step, Want},
-    transition::{Proposal, Transition, TransitionError},
 };
 
 const NODES: [&str; 3] = ["a", "b", "c"];

@@ -1,8 +1,11 @@
 //! The inputs and outputs of the planner: observations, wishes, steps and reasons to wait.
 
+use quorate_objects::replicated_volume::{
+    transition::Proposal,
+};
+
 use crate::{
     status::{Disk, Status},
-    transition::Proposal,
 };
 
 /// One of the two files of a copy.

@@ -43,6 +43,7 @@ pub mod pod;
 pub mod pod_security;
 pub mod problems;
 pub mod release;
+pub mod replicated_volume;
 pub mod resource_claim;
 pub mod schema;
 pub mod security_settings;

@@ -7,7 +7,8 @@
 //! | Action | Phases, with their actors |
 //! |---|---|
 //! | Move | Copying (target), Stopping (node), Finishing (target), Cleaning (node) |
-//! | Backup | Opening (leader), Copying (node), Pruning (leader) |
+//! | Migrate | Copying, Stopping, Finishing, Cleaning (node) |
+//! | Backup | Opening (leader), Copying (node), and Pruning (leader) if it is scheduled |
 //! | Restore | Opening (leader), Copying, Stopping, Finishing, Cleaning (node) |
 //! | Clone | Copying (node) |
 //! | SiteBackup | Copying, Pruning (leader) |
@@ -29,6 +30,7 @@ use serde_json::json;
 use crate::{
     kinds::{CLUSTERS, VOLUMEOPERATIONS},
     object::Object,
+    replicated_volume::Slot,
     snapshot::{Snapshot, Stored},
 };
 
@@ -105,6 +107,13 @@ pub enum Action {
         /// The claim that is copied. The operation locks it too.
         source: OperationVolume,
     },
+    /// Converts local volumes to replicated ones, which their node keeps serving.
+    Migrate {
+        /// The storage class that the claims and the volumes get.
+        class: String,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
     /// Writes the cluster's objects and loaded images to the backup target.
     SiteBackup {
         /// Whether a schedule started it.
@@ -121,6 +130,7 @@ impl Action {
             Self::Backup { .. } => "Backup",
             Self::Restore { .. } => "Restore",
             Self::Clone { .. } => "Clone",
+            Self::Migrate { .. } => "Migrate",
             Self::SiteBackup { .. } => "SiteBackup",
         }
     }
@@ -140,6 +150,9 @@ pub struct OperationVolume {
     pub requested_bytes: u64,
     /// The claim's name in the backup, if a restore gives it another one.
     pub restore_from: Option<String>,
+    /// The slot of the volume if it is replicated, or becomes so. It is set when `Pending` ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<Slot>,
 }
 
 /// A node. Another machine with the same name has another UID, and none of the data.

@@ -114,6 +114,13 @@ pub enum Intent {
         /// Whether pods without a controller may be deleted.
         force: bool,
     },
+    /// Converts local volumes to replicated ones, which stay on their node.
+    Migrate {
+        /// The storage class, whose provisioner must be that of replicated volumes.
+        class: String,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
 }
 
 /// The phase of an operation. Each kind of operation passes through some of them, in this order.

@@ -474,6 +474,13 @@ builtin_kinds! {
         namespaced: false, access: Internal,
     }
 
+    /// The copies of replicated volumes. See [`crate::replicated_volume`].
+    REPLICATEDVOLUMES {
+        group: "quorate.dev", version: "v1", kind: "ReplicatedVolume",
+        plural: "replicatedvolumes", singular: "replicatedvolume", short: [],
+        namespaced: false, access: Internal,
+    }
+
     /// Images loaded by users. Each maps a name to an image ID, so that all nodes resolve the name
     /// identically.
     IMAGES {

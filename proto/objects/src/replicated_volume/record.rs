@@ -1,6 +1,6 @@
 //! The stored record of a replicated volume, and the changes that controllers and operators make.
 //!
-//! The changes that nodes make are in [`crate::transition`].
+//! The changes that nodes make are in [`super::transition`].
 
 use std::fmt;
 
@@ -90,7 +90,7 @@ pub struct Record {
 }
 
 /// A record with its revision in the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stored {
     /// The record.
     pub record: Record,
