@@ -34,5 +34,5 @@ pub use metrics::register_metrics;
 pub use pod_network::PodNetwork;
 pub use reconciler::{DataPlane, Plan};
 pub use service_table::{ListenAddr, ServiceConfig};
-pub use topology::{Mode, NodeInfo};
+pub use topology::{Mode, NodeInfo, gateway};
 pub use tunnel::{PacketTransport, Tunnel};

@@ -49,6 +49,7 @@ pub struct NodeInfo {
 
 /// Returns a node's own address in its pod CIDR. It is the gateway of the node's pods, and the
 /// source of the connections that the node's processes open to pods.
-pub(crate) fn gateway(pod_range: Ipv4Net) -> Ipv4Addr {
+#[must_use]
+pub fn gateway(pod_range: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(pod_range.network().to_bits() + 1)
 }

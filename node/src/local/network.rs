@@ -192,6 +192,11 @@ pub(crate) fn node_info(node: &Object) -> Option<NodeInfo> {
     })
 }
 
+/// Returns a node's own address in its pod CIDR, on which it replicates volumes.
+pub(crate) fn gateway_address(node: &Object) -> Option<Ipv4Addr> {
+    registration::pod_range(node).map(quorate_network::gateway)
+}
+
 /// The state whose network policies the kernel enforces, and the pods whose DNS settings apply.
 #[derive(Debug, Default)]
 pub(crate) struct Enforced {
