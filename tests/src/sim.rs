@@ -26,6 +26,7 @@ mod local_storage;
 mod manifest;
 mod network;
 mod render;
+pub mod replication;
 pub mod scenario;
 
 use std::{
@@ -48,6 +49,7 @@ use quorate_objects::{
     kinds::{JOINTOKENS, NODES},
     node_role::{NodeRole, PUBLIC_KEY},
     object::Object,
+    replicated_volume::ReplicatedVolume,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -67,6 +69,7 @@ use self::{
     coverage::Coverage,
     host::Host,
     network::Network,
+    replication::{Mutant, Replication},
 };
 
 #[cfg(not(tokio_unstable))]
@@ -130,6 +133,7 @@ impl Sim {
             random,
             checker,
             has_keys: false,
+            replication: None,
         };
         Self {
             world,
@@ -141,6 +145,24 @@ impl Sim {
             pending: Vec::new(),
             tasks: TaskTracker::new(),
         }
+    }
+
+    /// Gives simulated DRBD to the hosts with these names, which must not have started yet. Other
+    /// hosts keep no copies of replicated volumes.
+    pub fn install_drbd(&mut self, hosts: &[&str], mutant: Option<Mutant>) {
+        let (network, checker) = (Arc::clone(&self.world.network), Arc::clone(&self.world.checker));
+        let replication = Arc::new(Replication::new(hosts, mutant, network, checker));
+        self.tasks.spawn(Arc::clone(&replication).run());
+        self.world.replication = Some(replication);
+    }
+
+    /// Returns the DRBD devices of all hosts.
+    ///
+    /// # Panics
+    /// Without [`Sim::install_drbd`].
+    #[must_use]
+    pub fn replication(&self) -> &Replication {
+        self.world.replication.as_ref().expect("no host has DRBD")
     }
 
     /// Bootstraps a cluster on `n1` and joins `n2` and the following nodes. Returns once all nodes
@@ -309,19 +331,30 @@ impl Sim {
         self.record_fault(name, "killed");
         let host = self.hosts.get_mut(name).expect("unknown host");
         self.world.network.remove(host.id());
+        if let Some(replication) = &self.world.replication {
+            replication.cut_power(name);
+        }
         host.kill().await;
     }
 
     /// Restarts a host's daemon. Its containers keep running.
     pub async fn restart(&mut self, name: &str) {
         self.record_fault(name, "restarted");
-        let host = self.hosts.get_mut(name).expect("unknown host");
-        self.world.network.remove(host.id());
-        host.stop().await;
-        host.start(&self.world).await;
+        self.stop(name).await;
+        self.hosts.get_mut(name).expect("unknown host").start(&self.world).await;
     }
 
-    /// Powers on a killed host. Does nothing if the host is on.
+    /// Stops a host's daemon until [`Sim::start`]. Its containers keep running.
+    pub async fn stop(&mut self, name: &str) {
+        let host = self.hosts.get_mut(name).expect("unknown host");
+        self.world.network.remove(host.id());
+        if let Some(replication) = &self.world.replication {
+            replication.daemon_stopped(name);
+        }
+        host.stop().await;
+    }
+
+    /// Powers on a killed host, or starts its stopped daemon. Does nothing if the daemon runs.
     pub async fn start(&mut self, name: &str) {
         if self.host(name).is_on() {
             return;
@@ -498,6 +531,15 @@ impl Sim {
                     writeln!(text, "{name} at revision {revision}, sees {voters} voters, is leader: {leading}")
                 }
             };
+        }
+        if let Some(replication) = &self.world.replication {
+            text.push_str(&replication.describe());
+            for (_, volume) in ReplicatedVolume::list(&self.snapshot()) {
+                _ = writeln!(text, "{volume:?}");
+            }
+            text.push_str(&render::pods(&self.snapshot(), &mut render::PodIndexes::default()));
+            text.push_str(&self.claims());
+            text.push_str(&self.violations().join("\n"));
         }
         text
     }

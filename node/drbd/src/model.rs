@@ -154,6 +154,16 @@ impl Model {
         }
     }
 
+    /// Erases every trace of some writes, so that a long simulation can use their bits again.
+    pub fn forget(&mut self, writes: Writes) {
+        self.acknowledged &= !writes;
+        for machine in &mut self.machines {
+            machine.data &= !writes;
+            machine.pending &= !writes;
+            machine.files.durable &= !writes;
+        }
+    }
+
     /// Fails a machine's disk until the next attach. The peer continues without its handler.
     pub fn fail_disk(&mut self, at: usize) {
         let machine = &mut self.machines[at];

@@ -102,6 +102,11 @@ impl InvariantChecker {
         self.lock_state().min_ready.insert(deployment.to_owned(), ready);
     }
 
+    /// Records a violation that another part of the simulator has found.
+    pub(super) fn report(&self, node: &str, message: &str) {
+        self.lock_state().record_violation(self.clock.now(), node, message);
+    }
+
     /// Adds an event to the digest. Two runs with the same seed must produce the same events.
     pub(super) fn trace(&self, message: &str) {
         let now = self.clock.now();

@@ -12,7 +12,7 @@ use quorate_proto::{
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
-use super::{check::InvariantChecker, network::Network};
+use super::{check::InvariantChecker, network::Network, replication::Replication};
 
 /// State shared by all hosts.
 pub(super) struct SimEnvironment {
@@ -23,6 +23,8 @@ pub(super) struct SimEnvironment {
     pub(super) checker: Arc<InvariantChecker>,
     /// Whether the cluster has a CA and a data key.
     pub(super) has_keys: bool,
+    /// The DRBD devices, if any host has DRBD.
+    pub(super) replication: Option<Arc<Replication>>,
 }
 
 /// Wall clock time at the start of a simulation: 2027-01-15T08:00:00Z.

@@ -29,6 +29,7 @@ use super::{
     credentials::CredentialKeeper,
     local_storage::MemoryStorage,
     network::{SimLinks, StreamServer},
+    replication::Daemon,
 };
 
 /// Number of CPUs of a simulated host.
@@ -253,7 +254,7 @@ impl Host {
     }
 
     pub(super) async fn start(&mut self, world: &SimEnvironment) {
-        let SimEnvironment { settings, network, clock, random, checker, has_keys } = world;
+        let SimEnvironment { settings, network, clock, random, checker, has_keys, replication } = world;
         self.incarnation += 1;
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let node_random: Arc<SimRandom> = Arc::new(SimRandom::new(random.number()));
@@ -278,6 +279,7 @@ impl Host {
             parallel_starts: quorate_agent::Config::parallel_starts(CPUS as usize),
             kubelet_dir: None,
             data_dir: None,
+            replica_machine: replication.as_ref().and_then(|replication| replication.machine(&self.name)),
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),
             dns: None,
@@ -300,6 +302,11 @@ impl Host {
         };
         tasks.spawn(Arc::clone(checker).watch(self.name.clone(), role, *has_keys, node.snapshots().clone()));
         network.attach(own, node.server(), tasks.clone(), stop.clone());
+        if let Some(replication) = replication {
+            let gateway = self.pod_range.hosts().next().expect("a pod CIDR has addresses");
+            let daemon = Daemon { id: own, snapshots: node.snapshots().clone() };
+            replication.daemon_started(&self.name, gateway, &self.runtime, daemon);
+        }
         self.running = Some(RunningDaemon { node, tasks, stop });
     }
 

@@ -107,7 +107,7 @@ impl Network {
         self.state().faults.reaches(from, to)
     }
 
-    fn connects(&self, from: NodeId, to: NodeId) -> bool {
+    pub(super) fn connects(&self, from: NodeId, to: NodeId) -> bool {
         self.state().faults.connects(from, to)
     }
 
