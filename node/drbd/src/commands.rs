@@ -1,4 +1,7 @@
 //! The commands that carry out each operation. No configuration file or `drbdadm` is involved.
+//!
+//! A copy is DRBD on a device-mapper layer on a loop device. The layer is always a `snapshot-origin`
+//! target, which passes I/O through until a snapshot exists.
 
 use std::{
     ffi::OsString,
@@ -7,6 +10,32 @@ use std::{
 };
 
 use crate::step::{Image, Operation};
+
+/// The programs that the actions run, directly or through a script.
+pub const PROGRAMS: &[&str] = &[
+    "dmsetup",
+    "drbdmeta",
+    "drbdsetup",
+    "fallocate",
+    "grep",
+    "losetup",
+    "mkdir",
+    "mke2fs",
+    "modprobe",
+    "mount",
+    "mountpoint",
+    "resize2fs",
+    "rm",
+    "rmdir",
+    "setsid",
+    "sh",
+    "sync",
+    "timeout",
+    "umount",
+];
+
+/// The kernel modules that a copy needs.
+pub const MODULES: &[&str] = &["dm_mod", "dm_snapshot", "drbd", "loop"];
 
 /// The names, paths and addresses of one volume on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +110,17 @@ const NET_OPTIONS: [&str; 7] = [
     "--connect-int=2",
 ];
 
+/// The images are created as zeros, so zeroing the journal and the inode tables would only send
+/// zeros to the peer.
+const FORMAT_OPTIONS: &str = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+
+/// Without `noinit_itable`, the kernel would zero the inode tables in the background.
+const MOUNT_OPTIONS: &str = "nodev,errors=remount-ro,noinit_itable";
+
+/// `dmsetup` is not idempotent, so each use depends on the kernel's state at that moment. The script
+/// is constant, and gets names and paths only as arguments.
+pub(crate) const MAPPER_SCRIPT: &str = include_str!("mapper.sh");
+
 macro_rules! run {
     ($program:literal $(, $argument:expr)* $(; $options:expr)?) => {
         Action::Run {
@@ -89,6 +129,15 @@ macro_rules! run {
         }
     };
 }
+pub(crate) use run;
+
+/// Runs a function of [`MAPPER_SCRIPT`].
+macro_rules! mapper {
+    ($function:literal $(, $argument:expr)*) => {
+        run!("sh", "-c", MAPPER_SCRIPT, "mapper", $function $(, $argument)*)
+    };
+}
+pub(crate) use mapper;
 
 /// Returns the command that loads the module, with `handler` as the program for its events. It has
 /// no effect on a loaded module, so the caller compares the parameter in sysfs afterwards.
@@ -177,13 +226,13 @@ impl Layout {
                     "-m",
                     "0",
                     "-E",
-                    "nodiscard",
+                    FORMAT_OPTIONS,
                     self.device()
                 )]
             }
             Operation::Mount => vec![
                 run!("mkdir", "-p", &self.mount_point),
-                run!("mount", "-t", "ext4", "-o", "nodev,errors=remount-ro", self.device(), &self.mount_point),
+                run!("mount", "-t", "ext4", "-o", MOUNT_OPTIONS, self.device(), &self.mount_point),
             ],
             // New space is zero on both nodes, so it needs no resynchronisation.
             Operation::ResizeDevice => vec![run!("drbdsetup", "resize", minor, "--assume-clean")],
@@ -193,17 +242,31 @@ impl Layout {
             Operation::ResumeIo => vec![run!("drbdsetup", "resume-io", minor)],
             Operation::Unmount => vec![run!("umount", &self.mount_point)],
             Operation::Demote => vec![run!("drbdsetup", "secondary", minor)],
-            Operation::Down => {
-                let loops = self.data_loop.into_iter().chain(self.metadata_loop);
-                let unbind = loops.map(|number| run!("losetup", "--detach", loop_device(number)));
-                [run!("drbdsetup", "down", self.resource())].into_iter().chain(unbind).collect()
-            }
+            Operation::Down => self.down(),
             Operation::Delete => vec![run!("rm", "-rf", &self.directory), run!("sync", self.parent())],
         })
     }
 
-    fn resource(&self) -> String {
+    /// Returns the name of both the DRBD resource and the layer. `activate_snapshots` in the script
+    /// derives the same names from the minor number.
+    pub(crate) fn resource(&self) -> String {
         format!("quorate{}", self.minor)
+    }
+
+    pub(crate) fn snapshot_name(&self) -> String {
+        format!("{}-snapshot", self.resource())
+    }
+
+    pub(crate) fn snapshot_cow_file(&self) -> PathBuf {
+        self.directory.join("snapshot.cow")
+    }
+
+    pub(crate) fn snapshot_mount_point(&self) -> PathBuf {
+        self.directory.join("snapshot")
+    }
+
+    pub(crate) fn remove_snapshot(&self) -> Action {
+        mapper!("remove_snapshot", self.snapshot_name(), self.snapshot_mount_point(), self.snapshot_cow_file())
     }
 
     fn parent(&self) -> &Path {
@@ -246,24 +309,41 @@ impl Layout {
     fn extend(&self, bytes: u64) -> Result<Vec<Action>, NoLoopDevice> {
         let (data, metadata) = self.loops()?;
         let mut actions = self.allocate(bytes);
-        // The data device comes last, because its size shows that the operation is complete.
         actions.extend([metadata, data].map(|number| run!("losetup", "--set-capacity", loop_device(number))));
+        // The layer cannot be larger than its loop device, so it comes last.
+        actions.push(mapper!("load_layer", self.resource(), data.to_string()));
         Ok(actions)
+    }
+
+    fn down(&self) -> Vec<Action> {
+        let mut actions = vec![
+            // DRBD waits for its writes, which a suspended layer would hold.
+            mapper!("resume_layer", self.resource()),
+            run!("drbdsetup", "down", self.resource()),
+            self.remove_snapshot(),
+            mapper!("remove_device", self.resource()),
+        ];
+        // The loop devices come last, because their absence shows that the operation is complete.
+        let loops = self.data_loop.into_iter().chain(self.metadata_loop);
+        actions.extend(loops.map(|number| run!("losetup", "--detach", loop_device(number))));
+        actions
     }
 
     fn attach(&self) -> Result<Vec<Action>, NoLoopDevice> {
         let (data, metadata) = self.loops()?;
         let minor = self.minor.to_string();
+        let layer = format!("/dev/mapper/{}", self.resource());
         let options = DISK_OPTIONS.map(OsString::from);
         Ok(vec![
             // A discard would punch a hole in the image, and a later write could find no space.
             Action::SetAttribute { path: format!("/sys/block/loop{data}/queue/discard_max_bytes").into(), value: "0" },
+            mapper!("load_layer", self.resource(), data.to_string()),
             // An earlier attempt or a failed disk leaves a device without a disk.
             run!("drbdsetup", "down", self.resource()),
             run!("drbdsetup", "new-resource", self.resource(), "--on-no-data-accessible=io-error"),
             run!("drbdsetup", "new-minor", self.resource(), &minor, "0"),
             run!("drbdmeta", &minor, "v08", loop_device(metadata), "flex-external", "apply-al"),
-            run!("drbdsetup", "attach", minor, loop_device(data), loop_device(metadata), "flexible"; options),
+            run!("drbdsetup", "attach", minor, layer, loop_device(metadata), "flexible"; options),
         ])
     }
 }

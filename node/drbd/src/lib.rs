@@ -17,5 +17,6 @@ pub mod planner;
 mod random;
 #[cfg(test)]
 mod simulation;
+pub mod snapshot;
 pub mod status;
 pub mod step;

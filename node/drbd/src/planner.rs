@@ -439,10 +439,13 @@ impl Situation<'_> {
     /// Enlarges the images. This comes late, so that a full disk delays nothing else.
     fn allocate(&self, replica: &Replica) -> Option<Step> {
         let bytes = self.record.size_bytes;
-        if self.seen.data_loop_bytes? < bytes {
-            return Some(Step::Run(Operation::Extend { bytes }));
+        let extend = Operation::Extend { bytes };
+        let is_recorded = replica.allocated_bytes >= bytes;
+        // The layer grows after its loop device, so the size does not prove that the operation finished.
+        if self.seen.data_loop_bytes? < bytes || !is_recorded && !self.just_ran(&extend) {
+            return Some(Step::Run(extend));
         }
-        (replica.allocated_bytes < bytes).then(|| self.commit(Transition::Allocated { bytes }))
+        (!is_recorded).then(|| self.commit(Transition::Allocated { bytes }))
     }
 
     fn grow(&self) -> Option<Step> {

@@ -61,12 +61,12 @@ pub enum Operation {
     },
     /// Gives an image a loop device.
     BindLoop(Image),
-    /// Enlarges both images and their loop devices.
+    /// Enlarges both images, their loop devices and the device-mapper layer.
     Extend {
         /// The size of the data image.
         bytes: u64,
     },
-    /// Configures DRBD on the loop devices.
+    /// Creates the device-mapper layer, and configures DRBD on it.
     Attach,
     /// Starts to connect.
     Connect {
@@ -109,7 +109,7 @@ pub enum Operation {
     Unmount,
     /// Makes this node secondary.
     Demote,
-    /// Removes the DRBD device and the loop devices.
+    /// Removes the DRBD device, any snapshot, the layer and the loop devices.
     Down,
     /// Deletes the copy.
     Delete,
