@@ -53,6 +53,7 @@ use crate::{
     upgrade::{UpgradeSettings, installer, service::UpgradeService},
     volumes::{
         calls::{VolumeCalls, service::CallService},
+        replicated::{Machine, MachineShutdown},
         usage,
     },
     worker_sync::hub::WorkerHub,
@@ -89,7 +90,9 @@ pub struct NodeDeps {
     /// The absolute path of the data directory, which holds the volumes. `None` if the runtime is simulated.
     pub data_dir: Option<std::path::PathBuf>,
     /// The machine that keeps copies of replicated volumes. `None` if the node keeps none.
-    pub replica_machine: Option<Arc<dyn crate::volumes::replicated::Machine>>,
+    pub replica_machine: Option<Arc<dyn Machine>>,
+    /// Has the replicated volumes released when the machine shuts down.
+    pub machine_shutdown: MachineShutdown,
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
     /// the simulator can afford this.
     pub verify_incremental: bool,

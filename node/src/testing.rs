@@ -103,6 +103,8 @@ impl SingleNode {
             pod_network: None,
             upgrades: None,
             faults: NodeFaults::default(),
+            replica_machine: None,
+            machine_shutdown: crate::volumes::replicated::MachineShutdown::default(),
             kubelet_port: tokio::sync::watch::Sender::new(None),
             task_registry: task_registry.clone(),
             clock,

@@ -13,6 +13,10 @@ use std::{
 pub struct Mount {
     /// The kernel's ID of the mount.
     pub id: u64,
+    /// The ID of the mount that has the mount point.
+    pub parent: u64,
+    /// The number of the file system's device, as `MAJOR:MINOR`.
+    pub device: String,
     /// The mounted path within its file system, which is `/` except for a bind mount.
     pub root: PathBuf,
     /// The mount point, with symbolic links resolved. A later mount may hide it.
@@ -58,11 +62,12 @@ fn parse(table: &[u8]) -> Vec<Mount> {
 fn parse_line(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|byte| *byte == b' ');
     let id = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
-    // Skips the parent's ID and the device number.
-    let root = OsString::from_vec(unescaped(fields.nth(2)?)).into();
+    let parent = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    let device = std::str::from_utf8(fields.next()?).ok()?.to_owned();
+    let root = OsString::from_vec(unescaped(fields.next()?)).into();
     let mount_point = OsString::from_vec(unescaped(fields.next()?)).into();
     let is_shared = fields.take_while(|field| *field != b"-").any(|field| field.starts_with(b"shared:"));
-    Some(Mount { id, root, mount_point, is_shared })
+    Some(Mount { id, parent, device, root, mount_point, is_shared })
 }
 
 /// Unescapes a field, in which whitespace and backslashes are written as `\` and three octal digits.
@@ -86,8 +91,22 @@ mod tests {
         let table = b"22 1 8:1 / / rw master:2 shared:1 - ext4 /dev/sda1 rw\n\
             36 22 0:5 /c\\040d /a\\040b rw master:1 - nfs shared:/export rw\n";
         let expected = [
-            Mount { id: 22, root: "/".into(), mount_point: "/".into(), is_shared: true },
-            Mount { id: 36, root: "/c d".into(), mount_point: "/a b".into(), is_shared: false },
+            Mount {
+                id: 22,
+                parent: 1,
+                device: "8:1".into(),
+                root: "/".into(),
+                mount_point: "/".into(),
+                is_shared: true,
+            },
+            Mount {
+                id: 36,
+                parent: 22,
+                device: "0:5".into(),
+                root: "/c d".into(),
+                mount_point: "/a b".into(),
+                is_shared: false,
+            },
         ];
         assert_eq!(parse(table), expected);
     }

@@ -14,11 +14,14 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::cache::Snapshots;
+use crate::{cache::Snapshots, volumes::replicated::MachineShutdown};
 
 /// Time to wait for the final status to be committed. There may be no quorum, because the other
 /// nodes may be shutting down too.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time to wait for the replicated volumes to be unmounted and taken down.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The parts of a running node that a graceful shutdown needs.
 #[derive(Clone)]
@@ -26,6 +29,7 @@ pub(super) struct ShutdownTarget {
     pub(super) name: String,
     pub(super) agent: Arc<OnceCell<Agent>>,
     pub(super) snapshots: Snapshots,
+    pub(super) volumes: MachineShutdown,
 }
 
 /// Waits for the signal, cancels `signalled`, stops the pods of the node in `target` and cancels
@@ -54,6 +58,9 @@ impl ShutdownTarget {
         let Some(agent) = self.agent.get() else { return };
         tracing::info!("the machine is shutting down; stopping all pods");
         agent.stop_pods().await;
+        if timeout(RELEASE_TIMEOUT, self.volumes.release_volumes()).await.is_err() {
+            tracing::warn!("a replicated volume was not released in time, and may delay the shutdown");
+        }
         let reported = self.snapshots.wait_for(|snapshot| is_reported(snapshot, &self.name));
         if timeout(REPORT_TIMEOUT, reported).await.is_err() {
             tracing::info!("exiting without a committed final status; the node reports it after its next start");

@@ -71,6 +71,7 @@ use crate::{
     task::Spawner,
     upgrade::UpgradeSettings,
     version,
+    volumes::replicated::{HostMachine, MachineShutdown},
 };
 
 /// A simulated container start only waits, so the number of cores does not limit the concurrency.
@@ -193,6 +194,7 @@ pub(super) async fn start(
     let Launch { mesh, deferred, listeners, deps } = Box::pin(prepare(daemon, record, identity, handles)).await?;
     let (links, runs_pods) = (Arc::clone(&deps.links), deps.pod_network.is_some());
     let faults = deps.faults.clone();
+    let machine_shutdown = deps.machine_shutdown.clone();
     let kubelet_port = deps.kubelet_port.clone();
     let blocked_ports = deps.pod_network.as_ref().map(|setup| setup.blocked_ingress_ports.clone()).unwrap_or_default();
     let running = match role {
@@ -228,6 +230,7 @@ pub(super) async fn start(
             name: record.name.clone(),
             agent,
             snapshots: snapshots.clone(),
+            volumes: machine_shutdown,
         }));
     }
     spawner.spawn("usage_history", |task| reports.record_history(task, stop.clone()));
@@ -355,6 +358,8 @@ async fn prepare(
             quorate_agent::Config::parallel_starts(cores)
         },
         kubelet_dir,
+        replica_machine: (!simulated).then(|| Arc::new(HostMachine::new(&data_dir)) as _),
+        machine_shutdown: MachineShutdown::default(),
         data_dir: (!simulated).then_some(data_dir),
         verify_incremental: false,
         allowed_unsafe_sysctls: daemon.settings.allowed_unsafe_sysctls.clone(),

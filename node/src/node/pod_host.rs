@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, Reporter, TokenSource};
+use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, ReplicatedMounts, Reporter, TokenSource};
 use quorate_apiserver::ObjectStore;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState, task_health::TaskHandle};
@@ -33,6 +33,7 @@ use crate::{
     task::{OnChange, Spawner},
     volumes::{
         calls::{VolumeCalls, simulated},
+        replicated::{HostMachine, Replicator},
         runner,
         step::VolumeHost,
     },
@@ -237,7 +238,22 @@ impl AgentTask {
         if shutdown.run_until_cancelled(registered).await != Some(true) {
             return;
         }
+        let (mounts, replicated_mounts) = watch::channel(ReplicatedMounts::new());
+        if let Some(machine) = deps.replica_machine.clone() {
+            let relay_reason = self.network.as_ref().and_then(|status| status.mode.as_ref().err());
+            let replicator = Replicator {
+                name: deps.local.name.clone(),
+                machine,
+                network_obstacle: relay_reason.map(|reason| format!("the node has no kernel networking: {reason}")),
+                calls: self.volume_calls.clone(),
+                snapshots: self.agent_snapshots.clone(),
+                mounts,
+                shutdown: deps.machine_shutdown.clone(),
+            };
+            self.spawner.spawn_until("replicated_volumes", &shutdown, |task| replicator.run(task));
+        }
         let for_agent = quorate_agent::AgentDependencies {
+            replicated_mounts: replicated_mounts.clone(),
             config: deps.agent_config(),
             runtime: Arc::clone(&deps.runtime),
             snapshots: self.agent_snapshots.clone(),
@@ -257,6 +273,8 @@ impl AgentTask {
         if let Some(data_dir) = deps.data_dir.clone() {
             let host = VolumeHost {
                 own: deps.local.node,
+                machine: HostMachine::new(&data_dir),
+                replicated_mounts,
                 data_dir,
                 agent: agent.clone(),
                 snapshots: self.agent_snapshots,

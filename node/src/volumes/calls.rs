@@ -1,10 +1,12 @@
-//! The calls with which the actor of a step reads and updates its operation's record.
+//! The calls with which the actor of a step reads and updates its operation's record, and with which a
+//! node reads and changes the record of a replicated volume.
 //!
 //! A member answers its own calls and those of workers. They are JSON, so that fields can be added.
 //!
 //! Invariant: every answer comes from a linearizable read, so it holds for a node whose own snapshot is
 //! stale.
 
+pub(crate) mod replica;
 pub(crate) mod service;
 pub(crate) mod simulated;
 
@@ -23,7 +25,10 @@ use quorate_proto::{
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use self::service::{CallService, Party};
+use self::{
+    replica::{ReplicaCall, ReplicaReply},
+    service::{CallService, Party},
+};
 use crate::peer::{self, PeerTransport, StreamHeader, StreamPriority, Upstream};
 
 /// Time that a worker waits for its member's answer.
@@ -79,10 +84,32 @@ enum Call {
     Begin { id: String, phase: Phase },
     Report { id: String, phase: Phase, report: Report },
     Confirm { id: String },
+    Replica(ReplicaCall),
 }
 
-/// The answer to any call. It is empty for a report, and for an operation that is gone.
-type Answer = Result<Option<Assignment>, CallError>;
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum Reply {
+    /// The reply to a report, and to a question about something that is gone.
+    Empty,
+    Step(Box<Assignment>),
+    Replica(ReplicaReply),
+}
+
+impl Reply {
+    fn from_step(assignment: Option<Assignment>) -> Self {
+        assignment.map_or(Self::Empty, |assignment| Self::Step(Box::new(assignment)))
+    }
+
+    fn into_step(self) -> Option<Assignment> {
+        match self {
+            Self::Step(assignment) => Some(*assignment),
+            Self::Empty | Self::Replica(_) => None,
+        }
+    }
+}
+
+/// The answer to any call.
+type Answer = Result<Reply, CallError>;
 
 /// The client of one node, or of the leader. Cheap to clone.
 #[derive(Clone)]
@@ -115,7 +142,7 @@ impl VolumeCalls {
     /// # Errors
     /// See [`CallError`].
     pub(crate) async fn begin(&self, id: &str, phase: Phase) -> Result<Assignment, CallError> {
-        self.call(Call::Begin { id: id.to_owned(), phase }).await?.ok_or(CallError::Superseded)
+        self.call(Call::Begin { id: id.to_owned(), phase }).await?.into_step().ok_or(CallError::Superseded)
     }
 
     /// Records news about a step, under the conditions of [`Self::begin`]. Long texts are shortened.
@@ -133,7 +160,7 @@ impl VolumeCalls {
     /// # Errors
     /// Returns [`CallError::Unavailable`] if that is unknown.
     pub(crate) async fn confirm(&self, id: &str) -> Result<Option<Operation>, CallError> {
-        Ok(self.call(Call::Confirm { id: id.to_owned() }).await?.map(|assignment| assignment.operation))
+        Ok(self.call(Call::Confirm { id: id.to_owned() }).await?.into_step().map(|assignment| assignment.operation))
     }
 
     async fn call(&self, call: Call) -> Answer {

@@ -30,7 +30,11 @@ use quorate_proto::{
 use quorate_volume::repository::namespace_password;
 use tokio::io::AsyncWriteExt as _;
 
-use super::{Answer, Assignment, Call, CallError, Report, RepositoryAccess, unavailable};
+use super::{
+    Answer, Assignment, Call, CallError, Reply, Report, RepositoryAccess,
+    replica::{self, ReplicaCall},
+    unavailable,
+};
 use crate::peer::{self, LinkError, Reader, Writer};
 
 /// Minimum time between two writes of an operation's progress.
@@ -90,10 +94,26 @@ impl CallService {
 
     pub(super) async fn answer(&self, party: Party, call: Call) -> Answer {
         match call {
-            Call::Begin { id, phase } => begin(&*self.read().await?, party, &id, phase).map(Some),
-            Call::Confirm { id } => confirm(&*self.read().await?, party, &id),
-            Call::Report { id, phase, report } => self.report(party, &id, phase, bounded(report)).await.map(|()| None),
+            Call::Begin { id, phase } => begin(&*self.read().await?, party, &id, phase).map(Some).map(Reply::from_step),
+            Call::Confirm { id } => confirm(&*self.read().await?, party, &id).map(Reply::from_step),
+            Call::Report { id, phase, report } => {
+                self.report(party, &id, phase, bounded(report)).await.map(|()| Reply::Empty)
+            }
+            Call::Replica(call) => self.answer_replica(party, &call).await.map(Reply::Replica),
         }
+    }
+
+    async fn answer_replica(&self, party: Party, call: &ReplicaCall) -> Result<replica::ReplicaReply, CallError> {
+        let Party::Node(node) = party else { return Err(CallError::Refused("only a node has copies".to_owned())) };
+        for _ in 0..MAX_ATTEMPTS {
+            let replica::Plan { txn, reply } = replica::plan(&*self.read().await?, node, call)?;
+            let Some(txn) = txn else { return Ok(reply) };
+            let outcome = self.objects.propose(self.random.request_id(), txn).await.map_err(store_error)?;
+            if let Outcome::Applied(revision) = outcome {
+                return Ok(reply.written_at(revision));
+            }
+        }
+        Err(CallError::Unavailable(format!("the record changed during each of {MAX_ATTEMPTS} attempts")))
     }
 
     async fn report(&self, party: Party, id: &str, phase: Phase, report: Report) -> Result<(), CallError> {
@@ -183,7 +203,7 @@ fn repository(snapshot: &Snapshot, party: Party, operation: &Operation) -> Resul
     Ok(RepositoryAccess { location, credentials })
 }
 
-fn confirm(snapshot: &Snapshot, party: Party, id: &str) -> Answer {
+fn confirm(snapshot: &Snapshot, party: Party, id: &str) -> Result<Option<Assignment>, CallError> {
     let mut operation = Operation::find(snapshot, id).map(|(_, operation)| operation);
     if let Party::Node(node) = party {
         let uid = node_uid(snapshot, node)?;
@@ -226,7 +246,7 @@ pub(super) fn bounded(report: Report) -> Report {
     }
 }
 
-fn one_line(text: &str) -> String {
+pub(super) fn one_line(text: &str) -> String {
     text.chars().take(MAX_TEXT).map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 

@@ -41,6 +41,11 @@ pub trait Machine: Send + Sync + 'static {
     /// Lists the slots that have a copy on the disk.
     async fn slots(&self) -> Result<Vec<Slot>, MachineError>;
 
+    /// Undoes what a killed daemon may have left that blocks a volume's I/O.
+    async fn recover(&self, _slot: Slot) -> Result<(), MachineError> {
+        Ok(())
+    }
+
     /// Looks at a volume without touching it. `has_users` is determined only if `find_users` is set or
     /// the volume is frozen, because that is expensive. It is otherwise true of every mounted volume.
     async fn observe(&self, slot: Slot, find_users: bool) -> Result<Observation, MachineError>;

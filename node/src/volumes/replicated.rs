@@ -1,0 +1,24 @@
+//! This node's copies of replicated volumes.
+//!
+//! One task per copy runs the steps that `quorate_drbd` plans, and another one answers DRBD's handler.
+//! `docs/decisions/0043-replicated-volumes.md` explains the protocol.
+//!
+//! Invariant: stopping these tasks changes no device, so a restart of the daemon fails no I/O. Only a
+//! shutdown of the machine releases the volumes.
+
+mod assignment;
+mod copy;
+mod fence;
+mod host;
+mod machine;
+mod release;
+mod report;
+mod supervisor;
+mod support;
+
+pub(crate) use self::supervisor::Replicator;
+pub use self::{
+    host::HostMachine,
+    machine::{FenceRequest, Link, Machine, MachineError},
+    release::{MachineShutdown, release_all},
+};

@@ -1,0 +1,41 @@
+//! Reports in this node's Node whether its machine can keep copies, or what it lacks.
+
+use std::time::Duration;
+
+use quorate_objects::{
+    feature_gate,
+    kinds::NODES,
+    release::Release,
+    replicated_volume::{SUPPORT, SUPPORTED},
+};
+use tokio::time::{Instant, sleep};
+
+use super::copy::Context;
+
+/// The interval at which the machine is checked, so that an installed package needs no restart.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval at which the result is compared with the store.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Runs for ever.
+pub(super) async fn run(context: &Context, network_obstacle: Option<String>) {
+    loop {
+        let lack = context.machine.check_support().await.err().map(|error| error.0);
+        let support = lack.or_else(|| network_obstacle.clone()).unwrap_or_else(|| SUPPORTED.to_owned());
+        let next_check = Instant::now() + CHECK_INTERVAL;
+        while is_due(context, &support) && Instant::now() < next_check {
+            if let Err(error) = context.calls.report_support(&support).await {
+                tracing::debug!(%error, "failed to report the support for replicated volumes; retrying");
+            }
+            sleep(REPORT_INTERVAL).await;
+        }
+        tokio::time::sleep_until(next_check).await;
+    }
+}
+
+fn is_due(context: &Context, support: &str) -> bool {
+    let snapshot = context.snapshots.borrow();
+    let Some(node) = snapshot.find(&NODES, None, &context.name) else { return false };
+    // An older member would let any editor of Nodes forge the annotation.
+    node.object.annotation(SUPPORT) != Some(support) && feature_gate::member_before(&snapshot, Release::V0_3).is_none()
+}
