@@ -99,6 +99,14 @@ impl Planner {
         self.previous = Some(Completed::Run(operation));
     }
 
+    /// Skips the next attempt to connect, and the commit before it, because the peer has no address.
+    pub fn postpone_connection(&mut self, seen: &Observation, now: Duration) {
+        // Attaching shares the interval, and needs no peer.
+        if seen.status.disk != Disk::Diskless {
+            self.next_join_at = now + JOIN_INTERVAL;
+        }
+    }
+
     /// Returns whether the agent may start a container on the volume.
     #[must_use]
     pub fn may_start_pods(&self, seen: &Observation, want: Want) -> bool {

@@ -12,6 +12,7 @@ use quorate_drbd::{
 };
 use quorate_objects::replicated_volume::{
     Health, Report, Slot,
+    record::Phase,
     transition::{Proposal, TransitionError},
 };
 use tokio::{
@@ -60,6 +61,7 @@ pub(super) async fn run(context: &Context, slot: Slot, assignment: watch::Receiv
         planner: Planner::new(&context.name),
         volume: None,
         mount: None,
+        is_listed: false,
         wait: None,
         failure: None,
         retry_delay: WAIT_INTERVAL,
@@ -100,6 +102,8 @@ struct CopyTask<'a> {
     volume: Option<String>,
     /// The directory for pods, once it exists in the current mount.
     mount: Option<ReplicatedMount>,
+    /// Whether this task has an entry in the agent's list of mounts.
+    is_listed: bool,
     wait: Option<Wait>,
     failure: Option<Failure>,
     retry_delay: Duration,
@@ -150,8 +154,16 @@ impl CopyTask<'_> {
             Ok(seen) => seen,
             Err(error) => return self.report_blindness(&error),
         };
-        let step = self.planner.next(&seen, want, self.began.elapsed());
+        let absent_peer = self.absent_peer();
+        if absent_peer.is_some() {
+            self.planner.postpone_connection(&seen, self.began.elapsed());
+        }
+        let step = match (self.planner.next(&seen, want, self.began.elapsed()), absent_peer) {
+            (Step::Wait(Wait::Backoff), Some(peer)) => Step::Wait(Wait::Peer(peer)),
+            (step, _) => step,
+        };
         match &step {
+            Step::Wait(Wait::UnknownCopy) if self.needs_new_copy() => self.wait = None,
             Step::Wait(wait) => self.wait = Some(wait.clone()),
             Step::Idle => {
                 self.wait = None;
@@ -187,6 +199,13 @@ impl CopyTask<'_> {
     fn is_assigned(&self) -> bool {
         let assignment = self.assignment.borrow();
         assignment.as_ref().is_some_and(|assignment| Some(&assignment.record.volume) == self.volume.as_ref())
+    }
+
+    /// Returns the name of the other copy's node if it is not in the cluster.
+    fn absent_peer(&self) -> Option<String> {
+        let Context { name, snapshots, .. } = self.context;
+        let peer = &self.planner.record()?.peer(name).node;
+        assignment::link(&snapshots.borrow(), self.slot, name, peer).is_none().then(|| peer.clone())
     }
 
     /// Returns whether the cluster waits for this node to create a copy, so that another one is in its way.
@@ -325,8 +344,13 @@ impl CopyTask<'_> {
         self.fail(None, error.0.clone())
     }
 
-    fn send(&self, report: Report, mount: Option<ReplicatedMount>) {
-        if let Some(volume) = &self.volume {
+    fn send(&mut self, report: Report, mount: Option<ReplicatedMount>) {
+        // A migration that is repeated has a new slot, while the first attempt's copy is still being deleted.
+        let is_deleting = self.planner.record().is_some_and(|record| record.phase == Phase::Deleting);
+        if is_deleting {
+            self.withdraw();
+        } else if let Some(volume) = &self.volume {
+            self.is_listed = true;
             let reason = || report.waiting.clone().unwrap_or_else(|| "the volume is being mounted".to_owned());
             let entry = mount.ok_or_else(reason);
             self.context.mounts.send_if_modified(|mounts| mounts.insert(volume.clone(), entry.clone()) != Some(entry));
@@ -337,7 +361,9 @@ impl CopyTask<'_> {
     /// Keeps containers from starting on the volume.
     fn withdraw(&mut self) {
         self.mount = None;
-        if let Some(volume) = &self.volume {
+        if let Some(volume) = &self.volume
+            && std::mem::take(&mut self.is_listed)
+        {
             self.context.mounts.send_if_modified(|mounts| mounts.remove(volume).is_some());
         }
     }

@@ -113,7 +113,7 @@ impl HostMachine {
         let layout = self.read_layout(slot)?;
         let generation = if_exists(fs::read_to_string(layout.marker()))?;
         let generation = generation.map(|text| text.trim().parse().map_err(io::Error::other)).transpose()?;
-        let status = kernel::own_status(layout.minor)?;
+        let status = kernel::own_status(layout.minor, &self.handler())?;
         let mut seen = Observation {
             generation,
             data_loop_bytes: layout

@@ -23,13 +23,14 @@ pub(super) async fn run(context: &Context, network_obstacle: Option<String>) {
         let lack = context.machine.check_support().await.err().map(|error| error.0);
         let support = lack.or_else(|| network_obstacle.clone()).unwrap_or_else(|| SUPPORTED.to_owned());
         let next_check = Instant::now() + CHECK_INTERVAL;
-        while is_due(context, &support) && Instant::now() < next_check {
-            if let Err(error) = context.calls.report_support(&support).await {
+        while Instant::now() < next_check {
+            if is_due(context, &support)
+                && let Err(error) = context.calls.report_support(&support).await
+            {
                 tracing::debug!(%error, "failed to report the support for replicated volumes; retrying");
             }
             sleep(REPORT_INTERVAL).await;
         }
-        tokio::time::sleep_until(next_check).await;
     }
 }
 

@@ -34,12 +34,12 @@ pub(super) fn device_bytes(name: &str) -> io::Result<u64> {
 }
 
 /// Returns the state of a device. One that another program has configured is an error, so that no step touches it.
-pub(super) fn own_status(minor: u32) -> io::Result<Status> {
+pub(super) fn own_status(minor: u32, handler: &Path) -> io::Result<Status> {
     let Some(text) = if_exists(fs::read_to_string(STATUS_FILE))? else { return Ok(Status::default()) };
     let Some(status) = status::parse(&text).map_err(io::Error::other)?.remove(&minor) else {
         return Ok(Status::default());
     };
-    if registered_handler()?.is_some_and(|handler| !handler.ends_with("handler")) {
+    if registered_handler()?.is_some_and(|registered| registered != handler) {
         return Err(io::Error::other(format!("another program uses /dev/drbd{minor}")));
     }
     Ok(status)
