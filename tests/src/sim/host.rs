@@ -15,6 +15,7 @@ use quorate_node::{
     node::{Node, NodeDeps, Replica},
     peer::raft_transport::RaftNetwork,
     server::Services,
+    volumes::replicated::MachineShutdown,
     worker::{Worker, WorkerDeps},
 };
 use quorate_objects::{node_role::NodeRole, snapshot::Snapshot};
@@ -280,6 +281,7 @@ impl Host {
             kubelet_dir: None,
             data_dir: None,
             replica_machine: replication.as_ref().and_then(|replication| replication.machine(&self.name)),
+            machine_shutdown: MachineShutdown::default(),
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),
             dns: None,

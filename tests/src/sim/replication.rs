@@ -126,6 +126,17 @@ impl Replication {
         }
     }
 
+    /// Fails the disk of a host's copy, until the host attaches it again.
+    ///
+    /// # Panics
+    /// If the host has no DRBD, or the volume does not exist.
+    pub fn fail_disk(&self, host: &str, slot: Slot) {
+        self.update(|state| {
+            let at = state.index_of(host).expect("the host has no DRBD");
+            state.volumes.get_mut(&slot).expect("unknown volume").fail_disk(at);
+        });
+    }
+
     /// Returns the machine for a host's daemon, if the host has DRBD.
     pub(super) fn machine(self: &Arc<Self>, host: &str) -> Option<Arc<dyn Machine>> {
         let at = self.lock_state().index_of(host)?;

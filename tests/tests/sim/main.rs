@@ -2,6 +2,7 @@
 
 mod membership;
 mod randomized;
+mod replicated;
 mod roles;
 mod scenarios;
 mod store;

@@ -165,6 +165,12 @@ impl Volume {
         self.sides[at] = Side::default();
     }
 
+    /// Fails a host's disk in the course of a write, which its peer then serves.
+    pub(super) fn fail_disk(&mut self, at: usize) {
+        self.model.fail_disk(at);
+        self.write();
+    }
+
     /// Lets every host attempt a handshake, or advance its resynchronisation.
     pub(super) fn advance_links(&mut self) {
         for at in 0..self.sides.len() {
@@ -197,7 +203,7 @@ impl Volume {
             self.model.run(host, &Operation::Flush).expect("the model never refuses to flush");
         }
         let in_flight = self.sides.iter().filter_map(|side| side.in_flight.as_ref());
-        let in_flight = in_flight.fold(0, |all, (write, _)| all | write);
+        let in_flight = in_flight.fold(0, |all, (write, _)| all | *write);
         let write = self.history.next_write(&mut self.model, in_flight);
         self.model.write(at, write);
         self.sides[at].in_flight = Some((write, user));
