@@ -40,6 +40,7 @@ use crate::{
     },
     pod::{BoundPod, observed},
     pod_stats::{self, PodStats},
+    replicated_mount::ReplicatedMounts,
     runtime::{AvailableResources, Container, LogOptions, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self,
@@ -58,7 +59,7 @@ use crate::{
         plan_cache::PlanCache,
         sandbox_health,
     },
-    volume::plugin::Volumes,
+    volume::{plugin::Volumes, replicated::PodMounts},
 };
 
 /// Capacity of the channel from actions and probes to the sync loop.
@@ -85,6 +86,7 @@ struct Shared {
     node_shutdown: watch::Sender<NodeShutdown>,
     attach_gate: Arc<AttachGate>,
     volumes: Volumes,
+    replicated_mounts: watch::Receiver<ReplicatedMounts>,
     device_manager: Arc<DeviceManager>,
     claim_gate: ClaimGate,
     messages: mpsc::Sender<SyncMessage>,
@@ -109,6 +111,8 @@ pub struct AgentDependencies {
     pub runtime: Arc<dyn Runtime>,
     /// The latest snapshot of the committed cluster state.
     pub snapshots: watch::Receiver<Arc<Snapshot>>,
+    /// The replicated volumes on which containers may start.
+    pub replicated_mounts: watch::Receiver<ReplicatedMounts>,
     /// Receives the agent's status updates.
     pub reporter: Arc<dyn Reporter>,
     /// Signals when no node routes connections to a pod any more.
@@ -168,6 +172,7 @@ impl Agent {
             config,
             runtime,
             snapshots,
+            replicated_mounts,
             reporter,
             withdrawal,
             network_gate,
@@ -216,6 +221,7 @@ impl Agent {
             node_shutdown: watch::Sender::new(NodeShutdown::NotRequested),
             attach_gate: Arc::clone(&attach_gate),
             volumes: volumes.clone(),
+            replicated_mounts: replicated_mounts.clone(),
             device_manager: Arc::clone(&device_manager),
             claim_gate: ClaimGate::default(),
             messages: messages.clone(),
@@ -255,6 +261,7 @@ impl Agent {
             network_gate,
             attach_gate,
             volumes,
+            replicated_mounts,
             device_manager: Arc::clone(&device_manager),
             messages,
             sandbox_suspected: Arc::default(),
@@ -369,7 +376,10 @@ impl Agent {
         let shared = &self.shared;
         let snapshot = Arc::clone(&shared.snapshots.borrow());
         let stored = snapshot.pods_on_node(&shared.node);
-        let pods: Vec<BoundPod> = stored.filter_map(|pod| BoundPod::from_stored(pod, &shared.node)).collect();
+        let mut pods: Vec<BoundPod> = stored.filter_map(|pod| BoundPod::from_stored(pod, &shared.node)).collect();
+        // Each measurement of a frozen volume could leave a process behind.
+        let mounts = shared.replicated_mounts.borrow().clone();
+        pods.retain(|bound| PodMounts::resolve(bound, &snapshot, &mounts).is_ok());
         shared.volumes.stats(&pods).await
     }
 

@@ -623,6 +623,13 @@ pub enum VolumeSource {
         /// The persistent volume's name.
         volume: String,
     },
+    /// A directory in a replicated volume. It is never created, and any access to it may hang.
+    Replicated {
+        /// The persistent volume's name.
+        volume: String,
+        /// Where the daemon has mounted it.
+        mount: crate::replicated_mount::ReplicatedMount,
+    },
     /// A `local` persistent volume with a file system.
     Local {
         /// An existing directory, or a block device.

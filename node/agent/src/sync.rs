@@ -1,8 +1,8 @@
 //! The agent's sync loop, which reconciles this node's containers with the latest snapshot.
 //!
-//! The loop wakes on relevant store changes, runtime events, results of its own actions, and probe
-//! and backoff timers. It depends only on the runtime, so a partitioned node continues from its
-//! last snapshot.
+//! The loop wakes on relevant store changes, runtime events, mounts of replicated volumes, results of
+//! its own actions, and probe and backoff timers. It depends only on the runtime, so a partitioned
+//! node continues from its last snapshot.
 //!
 //! Invariant: the loop takes no action without a loaded snapshot and a successful container
 //! listing, so missing information never stops a container.
@@ -70,6 +70,7 @@ use crate::{
         observed::{current, current_sandbox, pod_ip},
         resize::deferred,
     },
+    replicated_mount::ReplicatedMounts,
     runtime::{Container, RUNTIME_RETRY_DELAY, Role, Runtime, RuntimeError, RuntimeInfo},
     status::{
         self, ReportedStatus, StatusInputs, event::Event, inputs::Termination, local_endpoints::LocalEndpoint,
@@ -143,6 +144,7 @@ impl SyncLoop {
         let (mut listed, mut info_refreshed) = (wake_at, wake_at);
         let mut failing: Option<Instant> = None;
         let mut duty = DutyCycle::default();
+        let mut replicated_mounts = self.executor.replicated_mounts.clone();
         loop {
             let sleep = wake_at.since(self.clock.now());
             let needs_sync = tokio::select! {
@@ -168,6 +170,7 @@ impl SyncLoop {
                     }
                     needs_sync
                 }
+                Ok(()) = replicated_mounts.changed() => true,
                 () = tokio::time::sleep(sleep) => true,
                 () = tokio::time::sleep(wall_steps::CHECK_INTERVAL) => false,
             };
@@ -282,7 +285,8 @@ impl SyncLoop {
         // Skip bound pods that cannot be decoded, so that a release that can decode them takes
         // over. Until the runtime is prepared, skip all pods except terminating ones.
         let prepared = self.info.borrow().is_some();
-        let shared_inputs = (machine, &self.devices, &predecessors, self.wall_steps.count());
+        let replicated_mounts = self.executor.replicated_mounts.borrow().clone();
+        let shared_inputs = (machine, &self.devices, &predecessors, &replicated_mounts, self.wall_steps.count());
         let (shared_inputs, tracked) = (Fingerprint::new(shared_inputs), self.plans.snapshot());
         let mut workers = std::mem::take(&mut self.pods);
         workers.retain(|uid, worker| {
@@ -304,19 +308,19 @@ impl SyncLoop {
                     Some(why) => Arc::new(bound.with_deferred_resize(why)),
                     None => bound,
                 };
-                worker.reset_backoff_on_input_change(snapshot);
+                worker.reset_backoff_on_input_change(snapshot, &replicated_mounts);
                 worker.apply_shortened_grace(now);
                 worker.state.wall_steps = self.wall_steps.count();
                 worker.state.observe(&bound, observed, now, wall);
                 if worker.should_start_drain() {
                     self.spawn_background(self.executor.clone().drain_endpoint(uid.clone(), bound.modified));
                 }
-                let context = worker.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
+                let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
                 let plan = plan::plan_pod(&bound, observed, &worker.state, context);
                 self.report_status(&bound, observed, worker, &plan, wall);
                 plan
             } else {
-                let context = worker.context(&self.config, snapshot, now, machine, &self.devices, &predecessors);
+                let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
                 plan::plan_orphan(observed, &worker.state, context)
             };
             let probes = self.start_due_probes(worker, observed, now);
@@ -339,6 +343,28 @@ impl SyncLoop {
         self.publish_local_endpoints();
         self.remove_volumes(snapshot, now);
         [self.plans.next_deadline(), self.run_housekeeping_if_due(now)].into_iter().flatten().min()
+    }
+
+    /// Returns the inputs for planning a pod.
+    fn context<'a>(
+        &'a self,
+        worker: &'a PodWorker,
+        snapshot: &'a Snapshot,
+        now: Instant,
+        terminating_pods: &'a [TerminatingPod],
+        replicated_mounts: &'a ReplicatedMounts,
+    ) -> plan::Context<'a> {
+        plan::Context {
+            config: &self.config,
+            snapshot,
+            now,
+            machine: self.machine(),
+            devices: &self.devices,
+            terminating_pods,
+            replicated_mounts,
+            busy: &worker.busy,
+            backoff_until: &worker.backoff_until,
+        }
     }
 
     /// Returns the terminating pods that have a running container or an action in flight.

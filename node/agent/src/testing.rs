@@ -290,6 +290,8 @@ pub(crate) struct RunningAgent {
     pub(crate) agent: Agent,
     /// The local endpoints that the agent publishes.
     pub(crate) local_endpoints: watch::Receiver<Vec<LocalEndpoint>>,
+    /// Stands in for the daemon's list of replicated volumes, which is empty at first.
+    pub(crate) replicated_mounts: watch::Sender<crate::ReplicatedMounts>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
@@ -325,10 +327,12 @@ impl RunningAgent {
         let peers = Arc::new(Arc::clone(store));
         let (presence, endpoint_updates) = watch::channel(Vec::new());
         let token_key = Arc::new(CountingKey::default());
+        let replicated_mounts = watch::Sender::new(crate::ReplicatedMounts::new());
         let parts = AgentDependencies {
             config,
             runtime,
             snapshots,
+            replicated_mounts: replicated_mounts.subscribe(),
             reporter,
             withdrawal,
             network_gate: None,
@@ -345,7 +349,7 @@ impl RunningAgent {
             task_registry: Default::default(),
         };
         let agent = Agent::start(parts, &tasks, &shutdown);
-        Self { agent, token_key, local_endpoints: endpoint_updates, tasks, shutdown }
+        Self { agent, token_key, local_endpoints: endpoint_updates, replicated_mounts, tasks, shutdown }
     }
 
     pub(crate) async fn stop(self) {

@@ -8,5 +8,6 @@ mod local;
 pub(crate) mod persistent;
 pub(crate) mod plugin;
 pub(crate) mod projected;
+pub(crate) mod replicated;
 pub(crate) mod stats;
 pub(crate) mod token;

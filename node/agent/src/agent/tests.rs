@@ -38,6 +38,7 @@ mod persistent;
 mod probes;
 mod readiness_gates;
 mod registry;
+mod replicated;
 mod security;
 mod selinux;
 mod service_account;

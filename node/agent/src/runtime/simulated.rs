@@ -426,6 +426,7 @@ impl Runtime for Arc<Simulated> {
         let names: Vec<String> = volumes.iter().map(|volume| volume.name.clone()).collect();
         let path = |volume: &Volume| match &volume.source {
             VolumeSource::Persistent { volume } => format!("/simulated/volumes/{volume}"),
+            VolumeSource::Replicated { mount, .. } => mount.data.display().to_string(),
             _ => format!("/simulated/{}/{}", pod.uid, volume.name),
         };
         let paths = volumes.iter().map(|volume| (volume.name.clone(), path(volume))).collect();

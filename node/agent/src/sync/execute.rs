@@ -18,7 +18,7 @@ use futures_util::{
 use quorate_objects::meta::quantity::Quantity;
 use quorate_proto::kv::txn::Revision;
 use tokio::{
-    sync::{Notify, Semaphore, mpsc},
+    sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch},
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -28,6 +28,7 @@ use crate::{
     eviction::evictor::Eviction,
     image::ImageManager,
     pod::{BoundPod, MIN_GRACE, run_as},
+    replicated_mount::ReplicatedMounts,
     runtime::{
         ContainerSpec, FailureCause, Limits, PodRef, ProbeResult, Runtime, RuntimeError, RuntimeInfo, SandboxSpec,
         StorageUsage,
@@ -50,6 +51,7 @@ use crate::{
     volume::{
         persistent,
         plugin::{Published, Volumes},
+        replicated::PodMounts,
         token::TokenSource,
     },
 };
@@ -157,6 +159,7 @@ type PreStopHooks = BTreeMap<String, Shared<BoxFuture<'static, HookResult>>>;
 pub(crate) struct ActionExecutor {
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) volumes: Volumes,
+    pub(crate) replicated_mounts: watch::Receiver<ReplicatedMounts>,
     pub(crate) messages: mpsc::Sender<SyncMessage>,
     /// Notified when a sandbox fails, which may be a fault of the node.
     pub(crate) sandbox_suspected: Arc<Notify>,
@@ -247,12 +250,13 @@ impl ActionExecutor {
     async fn perform(&self, pod: &PodRef, action: Action, cancel: &CancellationToken) -> Result<Outcome, ActionError> {
         match action {
             Action::Mount { volumes, tokens, version, rotate_at } => {
+                let replicated = PodMounts::of(&volumes);
                 let Published { paths, repeat_at } = tokio::select! {
                     published = self.mount(pod, volumes, tokens, rotate_at) => published?,
                     // The unmount that follows releases whatever has been set up.
                     () = cancel.cancelled() => return Ok(Outcome::Done),
                 };
-                Ok(Outcome::Mounted(MountedVolumes { version, rotate_at: repeat_at, paths }))
+                Ok(Outcome::Mounted(MountedVolumes { version, rotate_at: repeat_at, paths, replicated }))
             }
             Action::StartSandbox(sandbox) => {
                 // Checked first, because this failure says nothing about the node's health.
@@ -264,11 +268,11 @@ impl ActionExecutor {
                 started.map_err(ActionError::sandbox)?;
                 Ok(Outcome::SandboxStarted)
             }
-            Action::Start { container, image, field, address } => {
+            Action::Start { container, image, field, address, replicated } => {
                 if let Some((gate, address)) = self.network_gate.as_ref().zip(address) {
                     gate.wait_for_policies(pod, address).await.map_err(ActionError::sandbox)?;
                 }
-                self.start(pod, *container, &image, &field, cancel).await
+                self.start(pod, *container, &image, &field, &replicated, cancel).await
             }
             Action::PostStart { name, id, call, .. } => {
                 // A previous agent may have run the hook without being able to report it.
@@ -429,6 +433,7 @@ impl ActionExecutor {
         mut container: ContainerSpec,
         source: &ImageSource,
         field: &str,
+        replicated: &PodMounts,
         cancel: &CancellationToken,
     ) -> Result<Outcome, ActionError> {
         container.image_id = tokio::select! {
@@ -462,7 +467,11 @@ impl ActionExecutor {
         }
         // This precedes the permit, so that a frozen pod delays no other.
         let _thawed = self.claims.share().await;
-        let permit = self.in_flight.starts.acquire().await;
+        let permit = self.start_permit(replicated).await;
+        // The pull may have taken minutes. The next plan says what the container waits for.
+        if self.is_withdrawn(replicated) {
+            return Ok(Outcome::Done);
+        }
         let name = &container.name;
         let id = self.runtime.create(&container).await.map_err(|error| match error.cause() {
             // The kubelet mounts subpaths while it builds the container's configuration.
@@ -478,10 +487,13 @@ impl ActionExecutor {
             if cancel.is_cancelled() {
                 return Ok(Outcome::Done);
             }
-            (Some(client), self.in_flight.starts.acquire().await)
+            (Some(client), self.start_permit(replicated).await)
         } else {
             (None, permit)
         };
+        if self.is_withdrawn(replicated) {
+            return Ok(Outcome::Done);
+        }
         self.runtime.start(&id).await.map_err(|error| failed(WaitingReason::RunContainerError, error))?;
         if let Some(client) = client {
             client.confirm_start();
@@ -496,6 +508,18 @@ impl ActionExecutor {
         self.record_event(pod, Event::normal("Started", format!("Started container {name}")).with_field_path(field))
             .await;
         Ok(Outcome::Started { name: name.clone(), attempt: container.attempt })
+    }
+
+    /// Waits until a container may start. One with replicated volumes holds no permit, because its
+    /// start hangs if they freeze, and would then block those of other pods.
+    async fn start_permit(&self, replicated: &PodMounts) -> Option<SemaphorePermit<'_>> {
+        // The semaphore is never closed.
+        let permit = self.in_flight.starts.acquire().await.ok();
+        permit.filter(|_| replicated.is_empty())
+    }
+
+    fn is_withdrawn(&self, replicated: &PodMounts) -> bool {
+        !replicated.are_current(&self.replicated_mounts.borrow())
     }
 
     async fn report_error(&self, pod: &PodRef, failure: ActionError) -> Outcome {

@@ -29,6 +29,7 @@ use crate::{
         observed::{current, current_sandbox, pod_ip, previous},
         resize::{self, Resize},
     },
+    replicated_mount::ReplicatedMounts,
     runtime::{Container, ContainerSpec, Limits, PodRef, Role, RunState, SandboxSpec, Volume},
     status::{
         self,
@@ -40,7 +41,7 @@ use crate::{
         pod_state::{Admission, PodState},
         runtime_spec::{self, ImageSource, StartContext},
     },
-    volume::{persistent::TerminatingPod, token::TokenFile},
+    volume::{persistent::TerminatingPod, replicated::PodMounts, token::TokenFile},
 };
 
 /// The slot for pod-level actions.
@@ -62,8 +63,15 @@ pub(crate) enum Action {
     /// Starts the pod sandbox.
     StartSandbox(Box<SandboxSpec>),
     /// Pulls the image if necessary, then creates and starts a container. `address` is that of
-    /// the sandbox, unless the pod uses the host network.
-    Start { container: Box<ContainerSpec>, image: Box<ImageSource>, field: String, address: Option<Ipv4Addr> },
+    /// the sandbox, unless the pod uses the host network. The start is given up if one of the mounts
+    /// in `replicated` is withdrawn meanwhile.
+    Start {
+        container: Box<ContainerSpec>,
+        image: Box<ImageSource>,
+        field: String,
+        address: Option<Ipv4Addr>,
+        replicated: PodMounts,
+    },
     /// Runs the `postStart` hook of a started container.
     PostStart { slot: String, name: String, id: String, call: HookCall },
     /// Updates the limits of a running container. `lowers_memory` is set if the memory limit
@@ -137,6 +145,8 @@ pub(crate) struct Context<'a> {
     pub(crate) devices: &'a DeviceAllocations,
     /// Pods that are still terminating on this node.
     pub(crate) terminating_pods: &'a [TerminatingPod],
+    /// The replicated volumes on which containers may start.
+    pub(crate) replicated_mounts: &'a ReplicatedMounts,
     /// This pod's slots with an action in flight.
     pub(crate) busy: &'a BTreeSet<String>,
     /// This pod's slots whose last action failed, with the earliest retry time.
@@ -596,6 +606,7 @@ fn plan_start(
                 image: Box::new(runtime_spec::image_source(bound, container, context.snapshot)),
                 field: format!("spec.{list}{{{name}}}"),
                 address: sandbox.address.filter(|_| !bound.host_network()),
+                replicated: memory.mounted.as_ref().map(|mounted| mounted.replicated.clone()).unwrap_or_default(),
             };
             plan.push_action(context, action);
             if attempt == 0 {

@@ -25,6 +25,7 @@ use crate::{
         local_endpoints::is_ready,
     },
     sync::{backoff::FailureBackoff, lifecycle_hook},
+    volume::replicated::PodMounts,
 };
 
 /// A pending kill of a container.
@@ -68,6 +69,8 @@ pub(crate) struct MountedVolumes {
     pub(crate) rotate_at: Option<Instant>,
     /// Host path of each volume, by name.
     pub(crate) paths: BTreeMap<String, String>,
+    /// The mounts in which the paths of replicated volumes lie.
+    pub(crate) replicated: PodMounts,
 }
 
 /// The node's decision whether a pod may start.

@@ -15,12 +15,11 @@ use quorate_proto::{clock::Instant, limits::backoff::Backoff};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::Config,
-    device::DeviceAllocations,
     eviction::ephemeral_storage,
     metrics::PodMetrics,
-    pod::{BoundPod, cgroup_limits::MachineCapacity},
+    pod::BoundPod,
     probe::{ProbeKind, ProbeTransition},
+    replicated_mount::ReplicatedMounts,
     runtime::{Container, PodRef, ProbeResult, RUNTIME_RETRY_DELAY, RuntimeError, StorageUsage},
     status::{
         event::{Event, EventRateLimiter},
@@ -30,11 +29,11 @@ use crate::{
     sync::{
         backoff::FailureBackoff,
         execute::Outcome,
-        plan::{self, Action, MOUNT_SLOT, POD_SLOT, UNMOUNT_SLOT},
+        plan::{Action, MOUNT_SLOT, POD_SLOT, UNMOUNT_SLOT},
         pod_state::{PendingKill, PodState},
         runtime_spec,
     },
-    volume::persistent::TerminatingPod,
+    volume::replicated::PodMounts,
 };
 
 /// Minimum delay after a disk usage measurement, as a multiple of its duration.
@@ -116,9 +115,10 @@ impl PodWorker {
 
     /// Clears the backoff if the pod's inputs changed, so that a new ConfigMap, an added key or a
     /// corrected image is retried immediately.
-    pub(crate) fn reset_backoff_on_input_change(&mut self, snapshot: &Snapshot) {
+    pub(crate) fn reset_backoff_on_input_change(&mut self, snapshot: &Snapshot, mounts: &ReplicatedMounts) {
         let Some(bound) = &self.bound else { return };
-        let sources = runtime_spec::inputs_fingerprint(bound, snapshot);
+        let replicated = PodMounts::resolve(bound, snapshot, mounts).map_or(0, |resolved| resolved.version());
+        let sources = runtime_spec::inputs_fingerprint(bound, snapshot).wrapping_add(replicated);
         if self.inputs_fingerprint == sources {
             return;
         }
@@ -172,20 +172,6 @@ impl PodWorker {
         (self.busy.clone(), self.state.status.as_ref().map(|status| Arc::clone(&status.patch)))
     }
 
-    /// Returns the inputs for planning this pod.
-    pub(crate) const fn context<'a>(
-        &'a self,
-        config: &'a Config,
-        snapshot: &'a Snapshot,
-        now: Instant,
-        machine: MachineCapacity,
-        devices: &'a DeviceAllocations,
-        terminating_pods: &'a [TerminatingPod],
-    ) -> plan::Context<'a> {
-        let (busy, backoff_until) = (&self.busy, &self.backoff_until);
-        plan::Context { config, snapshot, now, machine, devices, terminating_pods, busy, backoff_until }
-    }
-
     /// Records the outcome of an action. `jitter` is a random number.
     pub(crate) fn record_outcome(&mut self, slot: &str, outcome: Outcome, now: Instant, jitter: u64) {
         self.busy.remove(slot);
@@ -197,8 +183,11 @@ impl PodWorker {
             Outcome::SandboxStarted => memory.clear_setup_error(),
             Outcome::Mounted(mut mounted) => {
                 // An update leaves out the volumes whose source is missing, which stay mounted.
-                for (name, path) in memory.mounted.take().into_iter().flat_map(|earlier| earlier.paths) {
-                    mounted.paths.entry(name).or_insert(path);
+                if let Some(earlier) = memory.mounted.take() {
+                    for (name, path) in earlier.paths {
+                        mounted.paths.entry(name).or_insert(path);
+                    }
+                    mounted.replicated.keep_earlier(earlier.replicated);
                 }
                 memory.mounted = Some(mounted);
                 memory.mount_waiting = None;

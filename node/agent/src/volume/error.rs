@@ -61,10 +61,12 @@ pub(crate) enum VolumeError {
     DataOnOtherNode { claim: String, node: String },
     #[error("persistentvolumeclaim {claim:?} is on hold: {reason}")]
     ClaimHeld { claim: String, reason: String },
+    #[error("persistentvolumeclaim {claim:?} waits for its replicated volume: {reason}")]
+    ReplicaUnavailable { claim: String, reason: String },
 }
 
 impl VolumeError {
-    /// Returns whether the claim is yet to be created, bound or released by an operation.
+    /// Returns whether the claim is yet to be created, bound, released by an operation or served by this node.
     pub(crate) const fn is_claim_pending(&self) -> bool {
         matches!(
             self,
@@ -72,6 +74,7 @@ impl VolumeError {
                 | Self::ClaimUnbound { .. }
                 | Self::ClaimMismatch { .. }
                 | Self::ClaimHeld { .. }
+                | Self::ReplicaUnavailable { .. }
         )
     }
 }

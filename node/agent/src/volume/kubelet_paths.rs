@@ -100,7 +100,9 @@ fn pod_dir(kubelet_dir: &Path, uid: &str) -> io::Result<PathBuf> {
 fn type_and_name(volume: &Volume) -> Option<(&'static str, &str)> {
     match &volume.source {
         VolumeSource::Empty { .. } | VolumeSource::HugePages { .. } => Some((EMPTY_DIR, volume.name.as_str())),
-        VolumeSource::Persistent { volume: name } => Some((LOCAL, name.as_str())),
+        VolumeSource::Persistent { volume: name } | VolumeSource::Replicated { volume: name, .. } => {
+            Some((LOCAL, name.as_str()))
+        }
         VolumeSource::Local { device, .. } => Some((LOCAL, device.name.as_str())),
         VolumeSource::Nfs { volume: name, .. } => Some((NFS, name.as_deref().unwrap_or(&volume.name))),
         VolumeSource::Files { .. }

@@ -156,6 +156,7 @@ const fn extent(source: &VolumeSource) -> Option<VolumeExtent> {
         VolumeSource::Persistent { .. } | VolumeSource::Empty { memory: false, .. } => Some(VolumeExtent::Directory),
         VolumeSource::Empty { memory: true, .. }
         | VolumeSource::HugePages { .. }
+        | VolumeSource::Replicated { .. }
         | VolumeSource::Local { .. }
         | VolumeSource::HostPersistent { .. }
         | VolumeSource::Nfs { .. } => Some(VolumeExtent::FileSystem),

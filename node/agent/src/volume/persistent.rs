@@ -19,8 +19,9 @@ use quorate_objects::{
     kinds::{CSINODES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume,
+    replicated_volume::SLOT,
     snapshot::{Snapshot, Stored},
-    volume_operation::HOLD,
+    volume_operation::create::held_reason,
 };
 
 use crate::{
@@ -54,6 +55,12 @@ pub(crate) fn find_volume<'a>(snapshot: &'a Snapshot, bound: &BoundPod, volume: 
     Some(&snapshot.find(&PERSISTENTVOLUMES, None, name)?.object)
 }
 
+/// Returns whether a PersistentVolume is replicated. An unreadable slot counts, because the data is
+/// not in a local directory either.
+pub(crate) fn is_replicated(volume: &Object) -> bool {
+    volume.annotation(SLOT).is_some()
+}
+
 /// Returns the source of the volume that is bound to the claim `name` of `pod_volume`.
 ///
 /// # Errors
@@ -71,7 +78,7 @@ pub(crate) fn resolve_claim(
     if pod_volume.ephemeral.is_some() && claim.controller().is_none_or(|owner| owner.uid != bound.reference.uid) {
         return Err(VolumeError::ClaimNotOwned { claim: name.to_owned() });
     }
-    if let Some(reason) = claim.annotation(HOLD) {
+    if let Some(reason) = held_reason(claim) {
         return Err(VolumeError::ClaimHeld { claim: name.to_owned(), reason: reason.to_owned() });
     }
     let is_copy_pod = bound.metadata.annotations.as_ref().is_some_and(|keys| keys.contains_key(FILL_SOURCE));
@@ -190,9 +197,9 @@ fn claims(bound: &BoundPod) -> BTreeSet<String> {
     claims.map(|claim| claim.claim_name.clone()).collect()
 }
 
-/// Returns the volumes that this node must remove.
+/// Returns the volumes that this node must remove. The daemon removes the copies of replicated ones.
 pub(crate) fn volumes_to_remove<'a>(snapshot: &'a Snapshot, node: &str) -> impl Iterator<Item = &'a Stored> {
     let own = snapshot.find(&NODES, None, node);
     let volumes = own.into_iter().flat_map(|own| persistent_volume::on_node(snapshot, &own.object));
-    volumes.filter(|stored| persistent_volume::should_remove_data(&stored.object))
+    volumes.filter(|stored| persistent_volume::should_remove_data(&stored.object) && !is_replicated(&stored.object))
 }

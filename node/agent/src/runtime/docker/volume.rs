@@ -196,6 +196,11 @@ fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf
             }
             local_directory::bind(&directory, &path, &device.mount_options)?;
         }
+        VolumeSource::Replicated { mount, .. } => {
+            root.adopt(&mount.data)?;
+            apply_fs_group_once(pod, volume, &mount.data)?;
+            return Ok(mount.data.clone());
+        }
         VolumeSource::Nfs { export, options, .. } => nfs::mount(export, options, &path)?,
         VolumeSource::Persistent { .. } => {
             return Err(io::Error::other("a persistent volume cannot be created in the pod directory"));
@@ -638,6 +643,27 @@ mod tests {
         assert_eq!(group(), 4321);
         unmount(dir.path(), "uid-3").unwrap();
         assert_eq!(mounted(dir.path()).unwrap(), ["uid-1", "uid-2"]);
+    }
+
+    #[test]
+    fn root_replicated_volume_gets_fs_group_once_and_is_never_created() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("replica");
+        let data = root.join("data");
+        let replica = crate::ReplicatedMount { root, data: data.clone(), generation: 1 };
+        let source = VolumeSource::Replicated { volume: "kept".into(), mount: replica };
+        let volumes = [Volume { name: "data".into(), source, group: Some(FsGroup { id: 4321, always: true }) }];
+        assert!(mount(dir.path(), "uid-1", &volumes).is_err());
+        assert!(!data.exists());
+
+        fs::create_dir_all(&data).unwrap();
+        assert_eq!(Path::new(&mount(dir.path(), "uid-1", &volumes).unwrap()["data"]), data);
+        assert_eq!(fs::metadata(&data).unwrap().gid(), 4321);
+        // Neither an update of the pod's other volumes nor its removal needs the directory.
+        fs::remove_dir(&data).unwrap();
+        mount(dir.path(), "uid-1", &volumes).unwrap();
+        unmount(dir.path(), "uid-1").unwrap();
+        assert!(!data.exists());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Planning of the mount of a pod's volumes (pure).
 //!
 //! Invariant: once the volumes are mounted, a failure to update them neither stops a container nor
-//! keeps one from restarting.
+//! keeps one from restarting. Only a replicated volume that this node does not serve prevents a restart.
 
 use quorate_objects::{k8s::api::core::v1 as core, snapshot::Snapshot};
 
@@ -11,7 +11,7 @@ use crate::{
     runtime::Container,
     status::inputs::{Waiting, WaitingReason},
     sync::{pod_state::PodState, runtime_spec},
-    volume::token,
+    volume::{error::MountError, replicated::PodMounts, token},
 };
 
 /// Whether a pod's containers can use its volumes.
@@ -22,7 +22,7 @@ pub(super) enum MountState {
     Pending(Option<Waiting>),
 }
 
-/// Plans a mount if the pod's volumes are missing or outdated.
+/// Plans a mount if the pod's volumes are missing or outdated, and decides whether containers may start.
 pub(super) fn plan_mount(
     bound: &BoundPod,
     memory: &PodState,
@@ -30,8 +30,37 @@ pub(super) fn plan_mount(
     context: Context<'_>,
     plan: &mut PodPlan,
 ) -> MountState {
+    let replicated = match PodMounts::resolve(bound, context.snapshot, context.replicated_mounts) {
+        Ok(replicated) => replicated,
+        Err(error) => {
+            // The containers that still run need their files and tokens.
+            if memory.mounted.is_some() {
+                plan_update(bound, memory, sandbox, &PodMounts::default(), context, plan);
+            }
+            return MountState::Pending(Some(waiting_for(&error)));
+        }
+    };
+    let state = plan_update(bound, memory, sandbox, &replicated, context, plan);
+    let Some(mounted) = &memory.mounted else { return state };
+    if mounted.replicated.include(&replicated) && mounted.replicated.are_current(context.replicated_mounts) {
+        return state;
+    }
+    let remounting = || Waiting::new(WaitingReason::ContainerCreating, "waiting for replicated volumes to be mounted");
+    MountState::Pending(Some(memory.mount_waiting.clone().unwrap_or_else(remounting)))
+}
+
+/// Plans the mount. Of the replicated volumes, it covers only those in `replicated`.
+fn plan_update(
+    bound: &BoundPod,
+    memory: &PodState,
+    sandbox: Option<&Container>,
+    replicated: &PodMounts,
+    context: Context<'_>,
+    plan: &mut PodPlan,
+) -> MountState {
     // As part of the version, a step of the time also outdates a mount that was in flight.
     let version = runtime_spec::volumes_version(bound, context.snapshot).wrapping_add(memory.wall_steps);
+    let version = version.wrapping_add(replicated.version());
     let is_mounted = memory.mounted.is_some();
     let current = memory.mounted.as_ref().filter(|mounted| mounted.version == version);
     if let Some(mounted) = current.filter(|mounted| mounted.rotate_at.is_none_or(|at| at > context.now)) {
@@ -59,15 +88,12 @@ pub(super) fn plan_mount(
     };
     let why = match volumes.and_then(|volumes| Ok((volumes, token::files(bound, context.snapshot, location.node)?))) {
         Ok((volumes, tokens)) => {
+            let volumes = replicated.apply(volumes, context.snapshot);
             let rotate_at = token::rotation_period(&tokens).map(|period| context.now + period);
             plan.push_action(context, Action::Mount { volumes, tokens, version, rotate_at });
             memory.mount_waiting.clone()
         }
-        // Tools give up on a pod with a configuration error, but this wait normally ends by itself.
-        Err(error) if error.source.is_claim_pending() => {
-            Some(Waiting::new(WaitingReason::ClaimPending, error.to_string()))
-        }
-        Err(error) => Some(Waiting::new(WaitingReason::FailedMount, error.to_string())),
+        Err(error) => Some(waiting_for(&error)),
     };
     if is_mounted { MountState::Mounted } else { MountState::Pending(why) }
 }
@@ -85,8 +111,14 @@ pub(super) fn wait_for_new_volume(
     let volume = bound.used_volumes().find(|volume| volume.name == name)?;
     let why = match runtime_spec::resolve_volume(bound, snapshot, location, volume) {
         Ok(_) => memory.mount_waiting.clone().unwrap_or_else(|| Waiting::new(WaitingReason::ContainerCreating, "")),
-        Err(error) if error.source.is_claim_pending() => Waiting::new(WaitingReason::ClaimPending, error.to_string()),
-        Err(error) => Waiting::new(WaitingReason::FailedMount, error.to_string()),
+        Err(error) => waiting_for(&error),
     };
     Some(why)
+}
+
+/// Returns the state of the containers whose volume cannot be resolved.
+fn waiting_for(error: &MountError) -> Waiting {
+    // Tools give up on a pod with a configuration error, but the wait for a claim normally ends by itself.
+    let reason = if error.source.is_claim_pending() { WaitingReason::ClaimPending } else { WaitingReason::FailedMount };
+    Waiting::new(reason, error.to_string())
 }

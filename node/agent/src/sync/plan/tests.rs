@@ -46,6 +46,7 @@ fn case(spec: Value) -> Case {
         version: runtime_spec::volumes_version(&case.bound, &Snapshot::default()),
         rotate_at: None,
         paths: BTreeMap::new(),
+        replicated: PodMounts::default(),
     });
     case
 }
@@ -91,6 +92,7 @@ impl Case {
             machine: MachineCapacity::default(),
             devices: &devices,
             terminating_pods: &[],
+            replicated_mounts: &ReplicatedMounts::new(),
             busy: &self.busy,
             backoff_until: &self.backoff_until,
         };
@@ -419,6 +421,7 @@ fn orphaned_container_gets_its_original_grace_period() {
         machine: MachineCapacity::default(),
         devices: &devices,
         terminating_pods: &[],
+        replicated_mounts: &ReplicatedMounts::new(),
         busy: &orphaned.busy,
         backoff_until: &orphaned.backoff_until,
     };

@@ -49,7 +49,7 @@ impl Docker {
         let listed = self
             .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(Some(options())).await)
             .await?;
-        let mut waited = false;
+        let mut has_timed_out = false;
         for summary in &listed {
             let Some(id) = &summary.id else { continue };
             let state: Option<ContainerStateStatusEnum> =
@@ -58,9 +58,15 @@ impl Docker {
                 continue;
             }
             let entry = match self.inspect_listed(id, summary).await {
-                // After a second timeout, assume that the engine itself hangs.
-                Err(why @ (RuntimeError::Rejected(_) | RuntimeError::Timeout { .. })) if !waited => {
-                    waited = matches!(why, RuntimeError::Timeout { .. });
+                Err(why @ (RuntimeError::Rejected(_) | RuntimeError::Timeout { .. })) => {
+                    // The engine itself may hang, or only several containers that share a frozen volume.
+                    if has_timed_out {
+                        self.call("listing containers", QUERY_TIMEOUT, async |client| {
+                            client.list_containers(Some(options())).await
+                        })
+                        .await?;
+                    }
+                    has_timed_out |= matches!(why, RuntimeError::Timeout { .. });
                     Some(self.fallback_entry(id, summary, &why).await?)
                 }
                 entry => entry?,

@@ -44,7 +44,8 @@ const READY_LOG: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: application/vnd.dock
 ///
 /// Containers change state only on request. Each event subscriber immediately gets one event for a
 /// nonexistent container. Like Docker 20.10, the mock lists an exited container as running until it
-/// is inspected. Inspecting the pod `damaged` fails once its log has been read.
+/// is inspected. Inspecting the pod `damaged` fails once its log has been read. Inspecting a pod
+/// named `frozen-*` hangs once it has been stopped.
 async fn serve_mock(listener: &UnixListener, listed_count: &Cell<usize>) {
     let event = |action: &str, id: &str, labels: &Value| {
         let actor = json!({"ID": id, "Attributes": labels});
@@ -53,6 +54,7 @@ async fn serve_mock(listener: &UnixListener, listed_count: &Cell<usize>) {
     let mut containers = BTreeMap::<String, (Value, &str)>::new();
     let (mut made, mut subscribers) = (0, Vec::new());
     let mut has_reported = Vec::<String>::new();
+    let mut unanswered = Vec::new();
     loop {
         let (requested, mut stream) = accept_request(listener).await;
         let url = Url::parse(&format!("http://docker{requested}")).unwrap();
@@ -85,6 +87,10 @@ async fn serve_mock(listener: &UnixListener, listed_count: &Cell<usize>) {
             }
             ["containers", id, "json"] => {
                 let (labels, state) = containers.get_mut(id).unwrap();
+                if *state == ENDING && labels["io.kubernetes.pod.name"].as_str().unwrap().starts_with("frozen-") {
+                    unanswered.push(stream);
+                    continue;
+                }
                 if *state == ENDING {
                     *state = "exited";
                 }
@@ -216,6 +222,29 @@ async fn uninspectable_container_exit_is_detected_from_list() {
             [("damaged".to_owned(), false)],
             "the exit should be detected without another event"
         );
+    };
+    tokio::select! {
+        () = scenario => {}
+        () = serve_mock(&listener, &requested) => panic!("the mock engine exited"),
+    }
+}
+
+#[tokio::test]
+async fn several_hung_containers_do_not_fail_the_listing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (listener, runtime) = mock_engine(dir.path());
+    let requested = Cell::new(0);
+    let scenario = async {
+        let mut events = runtime.events().await.unwrap();
+        events.next().await.unwrap().unwrap();
+        let names = ["frozen-a", "frozen-b"];
+        for name in names {
+            start(&runtime, name).await;
+        }
+        for container in runtime.list().await.unwrap() {
+            runtime.stop(&container.id, Duration::ZERO).await.unwrap();
+        }
+        assert_eq!(listed_pods(&runtime).await, names.map(|name| (name.to_owned(), true)));
     };
     tokio::select! {
         () = scenario => {}

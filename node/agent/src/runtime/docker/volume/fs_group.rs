@@ -79,6 +79,15 @@ impl RemappedRoot {
         let group = Some(self.group).filter(|_| fs::metadata(path).is_ok_and(|metadata| metadata.gid() == 0));
         chown(path, Some(self.user), group)
     }
+
+    /// Like [`Self::assign_owner`], for a directory that the daemon has created, and that a container
+    /// may have given to another user since. Without remapping, the directory is not accessed.
+    pub(crate) fn adopt(self, path: &Path) -> io::Result<()> {
+        if self.user != 0 && fs::metadata(path)?.uid() == 0 {
+            self.assign_owner(path)?;
+        }
+        Ok(())
+    }
 }
 
 /// The access that the group gets to files.

@@ -171,11 +171,10 @@ fn bind(opened: &File, mount_point: &Path, propagation: Propagation) -> io::Resu
 
 /// Unmounts everything at a path and removes the mount point.
 fn release(mount_point: &Path) -> io::Result<()> {
-    // Any other error may come from a stale NFS mount, which must be detached too.
-    if matches!(if_exists(fs::symlink_metadata(mount_point)), Ok(None)) {
+    // The path is inspected only afterwards, because the mounted file system may be stale or frozen.
+    if if_exists(detach_stack(mount_point))?.is_none() {
         return Ok(());
     }
-    detach_stack(mount_point)?;
     if fs::symlink_metadata(mount_point)?.is_dir() { fs::remove_dir(mount_point) } else { fs::remove_file(mount_point) }
 }
 
@@ -243,6 +242,19 @@ mod tests {
         assert_eq!(fs::read_to_string(volume.join("new/part/rows")).unwrap(), "1");
         let missing = mount_sub_path(dir.path(), &volume, "no", false).unwrap_err().to_string();
         assert!(missing.starts_with("failed to mount subPath `no` of /m in container c: No such file"), "{missing}");
+    }
+
+    #[test]
+    fn root_sub_path_that_is_already_detached_is_mounted_again_and_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = volume(dir.path());
+        for _ in 0..2 {
+            let mount_point = mount_sub_path(dir.path(), &volume, "a", false).unwrap();
+            assert!(mount_point.join("file").exists());
+            nix::mount::umount2(&mount_point, MntFlags::MNT_DETACH).unwrap();
+        }
+        unmount(dir.path(), &uid("web")).unwrap();
+        assert!(!Path::new(SUBPATH_ROOT).join(uid("web")).exists());
     }
 
     #[test]
