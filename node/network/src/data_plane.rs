@@ -61,6 +61,8 @@ pub struct Desired {
     pub blocked_ingress_ports: BTreeSet<u16>,
     /// All addresses that are configured to float, whether or not they are usable.
     pub floating_ranges: Vec<RangeInclusive<IpAddr>>,
+    /// The names of the nodes that have the other copies of this node's replicated volumes.
+    pub replication_peers: BTreeSet<String>,
 }
 
 impl Desired {

@@ -8,6 +8,7 @@
 mod frontend;
 mod host_guard;
 mod policies;
+mod replication;
 mod script;
 mod services;
 
@@ -23,6 +24,7 @@ use self::script::{ACCEPT_ESTABLISHED, ChainType};
 pub(crate) use self::{
     frontend::{Frontend, Frontends},
     host_guard::HostGuard,
+    replication::REPLICATION_MARK,
     script::{Ruleset, TABLE, keyword},
 };
 use crate::{
@@ -57,6 +59,8 @@ pub(crate) struct Inputs<'a> {
     pub(crate) builtin: &'a [ListenAddr],
     pub(crate) policies: &'a PolicyTable,
     pub(crate) guard: &'a HostGuard,
+    /// The names of the nodes with which this node replicates volumes.
+    pub(crate) replication_peers: &'a BTreeSet<String>,
 }
 
 /// The ranges of the pod network in one family.
@@ -110,23 +114,31 @@ fn build_table(inputs: &Inputs<'_>, family: Family) -> Option<Ruleset> {
     services::add(&mut ruleset, inputs.frontends);
     policies::add(&mut ruleset, inputs.policies);
     inputs.guard.add_sets(&mut ruleset);
-    add_nat_chains(&mut ruleset, ranges, inputs.redirect, inputs.guard);
+    let replicates = family == Family::Ipv4 && !inputs.replication_peers.is_empty();
+    if replicates {
+        replication::add(&mut ruleset, gateway(network.node_range), inputs.nodes, inputs.replication_peers);
+    }
+    let exemption = replicates.then(replication::untranslated_rule);
+    add_nat_chains(&mut ruleset, ranges, inputs.redirect, inputs.guard, exemption);
     add_filter_chains(&mut ruleset, ranges, &network.bridge);
     Some(ruleset)
 }
 
 /// Adds the NAT chains. They run before Docker's, and the first translation of a connection is final.
+/// The rule `exemption` precedes those of Services.
 fn add_nat_chains(
     ruleset: &mut Ruleset,
     Ranges { pods, own, services, gateway }: Ranges,
     redirect: SocketAddrV4,
     guard: &HostGuard,
+    exemption: Option<String>,
 ) {
     let family = ruleset.family;
     let ip = keyword(family);
     // The source address of the outside clients that this node forwards to other nodes.
     let forwarder = own.network();
-    let mut translate = vec![format!("{} vmap @services", services::port_key(family))];
+    let mut translate = Vec::from_iter(exemption);
+    translate.push(format!("{} vmap @services", services::port_key(family)));
     let mut source = vec![
         "oif lo accept".to_owned(),
         // A pod would not accept a packet from its own address, or respond to the service range.

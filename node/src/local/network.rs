@@ -203,6 +203,8 @@ pub(crate) struct Enforced {
     pub(crate) revision: Revision,
     /// The address of each local pod, by UID.
     pub(crate) pods: BTreeMap<String, Ipv4Addr>,
+    /// The nodes to which the ports of replicated volumes are open. While it has one, they are closed to all else.
+    pub(crate) replication_peers: BTreeSet<String>,
     /// The address of each [`DnsClient`] in the published zone, by UID. It does not depend on the kernel.
     pub(crate) dns_clients: BTreeMap<String, Ipv4Addr>,
 }

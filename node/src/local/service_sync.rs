@@ -17,11 +17,12 @@ use quorate_network::{DataPlane, Desired, NodeInfo};
 use quorate_objects::{
     address_conflict::cluster_address,
     endpoints::{self, Endpoints, has_builtin_ingress},
-    kinds::{NETWORKPOLICIES, NODES, PODS},
+    kinds::{NETWORKPOLICIES, NODES, PODS, REPLICATEDVOLUMES},
     network_policy::PolicyTable,
     network_settings::NetworkSettings,
     node_fault::NodeFault,
     pod::dns_client::DnsClient,
+    replicated_volume::ReplicatedVolume,
     snapshot::{DependencyTracker, Difference, Snapshot, Stored},
 };
 use quorate_offload::offload;
@@ -144,6 +145,7 @@ impl ServiceSync {
                 if is_applied {
                     enforced.revision = revision;
                     enforced.pods.clone_from(&derived.local_pods);
+                    enforced.replication_peers.clone_from(&derived.desired.replication_peers);
                 }
             });
             self.routed.send_replace(revision);
@@ -219,6 +221,13 @@ fn update_floating(desired: &mut Desired, snapshot: &Snapshot) -> bool {
         | replace(&mut desired.floating_ranges, ranges)
 }
 
+/// Returns the other nodes that have a copy of a volume of which `node` has one, or has yet to delete one.
+fn replication_peers(snapshot: &Snapshot, node: &str) -> BTreeSet<String> {
+    let volumes = ReplicatedVolume::list(snapshot).filter(|(_, volume)| volume.involves(node));
+    let replicas = volumes.flat_map(|(_, volume)| volume.record.replicas);
+    replicas.map(|replica| replica.node).filter(|peer| peer != node).collect()
+}
+
 /// Stores a value, and returns whether it differs from the previous one.
 fn replace<T: PartialEq>(slot: &mut T, value: T) -> bool {
     mem::replace(slot, value) != *slot
@@ -243,7 +252,9 @@ impl DerivedState {
         }
         let services = self.endpoints.apply_changes(&snapshot);
         let mut changed = !Arc::ptr_eq(&services, &self.desired.services);
+        let mut has_replication_changed = false;
         for Difference { key, before, after } in snapshot.changes_since(&self.snapshot) {
+            has_replication_changed |= REPLICATEDVOLUMES.matches_key(key);
             if NODES.matches_key(key) {
                 // Read a copy, so that the snapshot does not keep the parsed form of every node.
                 let info = after.and_then(|node| node_info(&node.object.unparsed()));
@@ -272,6 +283,9 @@ impl DerivedState {
         changed |= replace(&mut desired.local_pods, self.local_pods.values().copied().collect());
         changed |= replace(&mut desired.host_ports, endpoints::host_ports(&snapshot, node));
         changed |= update_floating(desired, &snapshot);
+        if has_replication_changed {
+            changed |= replace(&mut desired.replication_peers, replication_peers(&snapshot, node));
+        }
         (desired.services, self.snapshot) = (services, snapshot);
         changed
     }
@@ -296,7 +310,14 @@ impl DerivedState {
 #[cfg(test)]
 mod tests {
     use quorate_network::Mode;
-    use quorate_objects::{kinds::Kind, object::Object};
+    use quorate_objects::{
+        kinds::Kind,
+        object::Object,
+        replicated_volume::{
+            Slot,
+            record::{Record, Replica},
+        },
+    };
     use quorate_proto::{
         ids::{ClusterId, NodeId},
         kv::txn::Txn,
@@ -305,6 +326,25 @@ mod tests {
 
     use super::*;
     use crate::{local::network::POD_NETWORK_RELAYED, membership::registration::provider_id};
+
+    #[test]
+    fn replication_peers_are_those_of_this_nodes_copies() {
+        let (mut snapshot, mut derived) = (Snapshot::default(), DerivedState::default());
+        let mut keys = Vec::new();
+        for (slot, first, second) in [(0_u16, "n1", "n2"), (1, "n2", "n3")] {
+            let record = Record::new(Replica::new(first, 1), Replica::new(second, 2), 0).unwrap();
+            let slot = Slot::try_from(slot).unwrap();
+            let volume = ReplicatedVolume { slot, volume: format!("pv-{slot}"), record, reports: BTreeMap::new() };
+            snapshot.commit(&Txn::new().create(volume.key().unwrap(), volume.to_document())).unwrap();
+            keys.push(volume.key().unwrap());
+        }
+        assert!(derived.update(Arc::new(snapshot.clone()), "n1", Ipv4Addr::LOCALHOST));
+        assert_eq!(derived.desired.replication_peers, BTreeSet::from(["n2".to_owned()]));
+
+        snapshot.commit(&Txn::new().delete(keys.remove(0))).unwrap();
+        assert!(derived.update(Arc::new(snapshot), "n1", Ipv4Addr::LOCALHOST));
+        assert!(derived.desired.replication_peers.is_empty());
+    }
 
     #[test]
     fn desired_state_has_node_modes_and_local_running_pods() {

@@ -108,6 +108,7 @@ impl Planner {
             builtin: &builtin,
             policies: &desired.policies,
             guard,
+            replication_peers: &desired.replication_peers,
         })
     }
 }

@@ -48,6 +48,8 @@ fn build(local_pods: &BTreeSet<Ipv4Addr>, frontends: &Frontends, policies: &Poli
         builtin: &[],
         policies,
         guard: &ruleset::HostGuard::default(),
+        // The rules for replication come and go, like those of Services.
+        replication_peers: &local_pods.iter().skip(1).map(|_| "n2".to_owned()).collect(),
     })
 }
 

@@ -16,7 +16,7 @@ use super::command::run;
 use crate::{
     error::CommandError,
     pod_network::PodNetwork,
-    ruleset::{SERVICE_MARK, SERVICE_MARK_MASK},
+    ruleset::{REPLICATION_MARK, SERVICE_MARK, SERVICE_MARK_MASK},
 };
 
 /// The chain that holds the rules. The built-in chains jump to it.
@@ -284,6 +284,7 @@ fn render_forwarding(current: &[String], range: IpNet, services: IpNet, bridge: 
          :{CHAIN} - [0:0]\n\
          {jumps}{docker}\
          -I INPUT -i {bridge} -d {services} -j {CHAIN}\n\
+         -I INPUT -m connmark --mark {REPLICATION_MARK:#x} -j {CHAIN}\n\
          -I FORWARD -j {CHAIN}\n\
          -A {CHAIN} -s {range} -d {range} -j ACCEPT\n\
          -A {CHAIN} -m connmark --mark {SERVICE_MARK:#x}/{SERVICE_MARK_MASK:#x} -j ACCEPT\n\

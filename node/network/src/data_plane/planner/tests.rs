@@ -7,5 +7,6 @@ mod floating;
 mod nftables;
 mod packet_path;
 mod policies;
+mod replication;
 mod scripts;
 mod services;

@@ -22,6 +22,8 @@ pub(super) struct Packet {
     pub(super) input: &'static str,
     /// The number that `numgen random` draws.
     pub(super) random: u32,
+    /// Whether a process owns the socket, if the packet comes from this host.
+    pub(super) has_owner: bool,
     /// The destination before any translation.
     original: IpAddr,
     mark: u32,
@@ -56,6 +58,7 @@ impl Packet {
             state: "new",
             input,
             random: 0,
+            has_owner: true,
             original: destination.ip(),
             mark: 0,
             is_translated: false,
@@ -154,6 +157,10 @@ impl Path<'_> {
             } else if rule.eat("ct mark set") {
                 self.packet.mark =
                     if rule.0.starts_with("0x") { rule.number() } else { self.value(rule)?.parse().unwrap() };
+            } else if rule.eat("meta skuid >= 0") {
+                if !self.packet.has_owner {
+                    return None;
+                }
             } else if rule.eat("update") {
                 let set = self.table.sets.get_mut(&rule.word()[1..]).unwrap();
                 let timeout = rule.braces().strip_prefix(&format!("{family} saddr timeout ")).unwrap();
@@ -190,7 +197,8 @@ impl Path<'_> {
 
     /// Evaluates one expression. Returns `None` if the packet lacks its header.
     fn value(&self, rule: &mut Words<'_>) -> Option<String> {
-        let Packet { protocol, source, destination, state, input, random, original, mark, is_translated } = self.packet;
+        let Packet { protocol, source, destination, state, input, random, original, mark, is_translated, .. } =
+            self.packet;
         let family = self.family;
         if rule.eat("ct mark &") {
             return Some(format!("{:#x}", mark & rule.number()));
