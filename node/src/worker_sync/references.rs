@@ -9,6 +9,7 @@ use quorate_objects::{
         VOLUMEATTACHMENTS,
     },
     object::Object,
+    replicated_volume::ReplicatedVolume,
     resource_claim::{self, ClaimSource},
     volume_operation::Operation,
 };
@@ -83,6 +84,11 @@ pub(super) fn of_pod(pod: &Object) -> Vec<Key> {
 pub(super) fn of_claim(claim: &Object) -> Option<Key> {
     let volume = claim.text(&["spec", "volumeName"])?;
     PERSISTENTVOLUMES.key(None, volume).ok()
+}
+
+/// Returns the key of a replicated volume's PersistentVolume, which tells both nodes who must serve it.
+pub(super) fn of_replicated_volume(volume: &ReplicatedVolume) -> Option<Key> {
+    PERSISTENTVOLUMES.key(None, &volume.volume).ok()
 }
 
 /// Returns the keys of an operation's claims, whose hold its nodes must see even without a pod.

@@ -1,8 +1,8 @@
 //! The views of workers, derived incrementally from successive snapshots (pure).
 //!
 //! A view has a shared part, which the data plane needs and all workers get, and a private part: the
-//! worker's own Node, its pods, its volume operations and the objects that they refer to. Other nodes'
-//! pods are shared only if a Service selects them or the cluster has a NetworkPolicy.
+//! worker's own Node, its pods, its volume operations, its replicated volumes and the objects that they
+//! refer to. Other nodes' pods are shared only if a Service selects them or the cluster has a NetworkPolicy.
 //!
 //! Invariant: the shared part contains no Secret, no key and no pod's environment.
 
@@ -21,13 +21,14 @@ use quorate_objects::{
     kinds::{
         CLUSTERS, CONFIGMAPS, CONTROLLERREVISIONS, CSIDRIVERS, CSINODES, ENDPOINTSLICES, IMAGES, INGRESSCLASSES,
         INGRESSES, JOBS, Kind, NAMESPACES, NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS,
-        RUNTIMECLASSES, SECRETS, SERVICES, VOLUMEOPERATIONS,
+        REPLICATEDVOLUMES, RUNTIMECLASSES, SECRETS, SERVICES, VOLUMEOPERATIONS,
     },
     meta::selector::Selector,
     network_settings::{self, NetworkSettings},
     node_role::{self, NodeRole},
     object::Object,
     persistent_volume,
+    replicated_volume::ReplicatedVolume,
     snapshot::{DependencyTracker, Snapshot, Stored},
     volume_operation::{NodeRef, Operation},
 };
@@ -123,6 +124,10 @@ impl ViewBuilder {
                 let before = change.before.into_iter().flat_map(|record| operation_nodes(record, &previous));
                 let after = change.after.into_iter().flat_map(|record| operation_nodes(record, snapshot));
                 outdated.extend(before.chain(after).filter_map(|node| registration::id_of(snapshot, &node.name)));
+            }
+            if REPLICATEDVOLUMES.matches_key(change.key) {
+                let nodes = change.before.into_iter().chain(change.after).flat_map(|record| replica_nodes(record));
+                outdated.extend(nodes.filter_map(|node| registration::id_of(snapshot, &node)));
             }
             // Most changes of an owner concern its status, which no view contains.
             if is_template_owner(change.key)
@@ -291,6 +296,9 @@ impl ViewBuilder {
             // Not tracked, or each report of progress would outdate the views of all workers.
             let operations = Operation::list(untracked).filter(|(_, operation)| operation.involves(node.object.uid()));
             pending.extend(operations.map(|(record, _)| record));
+            // Not tracked either, or each failover would outdate them.
+            let replicated = ReplicatedVolume::list(untracked).filter(|(_, volume)| volume.involves(node.key.name()));
+            pending.extend(replicated.map(|(record, _)| record));
             let mut seen = BTreeSet::new();
             while let Some(stored) = pending.pop() {
                 let cached = self.cache.entry(stored.key.clone()).or_insert_with(|| private_entry(stored, untracked));
@@ -331,6 +339,12 @@ fn operation_nodes(record: &Stored, snapshot: &Snapshot) -> Vec<NodeRef> {
     operation.node.iter().chain(operation.target()).cloned().collect()
 }
 
+/// Returns the names of the nodes that have a copy of a replicated volume, or have yet to delete one.
+fn replica_nodes(record: &Stored) -> Vec<String> {
+    let Some(volume) = ReplicatedVolume::read(record) else { return Vec::new() };
+    volume.record.replicas.into_iter().chain(volume.record.retired).map(|replica| replica.node).collect()
+}
+
 fn is_template_owner(key: &Key) -> bool {
     [&REPLICASETS, &JOBS, &CONTROLLERREVISIONS].iter().any(|kind| kind.matches_key(key))
 }
@@ -364,6 +378,8 @@ fn private_entry(stored: &Stored, snapshot: &Snapshot) -> PrivateEntry {
         references.extend(template_owner(object, snapshot).map(|owner| owner.key.clone()));
     } else if PERSISTENTVOLUMECLAIMS.matches_key(&stored.key) {
         references.extend(references::of_claim(object));
+    } else if REPLICATEDVOLUMES.matches_key(&stored.key) {
+        references.extend(ReplicatedVolume::read(stored).as_ref().and_then(references::of_replicated_volume));
     } else if is_template_owner(&stored.key) {
         references.extend(pin_record_key(object));
     }

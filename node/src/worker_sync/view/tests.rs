@@ -1,6 +1,10 @@
 use quorate_objects::{
     endpoints,
     kinds::{DEPLOYMENTS, JOINTOKENS, PERSISTENTVOLUMES, RESOURCECLAIMS, SERVICEACCOUNTS},
+    replicated_volume::{
+        self, Slot,
+        record::{Record, Replica},
+    },
 };
 use quorate_proto::{ids::ClusterId, kv::txn::Txn, random::Random as _, testing::SeededRandom};
 use serde_json::{Value, json};
@@ -479,4 +483,45 @@ fn worker_sees_only_its_own_volume_operations_and_no_backup_target() {
     operation.waiting = Some("a lock".to_owned());
     cluster.snapshot.commit(&Txn::new().put(key, operation.to_document())).unwrap();
     assert_eq!(view_of(&cluster, 1), view);
+}
+
+#[test]
+fn worker_sees_its_replicated_volumes_and_their_other_nodes() {
+    let (mut cluster, mut builder) = (with_workers(), ViewBuilder::default());
+    let supported = json!({(replicated_volume::SUPPORT): replicated_volume::SUPPORTED});
+    cluster.patch_node("w1", &json!({"metadata": {"annotations": supported}}));
+    let silent = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+    let peer = json!({"metadata": {"uid": "uid-peer"}, "spec": {"podCIDR": "10.214.9.0/24"}, "status": silent});
+    cluster.patch_node("peer", &peer);
+    let served_by = |uid: &str| json!({"metadata": {"annotations": {(persistent_volume::NODE_UID): uid}}});
+    cluster.patch(&PERSISTENTVOLUMES, "data", &served_by("uid-peer"));
+    let mut outdated = |cluster: &KeyedCluster| {
+        let outdated = builder.advance(&Arc::new(cluster.snapshot.clone()));
+        assert!([1, 2].iter().all(|worker| builder.private_view(NodeId(*worker)).is_some()));
+        outdated
+    };
+    outdated(&cluster);
+
+    let record = Record::new(Replica::new("peer", 1), Replica::new("w1", 2), 0).unwrap();
+    let slot = Slot::try_from(7_u16).unwrap();
+    let mut volume = ReplicatedVolume { slot, volume: "data".to_owned(), record, reports: BTreeMap::new() };
+    cluster.snapshot.commit(&Txn::new().put(volume.key().unwrap(), volume.to_document())).unwrap();
+    assert_eq!(outdated(&cluster), BTreeSet::from([NodeId(1)]));
+    assert_eq!(who_sees(&cluster, &REPLICATEDVOLUMES, "", "7"), [true, false]);
+    assert_eq!(who_sees(&cluster, &PERSISTENTVOLUMES, "", "data"), [true, false]);
+
+    let view = view_of(&cluster, 1);
+    let rows = view.values().map(|entry| (entry.key.clone(), entry.value.clone()));
+    let seen = Snapshot::load(cluster.snapshot.revision(), rows).unwrap();
+    assert_eq!(ReplicatedVolume::find(&seen, slot).unwrap().1, volume);
+    assert!(replicated_volume::is_supported(&seen.find(&NODES, None, "w1").unwrap().object));
+    let peer = &seen.find(&NODES, None, "peer").unwrap().object;
+    assert!(persistent_volume::is_on(&volume.persistent_volume(&seen).unwrap().object, peer));
+    assert_eq!(peer.as_node().ready_status(), Some("Unknown"));
+    assert_eq!(crate::local::network::gateway_address(peer), Some([10, 214, 9, 1].into()));
+
+    volume.record.replicas[1] = Replica::new("w2", 3);
+    cluster.snapshot.commit(&Txn::new().put(volume.key().unwrap(), volume.to_document())).unwrap();
+    assert_eq!(outdated(&cluster), BTreeSet::from([NodeId(1), NodeId(2)]));
+    assert_eq!(who_sees(&cluster, &REPLICATEDVOLUMES, "", "7"), [false, true]);
 }
