@@ -13,6 +13,7 @@ mod exposition;
 mod history;
 pub(crate) mod leader;
 mod machine;
+mod replication;
 pub(crate) mod reports;
 mod summary;
 mod tasks;

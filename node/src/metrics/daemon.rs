@@ -18,7 +18,7 @@ use quorate_raft::Store;
 use super::{
     backups, credentials,
     exposition::{Exposition, labels},
-    leader, tasks, volumes,
+    leader, replication, tasks, volumes,
 };
 use crate::local::LocalNode;
 
@@ -46,6 +46,7 @@ pub(super) fn collect(
     credentials::add(&mut metrics, &task_health, wall);
     volumes::add(&mut metrics, measured);
     backups::add(&mut metrics, snapshot, local.node);
+    replication::add(&mut metrics, snapshot, &local.name);
     add_kubernetes(&mut metrics, snapshot);
     metrics.add("quorate_build_info", "The daemon's version", [(labels([("version", local.version)]), 1.0)]);
     metrics.add("kubelet_node_name", "The node's name", [(labels([("node", &local.name)]), 1.0)]);

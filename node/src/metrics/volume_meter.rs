@@ -1,12 +1,17 @@
-//! Measurement of the space that this node's local volumes use, whether or not a pod mounts them.
+//! Measurement of the space that this node's volumes use, whether or not a pod mounts them.
 //!
 //! One task runs `du`, and requests only wait for its results. So a request that is cancelled loses no
 //! work, and no number of requests makes a volume be measured for more than a twentieth of the time.
+//!
+//! A replicated volume is never walked, because that hangs while it is frozen. Its file system has the
+//! figure in memory.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use quorate_objects::{persistent_volume, snapshot::Snapshot};
+use nix::sys::statvfs::statvfs;
+use quorate_fs::submounts::is_mount_point;
+use quorate_objects::{kinds::PERSISTENTVOLUMES, persistent_volume, replicated_volume::Slot, snapshot::Snapshot};
 use quorate_proto::{
     clock::{Clock, Instant},
     error::chain,
@@ -26,6 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// The time for which a request waits for new measurements. It then returns the previous ones.
 const REQUEST_WAIT: Duration = Duration::from_secs(3);
 
+/// The directory in which replicated volumes are mounted by slot, relative to the data directory.
+const REPLICA_MOUNTS: &str = "pods/replicas/mounts";
+
 /// How long a measurement is reused: for `minimum`, or for `factor` times as long as it took.
 #[derive(Debug, Clone, Copy)]
 struct Reuse {
@@ -38,7 +46,7 @@ const UNREQUESTED: Reuse = Reuse { minimum: Duration::from_secs(60), factor: 200
 
 #[derive(Debug)]
 struct Measurement {
-    /// The used bytes, or `None` if the volume has no directory.
+    /// The used bytes, or `None` if the volume has no directory or is not mounted.
     result: Result<Option<u64>, VolumeError>,
     ended: Instant,
     took: Duration,
@@ -103,15 +111,17 @@ impl VolumeMeter {
     }
 
     /// Measures the volumes of `node` when they are due. Never returns.
-    pub(crate) async fn run(&self, layout: &Layout, node: NodeId, snapshots: &Snapshots, clock: &dyn Clock) {
+    pub(crate) async fn run(&self, data_dir: &Path, node: NodeId, snapshots: &Snapshots, clock: &dyn Clock) {
         let mut running = FuturesUnordered::new();
         loop {
             let snapshot = Arc::clone(&snapshots.borrow());
             let volumes = volumes_on(&snapshot, node, None);
-            drop(snapshot);
             for volume in self.start_due(volumes, MAX_RUNNING - running.len(), clock.now()) {
-                running.push(self.measure(layout, volume, clock));
+                let stored = snapshot.find(&PERSISTENTVOLUMES, None, &volume);
+                let slot = stored.and_then(|stored| Slot::of(&stored.object));
+                running.push(self.measure(data_dir, volume, slot, clock));
             }
+            drop(snapshot);
             tokio::select! {
                 Some(()) = running.next() => {}
                 () = self.requested.notified() => {}
@@ -141,9 +151,12 @@ impl VolumeMeter {
         started
     }
 
-    async fn measure(&self, layout: &Layout, volume: String, clock: &dyn Clock) {
+    async fn measure(&self, data_dir: &Path, volume: String, slot: Option<Slot>, clock: &dyn Clock) {
         let started = clock.now();
-        let result = directory_usage(layout, &volume).await;
+        let result = match slot {
+            Some(slot) => file_system_usage(&data_dir.join(REPLICA_MOUNTS).join(slot.to_string())).await,
+            None => directory_usage(&Layout::new(data_dir), &volume).await,
+        };
         let ended = clock.now();
         let last = Some(Measurement { result, ended, took: ended.since(started) });
         self.entries.send_modify(|entries| {
@@ -159,6 +172,19 @@ async fn directory_usage(layout: &Layout, volume: &str) -> Result<Option<u64>, V
         return Ok(None);
     }
     Box::pin(files::usage(&path)).await.map(Some)
+}
+
+async fn file_system_usage(mount_point: &Path) -> Result<Option<u64>, VolumeError> {
+    files::blocking("measure", mount_point, |mount_point| {
+        // The bare mount point would give the figures of the node's disk.
+        if !is_mount_point(mount_point)? {
+            return Ok(None);
+        }
+        let found = statvfs(mount_point)?;
+        let used_blocks = found.blocks().saturating_sub(found.blocks_free());
+        Ok(Some(used_blocks.saturating_mul(found.fragment_size())))
+    })
+    .await
 }
 
 /// Returns the names of a node's volumes, or of those whose claims are in one namespace.
@@ -190,13 +216,30 @@ mod tests {
         assert_eq!(started, volumes);
         assert!(meter.start_due(volumes.clone(), MAX_RUNNING, clock.now()).is_empty());
         for volume in started {
-            meter.measure(&layout, volume, &clock).await;
+            meter.measure(directory.path(), volume, None, &clock).await;
         }
         let usage = meter.request(&volumes, clock.now()).await;
         assert!((1 << 20..2 << 20).contains(&usage["data"]), "{usage:?}");
         assert_eq!((usage.len(), meter.failure()), (1, None));
         assert!(meter.start_due(volumes.clone(), MAX_RUNNING, clock.now()).is_empty());
         assert_eq!(meter.start_due(volumes, 1, clock.now() + UNREQUESTED.minimum).len(), 1);
+    }
+
+    #[tokio::test]
+    async fn root_replicated_volume_has_the_usage_of_its_file_system_while_it_is_mounted() {
+        let directory = tempfile::tempdir().unwrap();
+        let mount_point = directory.path().join("pods/replicas/mounts/7");
+        std::fs::create_dir_all(&mount_point).unwrap();
+        let (meter, clock) = (VolumeMeter::default(), FakeClock::default());
+        meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), &clock).await;
+        assert_eq!((meter.used_bytes("data"), meter.failure()), (None, None));
+
+        let flags = nix::mount::MsFlags::empty();
+        nix::mount::mount(Some("tmpfs"), &mount_point, Some("tmpfs"), flags, Some("size=8m")).unwrap();
+        std::fs::write(mount_point.join("rows"), vec![1; 1 << 20]).unwrap();
+        meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), &clock).await;
+        nix::mount::umount(&mount_point).unwrap();
+        assert_eq!(meter.used_bytes("data"), Some(1 << 20));
     }
 
     #[test]

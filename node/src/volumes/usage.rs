@@ -13,14 +13,15 @@ use std::{
 
 use quorate_agent::Reporter;
 use quorate_objects::{
-    feature_gate, object::Object, persistent_volume, release::Release, snapshot::Snapshot, volume_space,
+    feature_gate, object::Object, persistent_volume, release::Release, replicated_volume::Slot, snapshot::Snapshot,
+    volume_space,
 };
 use quorate_proto::{
     error::chain,
     rpc::{StatusUpdate, storage::SpaceReport},
     task_health::TaskHandle,
 };
-use quorate_volume::{error::VolumeError, files, layout::Layout, space::Space};
+use quorate_volume::{error::VolumeError, files, space::Space};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::listing::list;
@@ -68,7 +69,6 @@ struct SpaceMonitor {
 impl SpaceMonitor {
     async fn run(self, task: TaskHandle) {
         let MetricsReader { local, snapshots, clock, .. } = &self.reader;
-        let layout = Layout::new(&self.data_dir);
         let reporting = async {
             loop {
                 let has_joined = snapshots.borrow().node_by_id(local.node).is_some();
@@ -81,7 +81,7 @@ impl SpaceMonitor {
             }
         };
         tokio::select! {
-            () = self.meter.run(&layout, local.node, snapshots, &**clock) => {}
+            () = self.meter.run(&self.data_dir, local.node, snapshots, &**clock) => {}
             () = reporting => {}
         }
     }
@@ -125,8 +125,13 @@ fn plan(
     for volume in persistent_volume::on_node(snapshot, node).map(|stored| &stored.object) {
         let Some(measured) = used_bytes(volume.name()) else { continue };
         let stored = volume_space::used_bytes(volume);
-        // The capacity follows the claim's request, and a worker does not see a claim without a pod.
-        let bytes = volume_space::next_used_bytes(stored, measured, volume_space::capacity_bytes(volume));
+        let bytes = if Slot::of(volume).is_some() {
+            // It cannot outgrow its file system. A stored figure dates from before its migration.
+            None
+        } else {
+            // The capacity follows the claim's request, and a worker does not see a claim without a pod.
+            volume_space::next_used_bytes(stored, measured, volume_space::capacity_bytes(volume))
+        };
         if bytes != stored {
             reports.push(SpaceReport::Used { volume: volume.name().to_owned(), uid: volume.uid().to_owned(), bytes });
         }

@@ -58,6 +58,19 @@ fn list_has_the_local_claims_and_counts_no_lost_copy() {
     assert!(listing::summarize_all(&snapshot, Some("lab")).is_empty());
 }
 
+#[test]
+fn replicated_volume_never_outgrows_its_request() {
+    let mut snapshot = cluster();
+    let used = (2 * GIB).to_string();
+    let slot = quorate_objects::replicated_volume::SLOT;
+    let annotations = json!({NODE_UID: "n1", (slot): "7", (volume_space::USED_BYTES): used});
+    let metadata = json!({"name": "data", "uid": "data", "annotations": annotations});
+    put(&mut snapshot, "PersistentVolume", json!({"metadata": metadata, "spec": {"capacity": {"storage": "1Gi"}}}));
+    let node = &snapshot.find(&NODES, None, "n1").unwrap().object;
+    let cleared = SpaceReport::Used { volume: "data".to_owned(), uid: "data".to_owned(), bytes: None };
+    assert_eq!(plan(&snapshot, node, 50 * GIB, |_| Some(2 * GIB)), [cleared]);
+}
+
 #[tokio::test]
 async fn free_space_is_measured_before_the_first_volume_exists() {
     let directory = tempfile::tempdir().unwrap();
