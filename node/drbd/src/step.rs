@@ -148,6 +148,9 @@ pub enum Wait {
     /// There is no link.
     #[error("waiting for a connection to node {0}")]
     Peer(String),
+    /// DRBD must not listen before its port is closed to pods.
+    #[error("waiting for this node's firewall rules for replication")]
+    Firewall,
     /// A resynchronisation runs.
     #[error("resynchronising, with {remaining_kib} KiB left")]
     Resync {

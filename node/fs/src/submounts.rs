@@ -58,11 +58,16 @@ fn detach_top(mount_point: &Path) -> nix::Result<bool> {
     // Otherwise the unmount of a nested mount would propagate to the source of a bind mount.
     match make_private(mount_point) {
         // A stale NFS mount can still be unmounted.
-        Ok(()) | Err(Errno::ESTALE) => nix::mount::umount2(mount_point, MntFlags::MNT_DETACH)?,
+        Ok(()) | Err(Errno::ESTALE) => {}
         Err(Errno::EINVAL) => return Ok(false),
         Err(error) => return Err(error),
     }
-    Ok(true)
+    match nix::mount::umount2(mount_point, MntFlags::MNT_DETACH) {
+        Ok(()) => Ok(true),
+        // Another thread has just detached it.
+        Err(Errno::EINVAL) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns whether `path` is a mount point. It does not access the mounted file system, which may

@@ -23,7 +23,7 @@ use crate::{
     cache::{Snapshots, agent_view, local_overlay::LocalOverlay},
     local::{
         endpoint_drain::{DrainCoordinator, RouteProgress},
-        network::{NetworkStatus, PolicyGate, first_of_each_family},
+        network::{Enforced, NetworkStatus, PolicyGate, first_of_each_family},
         service_sync::ServiceSync,
         status_reporter::{self, StatusSources},
     },
@@ -114,6 +114,7 @@ impl<'a> PodHost<'a> {
             None => (None, None, None),
         };
         let (enforced, enforced_rx) = watch::channel(Default::default());
+        let firewall = network.is_some().then(|| enforced_rx.clone());
         let gate = |status| Arc::new(PolicyGate { snapshots: snapshots.clone(), enforced: enforced_rx, status }) as _;
         let network_gate = network.clone().map(gate);
         let (route, revision) = watch::channel(Revision(0));
@@ -168,6 +169,7 @@ impl<'a> PodHost<'a> {
             presence,
             network,
             network_gate,
+            firewall,
             volume_calls,
             volume_host,
             spawner: spawner.clone(),
@@ -226,6 +228,7 @@ struct AgentTask {
     presence: watch::Sender<Vec<LocalEndpoint>>,
     network: Option<NetworkStatus>,
     network_gate: Option<Arc<dyn NetworkGate>>,
+    firewall: Option<watch::Receiver<Enforced>>,
     volume_calls: VolumeCalls,
     volume_host: Arc<OnceCell<VolumeHost>>,
     spawner: Spawner,
@@ -245,6 +248,7 @@ impl AgentTask {
                 name: deps.local.name.clone(),
                 machine,
                 network_obstacle: relay_reason.map(|reason| format!("the node has no kernel networking: {reason}")),
+                firewall: self.firewall,
                 calls: self.volume_calls.clone(),
                 snapshots: self.agent_snapshots.clone(),
                 mounts,

@@ -36,6 +36,10 @@ pub const SLOT: &str = "quorate.dev/replica-slot";
 pub const SUPPORT: &str = "quorate.dev/replication";
 /// The value of [`SUPPORT`] on a node that can keep copies.
 pub const SUPPORTED: &str = "supported";
+/// The directory of a node's copies, relative to its data directory.
+pub const DIRECTORY: &str = "pods/replicas";
+/// The directory of their mount points, which are named after their slots, relative to [`DIRECTORY`].
+pub const MOUNTS: &str = "mounts";
 /// Maximum number of replicated volumes in a cluster.
 pub const MAX_VOLUMES: u16 = 1024;
 /// The TCP ports of replication, on each node's own address in its pod CIDR.

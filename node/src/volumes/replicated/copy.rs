@@ -22,11 +22,11 @@ use tokio::{
 
 use super::{
     assignment::{self, Assignment},
-    machine::{Machine, MachineError},
+    machine::{Link, Machine, MachineError},
     release::{MachineShutdown, release},
     report,
 };
-use crate::{cache::Snapshots, volumes::calls::VolumeCalls};
+use crate::{cache::Snapshots, local::network::Enforced, volumes::calls::VolumeCalls};
 
 /// The interval between two looks at a copy that has nothing to do. DRBD needs 3 s to notice a lost link.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,6 +42,8 @@ pub(super) struct Context {
     /// This node's name.
     pub name: String,
     pub machine: Arc<dyn Machine>,
+    /// The rules that are in the kernel. `None` on a simulated node.
+    pub firewall: Option<watch::Receiver<Enforced>>,
     pub calls: VolumeCalls,
     pub snapshots: Snapshots,
     pub mounts: watch::Sender<ReplicatedMounts>,
@@ -154,12 +156,12 @@ impl CopyTask<'_> {
             Ok(seen) => seen,
             Err(error) => return self.report_blindness(&error),
         };
-        let absent_peer = self.absent_peer();
-        if absent_peer.is_some() {
+        let obstacle = self.link().err();
+        if obstacle.is_some() {
             self.planner.postpone_connection(&seen, self.began.elapsed());
         }
-        let step = match (self.planner.next(&seen, want, self.began.elapsed()), absent_peer) {
-            (Step::Wait(Wait::Backoff), Some(peer)) => Step::Wait(Wait::Peer(peer)),
+        let step = match (self.planner.next(&seen, want, self.began.elapsed()), obstacle) {
+            (Step::Wait(Wait::Backoff), Some(obstacle)) => Step::Wait(obstacle),
             (step, _) => step,
         };
         match &step {
@@ -201,11 +203,14 @@ impl CopyTask<'_> {
         assignment.as_ref().is_some_and(|assignment| Some(&assignment.record.volume) == self.volume.as_ref())
     }
 
-    /// Returns the name of the other copy's node if it is not in the cluster.
-    fn absent_peer(&self) -> Option<String> {
-        let Context { name, snapshots, .. } = self.context;
-        let peer = &self.planner.record()?.peer(name).node;
-        assignment::link(&snapshots.borrow(), self.slot, name, peer).is_none().then(|| peer.clone())
+    /// Returns the addresses of a new connection, or what it waits for.
+    fn link(&self) -> Result<Link, Wait> {
+        let Context { name, snapshots, firewall, .. } = self.context;
+        let peer = &self.planner.record().ok_or(Wait::Backoff)?.peer(name).node;
+        let link = assignment::link(&snapshots.borrow(), self.slot, name, peer);
+        let link = link.ok_or_else(|| Wait::Peer(peer.clone()))?;
+        let is_guarded = firewall.as_ref().is_none_or(|rules| rules.borrow().replication_peers.contains(peer));
+        if is_guarded { Ok(link) } else { Err(Wait::Firewall) }
     }
 
     /// Returns whether the cluster waits for this node to create a copy, so that another one is in its way.
@@ -258,11 +263,10 @@ impl CopyTask<'_> {
     }
 
     async fn perform(&self, operation: &Operation) -> Result<(), MachineError> {
-        let Context { name, machine, snapshots, .. } = self.context;
+        let machine = &self.context.machine;
         match operation {
-            Operation::Connect { peer, .. } => {
-                let link = assignment::link(&snapshots.borrow(), self.slot, name, peer);
-                let link = link.ok_or_else(|| MachineError(format!("node {peer} is not in the cluster")))?;
+            Operation::Connect { .. } => {
+                let link = self.link().map_err(|obstacle| MachineError(obstacle.to_string()))?;
                 machine.run(self.slot, operation, Some(link)).await
             }
             Operation::Format | Operation::Mount | Operation::ResizeFilesystem { .. } | Operation::Unmount => {

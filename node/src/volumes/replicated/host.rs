@@ -35,7 +35,10 @@ use quorate_drbd::{
     step::{Image, Observation, Operation},
 };
 use quorate_fs::{atomic_file, if_exists, mount_table, submounts};
-use quorate_objects::{persistent_volume, replicated_volume::Slot};
+use quorate_objects::{
+    persistent_volume,
+    replicated_volume::{self, Slot},
+};
 use quorate_volume::{error::VolumeError, files::blocking, program::Program, space};
 
 use self::kernel::LoopDevices;
@@ -73,7 +76,7 @@ impl HostMachine {
     }
 
     fn root(&self) -> PathBuf {
-        self.data_dir.join("pods/replicas")
+        self.data_dir.join(replicated_volume::DIRECTORY)
     }
 
     fn handler(&self) -> PathBuf {
@@ -98,7 +101,7 @@ impl HostMachine {
         let mut layout = Layout {
             minor: slot.minor(),
             directory,
-            mount_point: root.join("mounts").join(slot.to_string()),
+            mount_point: root.join(replicated_volume::MOUNTS).join(slot.to_string()),
             local: link.local,
             remote: link.remote,
             data_loop: None,

@@ -26,7 +26,7 @@ use super::{
     release::MachineShutdown,
     support,
 };
-use crate::{cache::Snapshots, volumes::calls::VolumeCalls};
+use crate::{cache::Snapshots, local::network::Enforced, volumes::calls::VolumeCalls};
 
 /// The pause before the disk is read again after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -38,6 +38,8 @@ pub(crate) struct Replicator {
     pub machine: Arc<dyn Machine>,
     /// The reason why this node's pod network cannot carry replication.
     pub network_obstacle: Option<String>,
+    /// The rules that are in the kernel. `None` on a simulated node.
+    pub firewall: Option<watch::Receiver<Enforced>>,
     pub calls: VolumeCalls,
     pub snapshots: Snapshots,
     pub mounts: watch::Sender<ReplicatedMounts>,
@@ -47,8 +49,8 @@ pub(crate) struct Replicator {
 impl Replicator {
     /// Runs until the snapshots end.
     pub(crate) async fn run(self, task: TaskHandle) {
-        let Self { name, machine, network_obstacle, calls, snapshots, mounts, shutdown } = self;
-        let context = Context { name, machine, calls, snapshots, mounts, shutdown };
+        let Self { name, machine, network_obstacle, firewall, calls, snapshots, mounts, shutdown } = self;
+        let context = Context { name, machine, firewall, calls, snapshots, mounts, shutdown };
         let (has_copies, watched) = watch::channel(false);
         tokio::select! {
             () = follow(&context, &has_copies, &task) => {}
