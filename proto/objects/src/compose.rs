@@ -2,6 +2,9 @@
 
 use crate::object::Object;
 
+/// The annotation of a claim that a restore has created, with the ID of the backup. A project adopts such a claim.
+pub const RESTORED_FROM: &str = "quorate.dev/restored-from";
+
 /// The label on every object and pod of a service. Its value is the name of the service's workload.
 pub const SERVICE_LABEL: &str = "quorate.dev/compose-service";
 
@@ -23,6 +26,25 @@ pub const VOLUME_IMPORT: &str = "volume-import";
 /// The image of a pod that copies files and runs no program. A node resolves it to its sandbox
 /// image, so no registry is needed. The domain `invalid` is reserved.
 pub const COPY_IMAGE: &str = "quorate.invalid/copy:0";
+
+/// The label on every object of a project. Its value is the project's name.
+pub const PROJECT_LABEL: &str = "quorate.dev/compose-project";
+
+/// The annotation of a claim with its role in the project.
+pub const ROLE_ANNOTATION: &str = "quorate.dev/compose-volume";
+
+/// The empty claim that keeps services on one node whose name is not known in advance.
+pub const PIN_CLAIM: &str = "compose-node";
+
+/// The value of [`ROLE_ANNOTATION`] on [`PIN_CLAIM`].
+pub const PIN_ROLE: &str = "pin";
+
+/// Returns whether a claim is the [`PIN_CLAIM`] of a project. Release 0.2 wrote no role.
+#[must_use]
+pub fn is_pin_claim(claim: &Object) -> bool {
+    let is_of_project = claim.label(PROJECT_LABEL).is_some();
+    claim.name() == PIN_CLAIM && is_of_project && claim.annotation(ROLE_ANNOTATION).is_none_or(|role| role == PIN_ROLE)
+}
 
 /// Returns whether an import into a claim is running or was interrupted, so that its data is incomplete.
 #[must_use]

@@ -1,4 +1,4 @@
-//! The stored record of a move, a backup, a restore or a clone of local volumes.
+//! The stored record of a move, a backup, a restore, a clone or a migration of provisioned volumes.
 //!
 //! It is an object of the internal kind `VolumeOperation`, which no API client can write. In each
 //! phase, one actor runs an idempotent step and records its outcome. Only the leader's controller
@@ -8,7 +8,7 @@
 //! |---|---|
 //! | Move | Copying (target), Stopping (node), Finishing (target), Cleaning (node) |
 //! | Migrate | Copying, Stopping, Finishing, Cleaning (node) |
-//! | Backup | Opening (leader), Copying (node), and Pruning (leader) if it is scheduled |
+//! | Backup | Opening (leader), Copying (node), and Pruning (leader) if it is scheduled, also after a failure |
 //! | Restore | Opening (leader), Copying, Stopping, Finishing, Cleaning (node) |
 //! | Clone | Copying (node) |
 //! | SiteBackup | Copying, Pruning (leader) |
@@ -35,10 +35,11 @@ use crate::{
 };
 
 pub mod create;
+pub mod markers;
 
 /// The annotation of a claim with the ID of the operation that has locked it.
 pub const LOCK: &str = "quorate.dev/volume-operation";
-/// The annotation of a claim that keeps pods from being scheduled or started. Its value says why.
+/// The annotation of a claim that keeps pods from being scheduled or started. See [`create::Hold`].
 pub const HOLD: &str = "quorate.dev/volume-hold";
 
 /// An operation. Fields can only be added.
@@ -53,6 +54,9 @@ pub struct Operation {
     pub namespace: Option<String>,
     /// What the operation does.
     pub action: Action,
+    /// What has started the operation.
+    #[serde(default)]
+    pub origin: Origin,
     /// The volumes, which are all on one node.
     pub volumes: Vec<OperationVolume>,
     /// The node that has the volumes at the start. It is set when `Pending` ends.
@@ -77,13 +81,28 @@ pub struct Operation {
     pub snapshot: Option<String>,
     /// How long the pods were frozen, in milliseconds.
     pub frozen_millis: Option<u64>,
+    /// The longest grace period of the pods that `Stopping` has deleted, which may be gone by now.
+    #[serde(default)]
+    pub grace_seconds: u64,
+}
+
+/// What has started an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Origin {
+    /// A user of the namespace, a schedule, or a claim's data source.
+    #[default]
+    Request,
+    /// The drain or the leave of a node. A tenant cannot cancel it.
+    Evacuation,
+    /// The restore of a site. It gives way to data that a machine still has.
+    SiteRestore,
 }
 
 /// What an operation does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all_fields = "camelCase")]
 pub enum Action {
-    /// Moves the volumes to another node.
+    /// Moves the volumes to another node. A replicated one is switched to the node of its other copy.
     Move {
         /// The new node. If the user named none, it is set when `Pending` ends.
         target: Option<NodeRef>,
@@ -150,9 +169,13 @@ pub struct OperationVolume {
     pub requested_bytes: u64,
     /// The claim's name in the backup, if a restore gives it another one.
     pub restore_from: Option<String>,
-    /// The slot of the volume if it is replicated, or becomes so. It is set when `Pending` ends.
+    /// The slot of the volume if it is replicated, or becomes so. It is set when `Pending` ends, or when
+    /// `Opening` ends if a restore needs new copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<Slot>,
+    /// The storage class of a replicated volume, which a backup records. It is set when `Pending` ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
 }
 
 /// A node. Another machine with the same name has another UID, and none of the data.
@@ -213,6 +236,7 @@ impl Operation {
             cluster,
             namespace,
             action,
+            origin: Origin::Request,
             volumes: Vec::new(),
             node: None,
             phase: Phase::Pending,
@@ -225,6 +249,7 @@ impl Operation {
             error: None,
             snapshot: None,
             frozen_millis: None,
+            grace_seconds: 0,
         }
     }
 

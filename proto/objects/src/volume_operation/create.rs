@@ -13,11 +13,13 @@ use quorate_proto::{
 
 pub use self::{
     claims::{
-        ClaimData, check_imports, check_node, check_target, claim_data, common_node, live_node, with_shared_claims,
+        ClaimData, check_imports, check_node, check_target, claim_data, common_node, live_node, serving_node,
+        with_shared_claims,
     },
     error::CreateError,
     hold::{Hold, held_reason},
     pods::{check_movable_pods, check_replaceable_pods, pods_using},
+    replicas::{check_migration, only_current_copy_on, replication_of, switch_target},
 };
 use super::{Action, NodeRef, Operation, OperationVolume, cluster_id};
 use crate::{
@@ -35,6 +37,7 @@ mod claims;
 mod error;
 mod hold;
 mod pods;
+mod replicas;
 
 /// Maximum number of unfinished operations in a namespace.
 pub const MAX_UNFINISHED: usize = 64;
@@ -69,7 +72,8 @@ impl NewOperation {
         Self { id: format!("{:016x}", random.number()), now }
     }
 
-    /// Constructs the move of claims, and of those that share a pod with them.
+    /// Constructs the move of claims, and of those that share a pod with them. If one is replicated,
+    /// all go to the node of its other copy.
     ///
     /// # Errors
     /// Fails if a claim has no data, or if its pods cannot follow it to `node`.
@@ -92,9 +96,36 @@ impl NewOperation {
             check_target(&source.object, &found.object)?;
             target = Some(&found.object);
         }
+        if let Some(other) = switch_target(snapshot, &claims, &source.object, node)? {
+            check_target(&source.object, &other.object)?;
+            target = Some(&other.object);
+        }
         check_movable_pods(snapshot, &claims, target)?;
         check_replaceable_pods(snapshot, &claims, force)?;
         let action = Action::Move { target: target.map(NodeRef::new), force };
+        self.finish(snapshot, Some(namespace), action, claims.into_iter().map(operation_volume).collect())
+    }
+
+    /// Constructs the conversion of local claims to a replicated class. The other claims of their pods stay
+    /// as they are, because a pod can use both kinds.
+    ///
+    /// # Errors
+    /// Fails if a claim has no data or exceeds its request, or if its node cannot keep a copy.
+    pub fn migrate(
+        self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        claims: &[String],
+        class: &str,
+        force: bool,
+    ) -> Result<Operation, CreateError> {
+        let claims = find_claims(snapshot, namespace, claims)?;
+        let node = common_node(snapshot, &claims)?;
+        check_node(&node.object)?;
+        check_migration(snapshot, &claims, &node.object, class)?;
+        check_imports(&claims)?;
+        check_replaceable_pods(snapshot, &claims, force)?;
+        let action = Action::Migrate { class: class.to_owned(), force };
         self.finish(snapshot, Some(namespace), action, claims.into_iter().map(operation_volume).collect())
     }
 
@@ -215,6 +246,8 @@ pub fn operation_volume(claim: &Object) -> OperationVolume {
         volume: None,
         requested_bytes: volume_space::requested_bytes(claim),
         restore_from: None,
+        slot: None,
+        class: None,
     }
 }
 

@@ -10,6 +10,7 @@ use crate::{
     object::Object,
     persistent_volume,
     release::Release,
+    replicated_volume::{Health, ReplicatedVolume, Slot, record::Phase},
     snapshot::{Snapshot, Stored},
     volume_operation::NodeRef,
 };
@@ -24,7 +25,7 @@ pub enum ClaimData<'a> {
         /// The Node.
         node: &'a Stored,
     },
-    /// The node of this volume no longer exists.
+    /// The node of this volume no longer exists, or no copy of a replicated volume is usable.
     Lost(&'a Stored),
     /// This volume waits for a restore or a clone.
     Unfilled(&'a Stored),
@@ -73,12 +74,28 @@ pub fn claim_data<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<ClaimDat
     if Hold::awaits_data(claim) {
         return Ok(ClaimData::Unfilled(volume));
     }
-    let node = persistent_volume::node_name(&volume.object).and_then(|node| snapshot.find(&NODES, None, node));
-    let has_volume = |node: &Object| persistent_volume::is_on(&volume.object, node) && !node.as_node().is_retired();
-    Ok(match node {
-        Some(node) if has_volume(&node.object) => ClaimData::Present { volume, node },
-        _ => ClaimData::Lost(volume),
+    Ok(match serving_node(snapshot, &volume.object) {
+        Some(node) => ClaimData::Present { volume, node },
+        None => ClaimData::Lost(volume),
     })
+}
+
+/// Returns the node that has a local volume or serves a replicated one, unless the volume is lost.
+#[must_use]
+pub fn serving_node<'a>(snapshot: &'a Snapshot, volume: &Object) -> Option<&'a Stored> {
+    let node: &Stored = snapshot.find(&NODES, None, persistent_volume::node_name(volume)?)?;
+    let has_volume = persistent_volume::is_on(volume, &node.object) && !node.object.as_node().is_retired();
+    (has_volume && !lacks_usable_copy(snapshot, volume)).then_some(node)
+}
+
+/// Returns whether a volume is replicated and no node can mount it. Its record refers to nodes by name, so
+/// their existence does not show that they have the data.
+fn lacks_usable_copy(snapshot: &Snapshot, volume: &Object) -> bool {
+    let Some((_, replicated)) = ReplicatedVolume::of(snapshot, volume) else { return Slot::of(volume).is_some() };
+    let is_gone =
+        |node: &str| replicated.health(node) == Some(Health::Failed) || snapshot.find(&NODES, None, node).is_none();
+    let record = &replicated.record;
+    matches!(record.phase, Phase::Restored | Phase::Deleting) || record.replicas.iter().all(|copy| is_gone(&copy.node))
 }
 
 /// Returns the node that has the data of all claims.
@@ -103,6 +120,7 @@ fn data_node<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<&'a Stored, C
     let name = claim.name().to_owned();
     match claim_data(snapshot, claim)? {
         ClaimData::Present { node, .. } => Ok(node),
+        ClaimData::Lost(volume) if Slot::of(&volume.object).is_some() => Err(CreateError::NoUsableCopy { claim: name }),
         ClaimData::Lost(_) => Err(CreateError::Lost { claim: name }),
         ClaimData::Unfilled(_) => Err(CreateError::Unfilled { claim: name }),
         ClaimData::Unbound(_) => Err(CreateError::Unbound { claim: name }),

@@ -135,6 +135,85 @@ pub enum CreateError {
         /// The node.
         node: String,
     },
+    /// A claim ties a Compose project to its node.
+    #[error(
+        "claim {claim} keeps a Compose project with the directories and devices of node {node}, which do not move: \
+         run `quorate compose down`, delete that claim, and copy the directories yourself"
+    )]
+    PinClaim {
+        /// The claim.
+        claim: String,
+        /// Its node.
+        node: String,
+    },
+    /// No node can serve a replicated volume.
+    #[error("no node can serve claim {claim}: see `quorate describe pvc {claim}`, or restore it from a backup")]
+    NoUsableCopy {
+        /// The claim.
+        claim: String,
+    },
+    /// The node of a replicated volume's other copy no longer exists.
+    #[error("claim {claim} is replicated, and the node of its other copy was deleted: wait until it has a new copy")]
+    NoOtherCopy {
+        /// The claim.
+        claim: String,
+    },
+    /// The target of a move does not have a replicated volume's other copy.
+    #[error("claim {claim} is replicated, so it can move only to its other copy: name node {node}, or no node")]
+    NotOtherCopy {
+        /// The claim.
+        claim: String,
+        /// The node of the other copy.
+        node: String,
+    },
+    /// Replicated volumes that must move together have no second node in common.
+    #[error("claims {first} and {second} have their other copies on different nodes, so they cannot move together")]
+    DifferentCopies {
+        /// One claim.
+        first: String,
+        /// A claim whose other copy is on another node.
+        second: String,
+    },
+    /// The class of a migration is missing or has another provisioner.
+    #[error("there is no replicated storage class {class:.253}: see `quorate get storageclasses`")]
+    NotReplicatedClass {
+        /// The class.
+        class: String,
+    },
+    /// A migration has nothing to do.
+    #[error("claim {claim} is already replicated")]
+    AlreadyReplicated {
+        /// The claim.
+        claim: String,
+    },
+    /// A claim's data would not fit in a replicated volume.
+    #[error(
+        "claim {claim} uses {} MiB and requests {} MiB, and a replicated volume enforces its size: raise the request",
+        .used_bytes.div_ceil(1 << 20),
+        .requested_bytes.div_ceil(1 << 20)
+    )]
+    ExceedsRequest {
+        /// The claim.
+        claim: String,
+        /// The size of its data.
+        used_bytes: u64,
+        /// Its storage request.
+        requested_bytes: u64,
+    },
+    /// A claim requests more than a replicated volume can have.
+    #[error("claim {claim} requests more than the limit of 15 TiB for a replicated volume")]
+    RequestTooLarge {
+        /// The claim.
+        claim: String,
+    },
+    /// The node of a migration cannot keep a copy.
+    #[error("node {node} cannot keep replicated volumes ({reason}): correct that, or move the claim first")]
+    Unsupported {
+        /// The node.
+        node: String,
+        /// What its machine lacks.
+        reason: String,
+    },
     /// No backup target is set.
     #[error("the cluster has no backup target: an administrator must set one")]
     NoBackupTarget,
