@@ -1,4 +1,4 @@
-//! Controller of volume operations: moves, backups, restores and clones.
+//! Controller of volume operations: moves, migrations, backups, restores and clones.
 //!
 //! It decides on all operations together, because they compete for claims, nodes and repositories.
 //! Each gets a transaction of its own, with the new phase and all effects of that phase.
@@ -29,6 +29,7 @@ mod history;
 mod limits;
 mod locks;
 mod placement;
+mod replicas;
 mod running;
 mod start;
 mod stopping;
@@ -60,7 +61,10 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
 /// to prune. Among the pending ones, those that an application waits for precede backups.
 const fn precedence(operation: &Operation) -> u8 {
     match (operation.phase, &operation.action) {
-        (Phase::Pending, Action::Move { .. } | Action::Restore { .. } | Action::Clone { .. }) => 1,
+        (
+            Phase::Pending,
+            Action::Move { .. } | Action::Migrate { .. } | Action::Restore { .. } | Action::Clone { .. },
+        ) => 1,
         (Phase::Pending, Action::Backup { is_scheduled } | Action::SiteBackup { is_scheduled }) => {
             if *is_scheduled {
                 3

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
+    replicated_volume::{ReplicatedVolume, Slot},
     snapshot::{Snapshot, Stored},
     volume_operation::{
         Action, NodeRef, Operation, OperationVolume,
@@ -153,6 +154,13 @@ impl<'a> Change<'a> {
         names.filter_map(|name| objects.find(&PERSISTENTVOLUMES, None, name)).map(AsRef::as_ref).collect()
     }
 
+    /// Returns those of [`Self::volumes`] that are directories, whose copies have markers.
+    pub(super) fn local_volumes(&self) -> Vec<&'a Stored> {
+        let mut volumes = self.volumes();
+        volumes.retain(|volume| Slot::of(&volume.object).is_none());
+        volumes
+    }
+
     /// Returns a node of the operation.
     ///
     /// # Errors
@@ -175,9 +183,16 @@ impl<'a> Change<'a> {
     }
 
     /// Binds an unbound claim to a new volume on a node. The claim cannot be edited afterwards.
-    pub(super) fn provision(&mut self, claim: &'a Stored, class: &Object, node: &Object) {
+    pub(super) fn provision(
+        &mut self,
+        claim: &'a Stored,
+        class: &Object,
+        node: &Object,
+        replicated: Option<&ReplicatedVolume>,
+    ) {
         let edited = self.edits.remove(&claim.key).map_or_else(|| claim.object.clone(), |(_, next)| next);
-        self.txn = provision(mem::take(&mut self.txn), &claim.with_object(edited), class, node, self.context);
+        self.txn =
+            provision(mem::take(&mut self.txn), &claim.with_object(edited), class, node, replicated, self.context);
     }
 
     /// Starts a phase.

@@ -5,28 +5,37 @@ use std::mem;
 use quorate_objects::{
     backup_target::BackupTarget,
     compose::{FILL_SOURCE, POPULATED},
-    persistent_volume, volume_backup,
-    volume_operation::{Action, HOLD},
+    persistent_volume,
+    replicated_volume::{self, SLOT},
+    volume_backup,
+    volume_operation::{Action, HOLD, markers},
+    volume_space::USED_BYTES,
 };
 use quorate_proto::rpc::volume::Phase;
 
 use super::{
     change::{Change, Obstacle, objects_of},
-    locks, stopping,
+    locks, replicas, stopping,
 };
+use crate::controllers::persistent_volume::PROVISIONED_BY;
 
-/// Makes the target's copy of a move authoritative, and the source's copy stale.
+/// Makes the target's copy of a move authoritative, and the source's copy of a local volume stale.
 ///
 /// # Errors
-/// Fails if the target was deleted.
+/// Fails if the target was deleted, or its copy of a replicated volume is behind.
 pub(super) fn moved_volumes(change: &mut Change<'_>) -> Result<(), Obstacle> {
     let target = change.node(change.operation.target())?;
+    replicas::check_takeover(change, &target.object)?;
     change.expect(target);
-    let marker = persistent_volume::source_marker(&change.operation.id);
     for volume in change.volumes() {
+        persistent_volume::assign(change.edit(volume), &target.object);
+    }
+    let source_marker = persistent_volume::source_marker(&change.operation.id);
+    let target_marker = persistent_volume::target_marker(&change.operation.id);
+    for volume in change.local_volumes() {
         let next = change.edit(volume);
-        persistent_volume::assign(next, &target.object);
-        persistent_volume::add_stale_copy(next, &marker);
+        persistent_volume::add_stale_copy(next, &source_marker);
+        markers::record(next, &target_marker);
     }
     // A pod that bypassed the scheduler during the hold would wait on the source for good.
     let mut stranded = stopping::bound_pods(change, &objects_of(&change.claims()));
@@ -36,6 +45,41 @@ pub(super) fn moved_volumes(change: &mut Change<'_>) -> Result<(), Obstacle> {
     change.enter(Phase::Cleaning);
     change.announce("Normal", "Succeeded", &format!("Moved to node {}", target.object.name()));
     Ok(())
+}
+
+/// Makes the replicated copies of a migration authoritative. No node adopts the directory of a volume that
+/// has a slot, so it need not be listed as stale.
+///
+/// # Errors
+/// Fails if the node was deleted.
+pub(super) fn migrated_volumes(change: &mut Change<'_>, class: &str) -> Result<(), Obstacle> {
+    let node = change.node(change.operation.node.as_ref())?;
+    change.expect(node);
+    for volume in change.volumes() {
+        let own = change.operation.volumes.iter().find(|own| own.volume.as_deref() == Some(volume.object.name()));
+        let Some(slot) = own.and_then(|own| own.slot) else { continue };
+        let next = change.edit(volume);
+        next.set(&["metadata", "annotations", SLOT], slot.to_string());
+        next.set(&["metadata", "annotations", PROVISIONED_BY], replicated_volume::PROVISIONER);
+        next.unset(&["metadata", "annotations", USED_BYTES]);
+        next.set(&["spec", "storageClassName"], class);
+    }
+    for claim in change.claims() {
+        change.edit(claim).set(&["spec", "storageClassName"], class);
+    }
+    locks::release(change);
+    change.enter(Phase::Cleaning);
+    change.announce("Normal", "Succeeded", &format!("Converted to the class {class}"));
+    Ok(())
+}
+
+/// Lets pods start on the claim of a clone.
+pub(super) fn cloned_claim(change: &mut Change<'_>) {
+    let marker = markers::clone_marker(&change.operation.id);
+    for volume in change.local_volumes() {
+        markers::record(change.edit(volume), &marker);
+    }
+    filled_claims(change, Phase::Succeeded);
 }
 
 /// Lets pods start on the claims of a restore or a clone.

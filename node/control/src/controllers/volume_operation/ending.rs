@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use quorate_objects::{
+    backup_target::BackupTarget,
     persistent_volume, volume_backup,
-    volume_operation::{Action, Actor, StepOutcome, create},
+    volume_operation::{
+        Action, Actor, StepOutcome,
+        create::{self, Hold},
+    },
 };
 use quorate_proto::rpc::volume::Phase;
 
 use super::{
     change::{Change, Obstacle},
-    commit, locks,
+    commit, locks, replicas,
 };
 
 /// Minimum interval between the attempts of a step that cannot be given up.
@@ -20,6 +24,7 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
     let (phase, now) = (change.operation.phase, change.now());
     let is_cancelled = change.operation.is_cancelled;
+    let has_replicated = change.operation.volumes.iter().any(|volume| volume.slot.is_some());
     locks::release(change);
     match change.operation.action {
         // Without a recorded failure, a schedule would repeat a cancelled backup at once.
@@ -36,14 +41,27 @@ pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
         // The target may have put its copy in place.
         Action::Move { .. } if phase == Phase::Finishing => {
             let marker = persistent_volume::target_marker(&change.operation.id);
-            for volume in change.volumes() {
+            for volume in change.local_volumes() {
                 persistent_volume::add_stale_copy(change.edit(volume), &marker);
             }
+        }
+        Action::Migrate { .. } => replicas::delete_records(change),
+        // The other copy has every swap that the node has made, so pods could start on a mix of old and new data.
+        Action::Restore { .. } if phase == Phase::Finishing && has_replicated => {
+            for claim in change.claims() {
+                Hold::Unrestored.set(change.edit(claim));
+            }
+            error = format!("{error}; the data may be partly replaced, so no pod starts until you restore it again");
         }
         _ => {}
     }
     let has_written = !matches!(phase, Phase::Pending | Phase::Opening) && change.operation.node.is_some();
-    change.enter(if has_written { Phase::Aborting } else { Phase::Failed });
+    let next_phase = match phase {
+        _ if has_written => Phase::Aborting,
+        Phase::Copying => after_failure(change),
+        _ => Phase::Failed,
+    };
+    change.enter(next_phase);
     if is_cancelled {
         change.announce("Normal", "Cancelled", &error);
     } else {
@@ -52,13 +70,23 @@ pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
     change.operation.error = Some(error);
 }
 
+/// Returns the phase after a failed copy. A scheduled backup prunes even then, or a full target would stay full.
+fn after_failure(change: &Change<'_>) -> Phase {
+    let is_scheduled = matches!(
+        change.operation.action,
+        Action::Backup { is_scheduled: true } | Action::SiteBackup { is_scheduled: true }
+    );
+    let prunes = is_scheduled && !change.operation.is_cancelled && BackupTarget::read(change.objects).is_some();
+    if prunes { Phase::Pruning } else { Phase::Failed }
+}
+
 /// Ends `Cleaning` or `Aborting` once the node has deleted its copy, or no longer exists.
 ///
 /// # Errors
 /// Waits for the node.
 pub(super) fn clean_up(change: &mut Change<'_>) -> Result<(), Obstacle> {
     let is_committed = change.operation.phase == Phase::Cleaning;
-    let end = if is_committed { Phase::Succeeded } else { Phase::Failed };
+    let end = if is_committed { Phase::Succeeded } else { after_failure(change) };
     let node = match change.operation.actor() {
         Some(Actor::Node(node)) => create::live_node(change.objects, node),
         Some(Actor::Leader) | None => None,
@@ -74,7 +102,7 @@ pub(super) fn clean_up(change: &mut Change<'_>) -> Result<(), Obstacle> {
             let id = &change.operation.id;
             let marker =
                 if is_committed { persistent_volume::source_marker(id) } else { persistent_volume::target_marker(id) };
-            for volume in change.volumes() {
+            for volume in change.local_volumes() {
                 persistent_volume::remove_stale_copy(change.edit(volume), &marker);
             }
             change.enter(end);
@@ -92,13 +120,13 @@ pub(super) fn clean_up(change: &mut Change<'_>) -> Result<(), Obstacle> {
     }
 }
 
-/// Ends a backup after its pruning. The backup is complete even if that has failed.
+/// Ends a backup after its pruning, whose outcome does not decide whether the backup has succeeded.
 pub(super) fn end_pruning(change: &mut Change<'_>) {
     let Some(outcome) = change.operation.outcome.clone() else { return };
-    change.enter(Phase::Succeeded);
+    change.enter(if change.operation.error.is_some() { Phase::Failed } else { Phase::Succeeded });
     if let StepOutcome::Failed { error } = outcome {
         change.announce("Warning", "PruningFailed", &error);
-        change.operation.error = Some(error);
+        change.operation.error.get_or_insert(error);
     }
 }
 

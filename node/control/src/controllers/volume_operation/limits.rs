@@ -17,7 +17,7 @@ struct Slots {
 }
 
 const BACKUP_SLOTS: Slots = Slots { name: "backups", per_node: 2, per_namespace: 4 };
-const TRANSFER_SLOTS: Slots = Slots { name: "moves, restores and clones", per_node: 4, per_namespace: 8 };
+const TRANSFER_SLOTS: Slots = Slots { name: "moves, migrations, restores and clones", per_node: 4, per_namespace: 8 };
 
 /// Returns whether an operation needs the backup target.
 pub(super) const fn uses_repository(operation: &Operation) -> bool {

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use super::{
     change::{Change, Obstacle, objects_of},
-    limits,
+    limits, replicas,
 };
 use crate::{controllers::FitNodes, object::edit::number};
 
@@ -80,6 +80,7 @@ pub(super) fn choose<'a>(
             continue;
         }
         let checks = placement.check_ties(&node.object, source.is_none()).and(sizes.check(&node.object));
+        let checks = checks.and_then(|()| replicas::check_new_copies(change.objects, &placement.claims, &node.object));
         match create::check_node(&node.object).map_err(|error| error.to_string()).and(checks).and(fit) {
             Ok(preference) => candidates.push((node, preference)),
             Err(reason) => refusals.push(format!("{name}: {reason}")),

@@ -1,14 +1,15 @@
 //! The phases of a started operation, up to its commit.
 //!
 //! Invariant: a move is aborted after any failure before its commit, so its pods return to the source.
-//! A restore in `Finishing` may have replaced data, and is therefore repeated instead.
+//! A restore in `Finishing` may have replaced data, and is therefore repeated while its node serves the volumes.
 
 use std::time::Duration;
 
 use quorate_objects::{
     backup_target::BackupTarget,
+    replicated_volume::Slot,
     volume_operation::{
-        Action, Operation, StepOutcome, StepResult,
+        Action, Operation, Origin, StepOutcome, StepResult,
         create::{self, ClaimData, CreateError},
     },
 };
@@ -16,7 +17,7 @@ use quorate_proto::rpc::volume::Phase;
 
 use super::{
     change::{CANCELLED, Change, Obstacle},
-    commit, ending, limits, stopping,
+    commit, ending, limits, replicas, stopping,
 };
 
 /// Time for which a node may be not Ready while the application runs. It allows for a reboot.
@@ -25,7 +26,7 @@ pub(super) const NODE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Time for which a node may be not Ready while the application is stopped.
 pub(super) const STOPPED_NODE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time after which the last copy of a move is given up if its step reports that it waits.
+/// Time after which the last copy of a move or a migration is given up if its step reports that it waits.
 const STALLED_FINISH_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Advances a started operation, aborts it, or records what it waits for.
@@ -48,6 +49,7 @@ pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation]) {
 
 fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     let phase = change.operation.phase;
+    replicas::check_served(change)?;
     let is_done = take_result(change)?;
     // The result of these exists now, whatever has happened meanwhile.
     match change.operation.action {
@@ -57,7 +59,7 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
         }
         Action::SiteBackup { .. } if is_done => return commit::site_backup(change),
         Action::Clone { .. } if is_done => {
-            commit::filled_claims(change, Phase::Succeeded);
+            commit::cloned_claim(change);
             return Ok(());
         }
         _ => {}
@@ -74,12 +76,20 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     }
     check_claims(change)?;
     if phase == Phase::Finishing && is_done {
+        if let Action::Migrate { class, .. } = change.operation.action.clone() {
+            return commit::migrated_volumes(change, &class);
+        }
         // The target has everything, so the state of the source no longer matters.
         return commit::moved_volumes(change);
     }
     check_nodes(change)?;
     match (phase, is_done) {
-        (Phase::Opening, true) => change.enter(Phase::Copying),
+        (Phase::Opening, true) => {
+            if matches!(change.operation.action, Action::Restore { .. }) {
+                replicas::replace_lost(change)?;
+            }
+            change.enter(Phase::Copying);
+        }
         (Phase::Copying, true) => stopping::begin(change, all)?,
         (Phase::Stopping, true) => stopping::end(change)?,
         (Phase::Stopping, false) => stopping::supervise(change)?,
@@ -110,11 +120,12 @@ fn take_result(change: &mut Change<'_>) -> Result<bool, Obstacle> {
     }
 }
 
-/// Fails if a claim is being deleted, or if another node has adopted its volume.
+/// Fails if a claim is being deleted, or if another node has adopted its local volume.
 fn check_claims(change: &Change<'_>) -> Result<(), Obstacle> {
     let own_uid = change.operation.node.as_ref().map(|node| node.uid.as_str());
     for claim in change.required_claims()? {
-        if let ClaimData::Present { node, .. } = create::claim_data(change.objects, &claim.object)?
+        if let ClaimData::Present { volume, node } = create::claim_data(change.objects, &claim.object)?
+            && Slot::of(&volume.object).is_none()
             && Some(node.object.uid()) != own_uid
         {
             let (claim, node) = (claim.object.name(), node.object.name());
@@ -125,9 +136,9 @@ fn check_claims(change: &Change<'_>) -> Result<(), Obstacle> {
 }
 
 /// Fails the restore of a site if a machine has returned with a claim's data, which is newer than the
-/// backup. Only such a restore has `minimum_nodes`, and nobody has asked it to replace anything.
+/// backup. Nobody has asked such a restore to replace anything.
 pub(super) fn refuse_adopted_data(change: &Change<'_>) -> Result<(), Obstacle> {
-    if !matches!(change.operation.action, Action::Restore { minimum_nodes: 1.., .. }) {
+    if change.operation.origin != Origin::SiteRestore {
         return Ok(());
     }
     let Some(claim) = change.claims_with_data().first().copied() else { return Ok(()) };
@@ -144,7 +155,8 @@ fn check_nodes(change: &mut Change<'_>) -> Result<(), Obstacle> {
     let timeout = if is_stopped { STOPPED_NODE_TIMEOUT } else { NODE_TIMEOUT };
     let source = change.node(change.operation.node.as_ref());
     // The target may already have the only remaining copy, and merely not have reported that.
-    if source.is_err() && phase == Phase::Finishing && !change.has_lasted(timeout) {
+    let is_finishing_move = phase == Phase::Finishing && change.operation.target().is_some();
+    if source.is_err() && is_finishing_move && !change.has_lasted(timeout) {
         return Err(Obstacle::Wait("the source node was deleted: waiting for the target's result".to_owned()));
     }
     let source = source?;
@@ -162,6 +174,7 @@ fn check_nodes(change: &mut Change<'_>) -> Result<(), Obstacle> {
 
 /// Completes a restore whose node may have swapped some of the volumes.
 fn roll_forward(change: &mut Change<'_>) -> Result<(), Obstacle> {
+    replicas::check_served(change)?;
     let node = change.node(change.operation.node.as_ref())?;
     match change.operation.outcome.clone() {
         Some(StepOutcome::Done(_)) => {

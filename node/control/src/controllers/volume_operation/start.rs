@@ -7,8 +7,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use quorate_objects::{
     backup_target::BackupTarget,
+    compose,
     kinds::NODES,
     persistent_volume,
+    replicated_volume::Slot,
     snapshot::Stored,
     volume_operation::{
         Action, LOCK, NodeRef, Operation,
@@ -20,11 +22,10 @@ use quorate_proto::rpc::volume::Phase;
 use super::{
     change::{CANCELLED, Change, Obstacle, objects_of},
     ending, limits, placement,
+    replicas::{self, Replication},
     running::{NODE_TIMEOUT, refuse_adopted_data},
 };
-
-/// The empty claim that keeps a Compose project on the node that has its bind mounts and devices.
-const COMPOSE_PIN_CLAIM: &str = "compose-node";
+use crate::controllers::persistent_volume::ReplicaPlacer;
 
 /// Starts a pending operation, fails it, or records what it waits for. `reserved` has the UIDs of the
 /// claims that operations with precedence lock or wait for.
@@ -43,7 +44,7 @@ fn try_start(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet
     if limits::uses_repository(&change.operation) && BackupTarget::read(change.objects).is_none() {
         return Err(CreateError::NoBackupTarget.into());
     }
-    match change.operation.action {
+    match change.operation.action.clone() {
         Action::SiteBackup { .. } => {
             limits::check_turn(&change.operation, all)?;
             change.enter(Phase::Copying);
@@ -52,6 +53,7 @@ fn try_start(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet
         Action::Backup { .. } => start_backup(change, all, reserved),
         Action::Move { force, .. } => start_move(change, force, all, reserved),
         Action::Restore { force, minimum_nodes } => start_restore(change, force, minimum_nodes, all, reserved),
+        Action::Migrate { class, force } => start_migration(change, &class, force, all, reserved),
         Action::Clone { .. } => start_clone(change, all, reserved),
     }
 }
@@ -74,14 +76,19 @@ fn start_move(
     wait_for_locks(change, reserved)?;
     let claims = objects_of(&change.claims());
     // On another node, the services would start with empty directories.
-    if claims.iter().any(|claim| claim.name() == COMPOSE_PIN_CLAIM) {
-        return Err(Obstacle::Fail(format!(
-            "claim {COMPOSE_PIN_CLAIM} keeps a Compose project with the directories and devices of node {}, which do \
-             not move: run `quorate compose down`, delete that claim, and copy the directories yourself",
-            source.object.name()
-        )));
+    if let Some(claim) = claims.iter().find(|claim| compose::is_pin_claim(claim)) {
+        let (claim, node) = (claim.name().to_owned(), source.object.name().to_owned());
+        return Err(CreateError::PinClaim { claim, node }.into());
     }
     create::check_replaceable_pods(change.objects, &claims, force)?;
+    let named = change.operation.target().map(|target| target.name.clone());
+    // A failover may have brought the volumes there meanwhile.
+    if named.as_deref() == Some(source.object.name()) {
+        return Err(CreateError::SameNode { node: source.object.name().to_owned() }.into());
+    }
+    if let Some(other) = create::switch_target(change.objects, &claims, &source.object, named.as_deref())? {
+        change.operation.action = Action::Move { target: Some(NodeRef::new(&other.object)), force };
+    }
     let is_chosen_now = change.operation.target().is_none();
     if is_chosen_now {
         create::check_movable_pods(change.objects, &claims, None)?;
@@ -96,7 +103,25 @@ fn start_move(
     if !is_chosen_now {
         placement::check_fit(change, &target.object, all)?;
     }
+    replicas::wait_for_sync(change, &target.object)?;
     lock(change, source, Phase::Copying, reserved)
+}
+
+fn start_migration(
+    change: &mut Change<'_>,
+    class: &str,
+    force: bool,
+    all: &[Operation],
+    reserved: &mut BTreeSet<String>,
+) -> Result<(), Obstacle> {
+    let claims = objects_of(&change.required_claims()?);
+    wait_for_locks(change, reserved)?;
+    let node = create::common_node(change.objects, &claims)?;
+    create::check_migration(change.objects, &claims, &node.object, class)?;
+    create::check_imports(&claims)?;
+    create::check_replaceable_pods(change.objects, &claims, force)?;
+    take_turn(change, node, Some(NODE_TIMEOUT), all)?;
+    lock(change, node, Phase::Copying, reserved)
 }
 
 fn start_restore(
@@ -117,13 +142,33 @@ fn start_restore(
     wait_for_locks(change, reserved)?;
     let with_data = change.claims_with_data();
     create::check_replaceable_pods(change.objects, &with_data, force)?;
-    let node = if with_data.is_empty() {
-        place_restore(change, minimum_nodes, all)?
-    } else {
-        create::common_node(change.objects, &with_data)?
+    let node = match required_node(change)? {
+        Some(node) => node,
+        None => place_restore(change, minimum_nodes, all)?,
     };
     take_turn(change, node, None, all)?;
     lock(change, node, Phase::Opening, reserved)
+}
+
+/// Returns the node that has the data of a restore's claims, or serves the copies that an earlier attempt has
+/// created.
+fn required_node<'a>(change: &Change<'a>) -> Result<Option<&'a Stored>, Obstacle> {
+    let mut found: Option<(&str, &'a Stored)> = None;
+    for claim in objects_of(&change.claims()) {
+        let node = match create::claim_data(change.objects, claim)? {
+            ClaimData::Present { node, .. } => Some(node),
+            ClaimData::Unfilled(volume) if Slot::of(&volume.object).is_some() => {
+                create::serving_node(change.objects, &volume.object)
+            }
+            ClaimData::Unfilled(_) | ClaimData::Lost(_) | ClaimData::Unbound(_) => None,
+        };
+        let Some(node) = node else { continue };
+        if let Some((first, _)) = found.filter(|(_, earlier)| earlier.key != node.key) {
+            return Err(CreateError::DifferentNodes { first: first.to_owned(), second: claim.name().to_owned() }.into());
+        }
+        found = Some((claim.name(), node));
+    }
+    Ok(found.map(|(_, node)| node))
 }
 
 /// Returns the node for claims that have no data anywhere.
@@ -199,31 +244,45 @@ fn take_turn(
     limits::check_turn(&change.operation, all)
 }
 
-/// Locks the claims, gives the unbound ones a volume, and starts the first phase.
+/// Locks the claims, creates the volumes and the copies that they lack, and starts the first phase.
 fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
     // Nothing is edited before the last check, because a failure commits the edits too.
+    let mut placer = ReplicaPlacer::new(change.objects);
     let mut claims = Vec::new();
     for claim in change.required_claims()? {
-        claims.push((claim, create::claim_data(change.objects, &claim.object)?));
+        let replication = replicas::plan(change, &mut placer, &claim.object, &node.object)?;
+        claims.push((claim, create::claim_data(change.objects, &claim.object)?, replication));
     }
     let id = change.operation.id.clone();
-    for (index, (claim, data)) in claims.into_iter().enumerate() {
+    for (index, (claim, data, replication)) in claims.into_iter().enumerate() {
         reserved.insert(claim.object.uid().to_owned());
         change.edit(claim).set(&["metadata", "annotations", LOCK], id.as_str());
+        let (slot, created) = match &replication {
+            Replication::Absent => (None, None),
+            Replication::Existing(slot) => (Some(*slot), None),
+            Replication::New(replicated) => (Some(replicated.slot), Some(&**replicated)),
+        };
         let name = match data {
             ClaimData::Present { volume, .. } | ClaimData::Lost(volume) | ClaimData::Unfilled(volume) => {
                 change.expect(volume);
+                if let Some(replicated) = created {
+                    replicas::create_record(change, replicated);
+                }
                 volume.object.name().to_owned()
             }
             ClaimData::Unbound(class) => {
-                change.provision(claim, &class.object, &node.object);
+                change.provision(claim, &class.object, &node.object, created);
                 persistent_volume::name_for(&claim.object)
             }
         };
         if let Some(volume) = change.operation.volumes.get_mut(index) {
+            let class = claim.object.text(&["spec", "storageClassName"]).filter(|_| slot.is_some());
             volume.volume = Some(name);
+            volume.slot = slot;
+            volume.class = class.map(str::to_owned);
         } else if let Action::Clone { source } = &mut change.operation.action {
             source.volume = Some(name);
+            source.slot = slot;
         }
     }
     change.expect(node);

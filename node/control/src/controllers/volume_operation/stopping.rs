@@ -8,10 +8,12 @@ use std::time::Duration;
 use quorate_objects::{
     object::Object,
     persistent_volume,
+    replicated_volume::Slot,
     snapshot::Stored,
     volume_operation::{
         Action, Operation,
         create::{self, ClaimData, Hold},
+        markers,
     },
     workload::disruption_budget::{self, DisruptionReason},
 };
@@ -19,7 +21,7 @@ use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 
 use super::{
     change::{Change, Obstacle},
-    placement,
+    placement, replicas,
 };
 use crate::object::{
     edit::{number, time, update},
@@ -32,21 +34,32 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Holds the claims and deletes their pods.
 ///
 /// # Errors
-/// Waits for a disruption budget. Fails if a pod could not be replaced.
+/// Waits for a disruption budget, and for the copy that a move switches to. Fails if a pod could not be replaced.
 pub(super) fn begin(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     let claims = change.claims_with_data();
     create::check_replaceable_pods(change.objects, &claims, is_forced(&change.operation))?;
     let pods = bound_pods(change, &claims);
-    let mut hold = Hold::Restoring;
-    if change.operation.target().is_some() {
-        hold = Hold::Moving;
-        let target = change.node(change.operation.target())?;
-        // Pods may have been created or changed during the copy.
-        create::check_movable_pods(change.objects, &claims, Some(&target.object))?;
-        let charges = charge_budgets(change, &pods)?;
-        placement::check_fit(change, &target.object, all)?;
-        change.txn.compares.extend(charges.compares);
-        change.txn.writes.extend(charges.writes);
+    let (hold, charges) = match change.operation.action {
+        Action::Move { .. } => {
+            let target = change.node(change.operation.target())?;
+            // Pods may have been created or changed during the copy.
+            create::check_movable_pods(change.objects, &claims, Some(&target.object))?;
+            replicas::wait_for_sync(change, &target.object)?;
+            let charges = charge_budgets(change, &pods)?;
+            placement::check_fit(change, &target.object, all)?;
+            (Hold::Moving, charges)
+        }
+        Action::Migrate { .. } => (Hold::Migrating, charge_budgets(change, &pods)?),
+        _ => (Hold::Restoring, Txn::new()),
+    };
+    change.txn.compares.extend(charges.compares);
+    change.txn.writes.extend(charges.writes);
+    // The node marks its copies in this phase, and they keep the marker if the operation is aborted.
+    if hold != Hold::Restoring {
+        let marker = persistent_volume::source_marker(&change.operation.id);
+        for volume in change.local_volumes() {
+            markers::record(change.edit(volume), &marker);
+        }
     }
     for claim in change.claims() {
         if !Hold::awaits_data(&claim.object) {
@@ -80,7 +93,9 @@ pub(super) fn supervise(change: &mut Change<'_>) -> Result<(), Obstacle> {
     let users = create::pods_using(change.objects, &claims);
     let periods = users.iter().filter_map(|pod| number(&pod.object, &["metadata", "deletionGracePeriodSeconds"]));
     let grace = periods.max().and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or_default();
-    let limit = STOP_TIMEOUT.saturating_add(Duration::from_secs(grace));
+    // A pod that has used up its grace period is gone before the node can confirm that.
+    change.operation.grace_seconds = change.operation.grace_seconds.max(grace);
+    let limit = STOP_TIMEOUT.saturating_add(Duration::from_secs(change.operation.grace_seconds));
     if change.has_lasted(limit) {
         let error = format!("the node did not confirm within {} s that the pods have stopped", limit.as_secs());
         return Err(Obstacle::Fail(error));
@@ -88,7 +103,7 @@ pub(super) fn supervise(change: &mut Change<'_>) -> Result<(), Obstacle> {
     Ok(())
 }
 
-/// Starts `Finishing`. Only now does a restore assign its lost volumes, so that a machine with their
+/// Starts `Finishing`. Only now does a restore assign its lost local volumes, so that a machine with their
 /// data can still adopt them after any earlier failure.
 ///
 /// # Errors
@@ -100,10 +115,18 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
             match create::claim_data(change.objects, &claim.object)? {
                 ClaimData::Lost(volume) | ClaimData::Unfilled(volume) => {
                     Hold::Unrestored.set(change.edit(claim));
-                    persistent_volume::assign(change.edit(volume), &node.object);
+                    let next = change.edit(volume);
+                    if Slot::of(next).is_none() && !persistent_volume::is_on(next, &node.object) {
+                        markers::outdate_copies(next);
+                        persistent_volume::assign(next, &node.object);
+                    }
                 }
                 ClaimData::Present { .. } | ClaimData::Unbound(_) => {}
             }
+        }
+        let marker = markers::restored_marker(&change.operation.id);
+        for volume in change.local_volumes() {
+            markers::record(change.edit(volume), &marker);
         }
         change.expect(node);
     }
@@ -155,5 +178,8 @@ fn charge_budgets(change: &Change<'_>, pods: &[&Stored]) -> Result<Txn, Obstacle
 }
 
 const fn is_forced(operation: &Operation) -> bool {
-    matches!(operation.action, Action::Move { force: true, .. } | Action::Restore { force: true, .. })
+    matches!(
+        operation.action,
+        Action::Move { force: true, .. } | Action::Migrate { force: true, .. } | Action::Restore { force: true, .. }
+    )
 }

@@ -20,8 +20,10 @@ use serde_json::{Value, json};
 use crate::testing::{Cluster, statefulset};
 
 mod backups;
+mod migrations;
 mod moves;
 mod refusals;
+mod replicated;
 mod restores;
 mod space;
 
@@ -30,7 +32,11 @@ const DATA: &str = "data-db-0";
 
 /// Returns three nodes with the built-in class and a backup target.
 fn empty_cluster() -> Cluster {
-    let mut cluster = Cluster::with_nodes(3);
+    with_target(Cluster::with_nodes(3))
+}
+
+/// Gives a cluster its identity, the local class and a backup target.
+fn with_target(mut cluster: Cluster) -> Cluster {
     cluster.apply(json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
         "spec": {"clusterId": ClusterId(7)}}));
     cluster.apply(persistent_volume::class());

@@ -60,6 +60,27 @@ fn pruning_delays_the_repository_but_not_a_move() {
 }
 
 #[test]
+fn failed_scheduled_backup_still_prunes() {
+    let mut cluster = database();
+    let id = cluster.start_operation(cluster.plan_backup(DATA, true));
+    cluster.complete_steps_until(&id, Phase::Copying);
+    cluster.fail_step(&id);
+    assert!(cluster.is_released(DATA));
+    for phase in [Phase::Pruning, Phase::Failed] {
+        cluster.complete_step(&id);
+        assert_eq!(cluster.operation_phase(&id), phase);
+    }
+    assert_eq!(cluster.operation_error(&id), "the disk is full");
+    assert!(last_backup(cluster.stored_claim(DATA)).is_none());
+
+    let site = cluster.start_operation(cluster.new_operation().site_backup(&cluster.objects, true));
+    for phase in [Phase::Pruning, Phase::Failed] {
+        cluster.fail_step(&site);
+        assert_eq!(cluster.operation_phase(&site), phase);
+    }
+}
+
+#[test]
 fn backups_of_a_node_take_turns_and_leave_room_for_a_move() {
     let mut cluster = database();
     let mut ids = Vec::new();

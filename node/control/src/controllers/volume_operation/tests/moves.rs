@@ -1,6 +1,7 @@
 //! Moves: their phases, their targets, and failures in each phase.
 
 use quorate_objects::{
+    compose::{PIN_CLAIM, PROJECT_LABEL},
     kinds::PODS,
     persistent_volume::{STALE_COPIES, is_stale_copy, source_marker, target_marker},
     volume_operation::create::Hold,
@@ -113,6 +114,39 @@ fn unconfirmed_stop_is_given_up() {
 }
 
 #[test]
+fn grace_period_still_counts_when_its_pod_is_gone() {
+    let mut cluster = empty_cluster();
+    let mut set = statefulset("db", 1, "db:1");
+    set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 600.into();
+    cluster.apply(set);
+    cluster.run();
+    let id = cluster.start_operation(cluster.plan_move(DATA, Some("n2")));
+    cluster.complete_steps_until(&id, Phase::Stopping);
+    assert_eq!(cluster.show(), ["db - Pending"]);
+
+    cluster.advance(STOP_TIMEOUT.as_secs() + 1);
+    assert_eq!(cluster.operation_phase(&id), Phase::Stopping);
+    cluster.advance(600);
+    assert!(cluster.operation_error(&id).contains("within 900 s"), "{:?}", cluster.operation(&id));
+}
+
+#[test]
+fn move_waits_until_a_ready_target_has_lost_its_taint() {
+    let mut cluster = database();
+    let taint = json!({"key": "node.kubernetes.io/not-ready", "effect": "NoSchedule"});
+    cluster.patch(&node_key("n2"), &json!({"spec": {"taints": [taint]}}));
+    let operation = cluster.plan_move(DATA, Some("n2")).unwrap();
+    cluster.commit(&create::transaction(&operation).unwrap()).unwrap();
+    // This decision sees the taint, which the node controller removes at the same time.
+    cluster.execute(&cluster.decide());
+    assert_eq!(cluster.operation_phase(&operation.id), Phase::Pending);
+    assert_eq!(cluster.waiting_reason(&operation.id), "waiting up to 300 s for node n2 to be Ready");
+
+    cluster.run();
+    assert_eq!(cluster.operation_phase(&operation.id), Phase::Copying);
+}
+
+#[test]
 fn complete_target_is_committed_even_if_the_source_was_deleted() {
     let (mut cluster, id) = moving(Phase::Finishing);
     cluster.remove(&node_key("n1"));
@@ -199,15 +233,19 @@ fn changes_during_the_copy_abort_before_any_pod_stops() {
 
 #[test]
 fn claim_that_pins_a_compose_project_stays() {
-    let mut cluster = empty_cluster();
-    cluster.apply(claim("compose-node"));
-    let pod = cluster.apply(pod_with_claim("web", "compose-node"));
-    cluster.run();
-    cluster.remove(&pod);
-    cluster.run();
-    let id = cluster.start_operation(cluster.plan_move("compose-node", None));
-    assert_eq!(cluster.operation_phase(&id), Phase::Failed);
-    assert!(cluster.operation_error(&id).contains("keeps a Compose project"));
+    for (labels, phase) in [(json!({PROJECT_LABEL: "shop"}), Phase::Failed), (json!({}), Phase::Copying)] {
+        let mut cluster = empty_cluster();
+        let mut pin = claim(PIN_CLAIM);
+        pin["metadata"]["labels"] = labels;
+        cluster.apply(pin);
+        let pod = cluster.apply(pod_with_claim("web", PIN_CLAIM));
+        cluster.run();
+        cluster.remove(&pod);
+        cluster.run();
+        let id = cluster.start_operation(cluster.plan_move(PIN_CLAIM, None));
+        assert_eq!(cluster.operation_phase(&id), phase);
+        assert_eq!(cluster.operation_error(&id).contains("keeps a Compose project"), phase == Phase::Failed);
+    }
 }
 
 #[test]
@@ -229,7 +267,7 @@ fn locks_of_another_cluster_are_released_unless_data_is_missing() {
         [(Hold::Moving, false), (Hold::Restoring, false), (Hold::Unrestored, true), (Hold::Uncloned, true)]
     {
         let (mut cluster, id) = moving(Phase::Finishing);
-        cluster.patch(&claim_key(DATA), &annotation(quorate_objects::volume_operation::HOLD, hold.reason()));
+        cluster.patch(&claim_key(DATA), &annotation(quorate_objects::volume_operation::HOLD, hold.keyword()));
         cluster.edit_operation(&id, |operation| operation.cluster = ClusterId(8));
         cluster.run();
         assert_eq!(cluster.objects.list(&quorate_objects::kinds::VOLUMEOPERATIONS).count(), 0);

@@ -1,6 +1,6 @@
 //! Restores and clones: no pod starts before the data is there.
 
-use quorate_objects::volume_operation::{Action, create::Hold};
+use quorate_objects::volume_operation::{Action, Origin, create::Hold, markers};
 
 use super::*;
 use crate::{
@@ -16,8 +16,9 @@ fn lost_database() -> Cluster {
     cluster
 }
 
-fn plan_site_restore(cluster: &Cluster, claim: &str, minimum_nodes: u32) -> Result<Operation, CreateError> {
-    Ok(Operation { action: Action::Restore { force: false, minimum_nodes }, ..cluster.plan_restore(claim)? })
+pub(super) fn plan_site_restore(cluster: &Cluster, claim: &str, minimum_nodes: u32) -> Result<Operation, CreateError> {
+    let action = Action::Restore { force: false, minimum_nodes };
+    Ok(Operation { action, origin: Origin::SiteRestore, ..cluster.plan_restore(claim)? })
 }
 
 fn clone_of(source: &str) -> Value {
@@ -69,6 +70,25 @@ fn failed_restore_leaves_a_lost_claim_adoptable() {
         assert!(cluster.is_released(DATA));
         assert_eq!(cluster.show(), ["db - Pending"]);
     }
+}
+
+#[test]
+fn restore_of_a_lost_claim_outdates_the_old_copy() {
+    let mut cluster = database();
+    let moved = cluster.start_operation(cluster.plan_move(DATA, Some("n3")));
+    cluster.complete_steps_until(&moved, Phase::Succeeded);
+    cluster.remove(&node_key("n3"));
+    cluster.run();
+    let old_marker = persistent_volume::target_marker(&moved);
+    let id = cluster.start_operation(cluster.plan_restore(DATA));
+    cluster.complete_steps_until(&id, Phase::Stopping);
+    assert!(!markers::is_outdated(cluster.volume_of(DATA), Some(&old_marker)));
+    assert!(!markers::is_outdated(cluster.volume_of(DATA), None));
+
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert!(markers::is_outdated(cluster.volume_of(DATA), Some(&old_marker)));
+    assert!(markers::is_outdated(cluster.volume_of(DATA), None));
+    assert!(!markers::is_outdated(cluster.volume_of(DATA), Some(&markers::restored_marker(&id))));
 }
 
 #[test]
