@@ -9,6 +9,7 @@ mod log_position;
 pub(crate) mod member_cleanup;
 mod peer_check;
 pub mod quorum_loss;
+pub(crate) mod replica_records;
 pub(crate) mod scheduled_backup;
 pub mod site_plan;
 pub(crate) mod volume_adoption;

@@ -22,7 +22,7 @@ use crate::{
     membership::registration::{self, CreationContext},
     recovery::{
         member_cleanup::{self, SuccessorNode},
-        site_plan,
+        replica_records, site_plan,
     },
 };
 
@@ -72,6 +72,7 @@ pub(super) async fn clean_up_former_members(
         // A stale transaction is recomputed in the next iteration.
         store.propose(daemon.random.request_id(), txn).await.map_err(|error| startup_error(&error))?;
     }
+    replica_records::mark_restored(store, &*daemon.random).await?;
     if matches!(kind, RecoveryKind::Restored { .. }) {
         site_plan::apply(daemon.data_dir.path(), store, sealer, &*daemon.random, daemon.clock.wall()).await?;
     }

@@ -20,7 +20,7 @@ use quorate_objects::{
     object::Object,
     single_writer,
     snapshot::{Flag, Snapshot, Stored},
-    volume_operation::create::move_away_from,
+    volume_operation::create::{move_away_from, only_current_copy_on},
 };
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
@@ -222,7 +222,7 @@ fn is_lost(node: &Object, wall: Timestamp) -> bool {
 
 /// Returns the leaving nodes that no longer vote, run pods or use CSI volumes. The deletion of a Node
 /// releases its volumes, and pods that were deleted by force or tolerate the leave may still write to them.
-/// A node also stays until the moves of its local volumes have ended.
+/// A node also stays until the moves of its volumes have ended, and while it has the only current copy of one.
 fn departures<'a>(snapshot: &'a Snapshot, voters: &BTreeSet<NodeId>) -> Vec<&'a Stored> {
     let leaving = snapshot.list(&NODES).filter(|stored| node_leave::is_leaving(&stored.object));
     let free = leaving.filter(|stored| {
@@ -230,6 +230,7 @@ fn departures<'a>(snapshot: &'a Snapshot, voters: &BTreeSet<NodeId>) -> Vec<&'a 
             && blocking_pod_count(snapshot, stored.object.name()) == 0
             && single_writer::volumes_in_use(&stored.object).is_empty()
             && move_away_from(snapshot, &stored.object).is_none()
+            && only_current_copy_on(snapshot, &stored.object).is_none()
     });
     free.map(AsRef::as_ref).collect()
 }

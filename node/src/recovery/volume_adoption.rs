@@ -6,7 +6,8 @@
 //! directory that an operator is still copying.
 //!
 //! Invariant: a volume is never taken from an existing node, nor adopted while a container of its
-//! former node still mounts the data. A copy that a move has left behind is never adopted.
+//! former node still mounts the data. A copy that a move, a migration or a restore has outdated is never
+//! adopted.
 
 use std::{
     fs, io,
@@ -21,8 +22,9 @@ use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume,
+    replicated_volume::Slot,
     snapshot::{Snapshot, Stored},
-    volume_operation::{Action, HOLD, LOCK, Operation, create::Hold},
+    volume_operation::{HOLD, LOCK, Operation, Origin, create::Hold, markers},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -85,12 +87,12 @@ async fn adopt_all(
         let marker = Layout::new(data_dir).marker(name).await;
         let marker =
             marker.map_err(|error| ApiError::new(Reason::Internal, "failed to adopt a volume", error.to_string()))?;
-        if marker.is_some_and(|marker| persistent_volume::is_stale_copy(&volume.object, &marker)) {
-            tracing::warn!(volume = name, "cannot adopt volume: this node's copy is outdated, because of a move");
+        if markers::is_outdated(&volume.object, marker.as_deref()) {
+            tracing::warn!(volume = name, "cannot adopt volume: a move or a restore has outdated this node's copy");
             continue;
         }
         let claim = claim_of(&snapshot, &volume.object);
-        if claim.is_some_and(|claim| must_wait(&claim.object, owner_action(&snapshot, &claim.object).as_ref())) {
+        if claim.is_some_and(|claim| must_wait(&claim.object, owner_origin(&snapshot, &claim.object))) {
             tracing::debug!(volume = name, "cannot adopt volume while an operation has its claim");
             is_complete = false;
             continue;
@@ -115,10 +117,12 @@ async fn adopt_all(
     Ok(is_complete)
 }
 
-/// Returns the volumes whose node no longer exists.
+/// Returns the local volumes whose node no longer exists. The directory of a replicated one predates its
+/// migration, and only its record shows which copy is current.
 fn orphaned_volumes(snapshot: &Snapshot) -> Vec<&Stored> {
     let has_node = |volume: &Object| snapshot.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
-    let is_orphaned = |volume: &Object| persistent_volume::is_provisioned(volume) && !has_node(volume);
+    let is_local = |volume: &Object| persistent_volume::is_provisioned(volume) && Slot::of(volume).is_none();
+    let is_orphaned = |volume: &Object| is_local(volume) && !has_node(volume);
     snapshot.list(&PERSISTENTVOLUMES).filter(|volume| is_orphaned(&volume.object)).map(AsRef::as_ref).collect()
 }
 
@@ -129,18 +133,18 @@ fn claim_of<'a>(snapshot: &'a Snapshot, volume: &Object) -> Option<&'a Stored> {
     persistent_volume::is_bound_to(volume, &claim.object).then_some(claim)
 }
 
-/// Returns the action of the operation that has locked a claim.
-fn owner_action(snapshot: &Snapshot, claim: &Object) -> Option<Action> {
+/// Returns the origin of the operation that has locked a claim.
+fn owner_origin(snapshot: &Snapshot, claim: &Object) -> Option<Origin> {
     let (_, operation) = Operation::find(snapshot, claim.annotation(LOCK)?)?;
-    Some(operation.action)
+    Some(operation.origin)
 }
 
 /// Returns whether the adoption of a claim's volume must wait for an operation.
 ///
 /// An adoption would let a restore delete this data, which it otherwise sets aside. The restore of a
 /// site is the exception: it gives way to adopted data, which is newer than its backup.
-fn must_wait(claim: &Object, owner: Option<&Action>) -> bool {
-    if matches!(owner, Some(Action::Restore { minimum_nodes: 1.., .. })) {
+fn must_wait(claim: &Object, owner: Option<Origin>) -> bool {
+    if owner == Some(Origin::SiteRestore) {
         return Hold::awaits_data(claim);
     }
     [HOLD, LOCK].iter().any(|key| claim.annotation(key).is_some())
@@ -179,7 +183,7 @@ fn is_container_mount(mount: &Mount, volume: &str, data_dir: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::persistent_volume::NODE_UID;
+    use quorate_objects::{persistent_volume::NODE_UID, replicated_volume::SLOT};
     use serde_json::json;
 
     use super::*;
@@ -206,26 +210,42 @@ mod tests {
     }
 
     #[test]
+    fn directory_of_a_migrated_volume_is_not_adopted() {
+        let metadata = json!({"name": "migrated", "annotations": {NODE_UID: "old", SLOT: "5"}});
+        let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata});
+        let (key, volume) = (PERSISTENTVOLUMES.key(None, "migrated").unwrap(), Object::from_value(volume).unwrap());
+        let mut snapshot = Snapshot::default();
+        snapshot.commit(&Txn::new().create(key, volume.to_document())).unwrap();
+        assert!(orphaned_volumes(&snapshot).is_empty());
+    }
+
+    #[test]
     fn only_the_restore_of_a_site_gives_way_to_an_adoption() {
-        let restore = |minimum_nodes: u32| Some(Action::Restore { force: false, minimum_nodes });
         for (owner, hold, expected) in [
-            (restore(1), Hold::Restoring, false),
-            (restore(1), Hold::Unrestored, true),
-            (restore(0), Hold::Restoring, true),
+            (Some(Origin::SiteRestore), Hold::Restoring, false),
+            (Some(Origin::SiteRestore), Hold::Unrestored, true),
+            (Some(Origin::Request), Hold::Restoring, true),
             (None, Hold::Moving, true),
         ] {
             let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}});
             let mut claim = Object::from_value(claim).unwrap();
             assert!(!must_wait(&claim, None));
             hold.set(&mut claim);
-            assert_eq!(must_wait(&claim, owner.as_ref()), expected, "{owner:?} {hold:?}");
+            assert_eq!(must_wait(&claim, owner), expected, "{owner:?} {hold:?}");
         }
     }
 
     #[test]
     fn container_mounts_block_adoption() {
         let blocks = |root: &str, mount_point: &str| {
-            let mount = Mount { id: 9, root: root.into(), mount_point: mount_point.into(), is_shared: false };
+            let mount = Mount {
+                id: 9,
+                parent: 1,
+                device: "8:1".into(),
+                root: root.into(),
+                mount_point: mount_point.into(),
+                is_shared: false,
+            };
             is_container_mount(&mount, "pvc-1", Path::new("/var/lib/quorate"))
         };
         assert!(blocks("/var/lib/quorate/pods/volumes/pvc-1", "/data"));

@@ -113,7 +113,12 @@ pub(crate) async fn prune(step: &SiteStep<'_>) -> Result<StepResult, StepError> 
         now: step.clock.wall().as_second(),
     };
     let parts = catalog::read(step.repository).await.map_err(|error| step.failure(&error))?;
-    Box::pin(delete(step.repository, &catalog::surplus(&parts, &retention))).await.map_err(|it| step.failure(&it))?;
+    let surplus = catalog::surplus(&parts, &retention);
+    let has_failed = step.operation.error.is_some();
+    // The data of a failed upload belongs to no snapshot, and takes space all the same.
+    if has_failed || !surplus.is_empty() {
+        Box::pin(delete(step.repository, &surplus)).await.map_err(|error| step.failure(&error))?;
+    }
 
     let backups = catalog::backups(&parts);
     let written = backups.iter().find(|backup| Some(backup.id.as_str()) == retention.written);
@@ -133,10 +138,9 @@ pub(crate) async fn prune(step: &SiteStep<'_>) -> Result<StepResult, StepError> 
 
 async fn delete(repository: &Repository, snapshots: &[String]) -> Result<(), RepositoryError> {
     let ids: Vec<SnapshotId> = snapshots.iter().map(String::as_str).filter_map(SnapshotId::parse).collect();
-    if ids.is_empty() {
-        return Ok(());
-    }
     repository.remove_stale_locks().await?;
-    repository.forget(&ids).await?;
+    if !ids.is_empty() {
+        repository.forget(&ids).await?;
+    }
     repository.prune().await
 }

@@ -11,7 +11,7 @@ use quorate_objects::{
     kinds::{IMAGES, PERSISTENTVOLUMECLAIMS},
     snapshot::Snapshot,
     volume_operation::{
-        Action, LOCK, Operation,
+        Action, LOCK, Operation, Origin,
         create::{Hold, operation_volume},
     },
 };
@@ -90,6 +90,7 @@ fn start_restore(
     let action = Action::Restore { force: false, minimum_nodes: plan.minimum_nodes };
     let namespace = Some(restore.namespace.clone());
     let mut operation = Operation::new(restore.operation.clone(), restored.cluster, namespace, action, restored.now);
+    operation.origin = Origin::SiteRestore;
     operation.snapshot = Some(restore.snapshot.clone());
     let mut txn = Txn::new();
     for name in &restore.claims {
@@ -210,6 +211,7 @@ mod tests {
             let (_, operation) = Operation::find(&snapshot, "new").unwrap();
             assert_eq!((operation.phase, operation.snapshot.as_deref()), (Phase::Pending, Some("abc")));
             assert_eq!(operation.action, Action::Restore { force: false, minimum_nodes: 3 });
+            assert_eq!(operation.origin, Origin::SiteRestore);
             let claim = &snapshot.find(&PERSISTENTVOLUMECLAIMS, Some("shop"), "data").unwrap().object;
             assert_eq!(claim.annotation(LOCK), Some("new"));
             assert!(held_reason(claim).is_some());
