@@ -32,6 +32,8 @@ pub struct Original {
     pub name: String,
     /// Its directory.
     pub path: PathBuf,
+    /// Whether it is a replicated volume, which has a file system of its own.
+    pub is_replicated: bool,
 }
 
 #[async_trait]
@@ -66,8 +68,9 @@ impl<'a> Capture<'a> {
         for mirror in capture.mirrors() {
             mirror.reset().await?;
         }
-        space::check(work.path(), 0).await?;
-        capture.uses_reflinks = has_reflinks(work).await? && capture.has_few_files().await?;
+        space::check(work, 0).await?;
+        let shares_file_system = !work.is_replicated() && originals.iter().all(|original| !original.is_replicated);
+        capture.uses_reflinks = shares_file_system && has_reflinks(work).await? && capture.has_few_files().await?;
         if capture.uses_reflinks {
             // Cloning a file first writes its dirty pages, which should not happen in the freeze.
             files::sync(work.path()).await?;
@@ -94,7 +97,7 @@ impl<'a> Capture<'a> {
         for original in self.originals {
             let copy = self.work.staged(&original.name)?;
             let clone = self.work.program("cp", &options).arg(original.path.join(".")).arg(copy);
-            space::watch(self.work.path(), async { clone.run().await.map_err(VolumeError::from) }).await?;
+            space::watch(self.work, async { clone.run().await.map_err(VolumeError::from) }).await?;
         }
         Ok(())
     }
@@ -140,7 +143,7 @@ mod tests {
             for name in ["a", "b"] {
                 let path = layout.existing(name).await.unwrap();
                 fs::write(path.join("rows"), "1").unwrap();
-                originals.push(Original { name: name.to_owned(), path });
+                originals.push(Original { name: name.to_owned(), path, is_replicated: false });
             }
             // Where the file system has no reflinks, `cp` copies.
             let capture = if uses_reflinks {

@@ -48,6 +48,20 @@ pub enum VolumeError {
         /// The bytes that must stay free.
         reserve: u64,
     },
+    /// A copy does not fit in a replicated volume, next to what the volume already holds.
+    #[error(
+        "the replicated volume is too small: {} MiB are free, the copy needs {} MiB more, and {} MiB must stay \
+         free; raise the claim's storage request",
+        free >> 20, needed.div_ceil(1 << 20), reserve >> 20
+    )]
+    VolumeFull {
+        /// The free bytes.
+        free: u64,
+        /// The bytes that remain to be written, if known.
+        needed: u64,
+        /// The bytes that must stay free.
+        reserve: u64,
+    },
     /// A copy would use up the inodes.
     #[error("the node's disk has only {0} free inodes; delete some files")]
     NoInodes(u64),

@@ -8,6 +8,8 @@
 //! | `pods/volumes/.work/ID` | The work directory of an operation |
 //! | `pods/volumes/.kept/NAME-ID` | Data that was in an operation's way. Nothing deletes it. |
 //!
+//! The file system of a replicated volume has the same layout, for that one volume.
+//!
 //! Invariant: a volume's directory appears and disappears by one rename, and each function can be
 //! repeated after a power cut at any point.
 
@@ -26,6 +28,7 @@ use crate::{error::VolumeError, files, program::Program};
 const LOCK: &str = "lock";
 const STAGED: &str = "staged";
 const DISPLACED: &str = "displaced";
+const DISCARDED: &str = "discarded";
 
 /// How long the programs of an earlier attempt are given to end.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -42,6 +45,8 @@ pub struct Layout {
 pub struct WorkDir {
     id: String,
     path: PathBuf,
+    /// The operation's work directory on the node's disk, if this one is in a replicated volume.
+    local: Option<PathBuf>,
 }
 
 /// The fate of a volume's directory that is renamed away.
@@ -60,6 +65,12 @@ impl Layout {
         // rsync runs in the work directory, where a relative path would mean something else.
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Self { volumes: data_dir.join("pods/volumes"), made: data_dir.join("pods/made") }
+    }
+
+    /// Returns the directory that contains the volumes.
+    #[must_use]
+    pub fn volumes(&self) -> &Path {
+        &self.volumes
     }
 
     /// Returns the path of a volume, which may not exist.
@@ -141,12 +152,29 @@ impl Layout {
         Ok(work)
     }
 
+    /// Like [`Self::open_work`], for the layout of a replicated volume. `local` is the operation's work
+    /// directory on the node's disk.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open_work`], or if the volume is not mounted.
+    pub async fn open_replicated_work(&self, local: &WorkDir) -> Result<WorkDir, VolumeError> {
+        self.await_responsive().await?;
+        let work = self.open_work(&local.id).await?;
+        Ok(WorkDir { local: Some(local.path.clone()), ..work })
+    }
+
+    /// Waits in a child process while the file system is frozen. A thread that waited there could not be
+    /// cancelled, so each attempt would leave one behind.
+    async fn await_responsive(&self) -> Result<(), VolumeError> {
+        files::sync(&self.volumes).await
+    }
+
     /// Returns the work directory of an operation without creating it.
     ///
     /// # Errors
     /// Fails if the ID is not safe in a path.
     pub fn work(&self, id: &str) -> Result<WorkDir, VolumeError> {
-        Ok(WorkDir { id: id.to_owned(), path: self.volumes.join(".work").join(component(id)?) })
+        Ok(WorkDir { id: id.to_owned(), path: self.volumes.join(".work").join(component(id)?), local: None })
     }
 
     /// Returns the IDs of the operations that have a work directory.
@@ -238,7 +266,8 @@ impl Layout {
     /// Renames a volume's directory away, if it exists.
     async fn displace(&self, work: &WorkDir, name: &str, fate: Fate) -> Result<(), VolumeError> {
         let volume = self.volume(name)?;
-        if !exists(&volume).await? {
+        // A replicated volume that is mounted between two attempts gets an empty directory in this place.
+        if !exists(&volume).await? || remove_if_empty(&volume).await? {
             return Ok(());
         }
         match fate {
@@ -248,13 +277,7 @@ impl Layout {
     }
 
     async fn set_aside(&self, path: &Path, name: &str, id: &str) -> Result<(), VolumeError> {
-        let was_empty = files::blocking("remove", path, |path| match fs::remove_dir(path) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::NotADirectory) => {
-                Ok(false)
-            }
-            removed => removed.map(|()| true),
-        });
-        if !was_empty.await? {
+        if !remove_if_empty(path).await? {
             let kept = self.volumes.join(".kept").join(format!("{name}-{id}"));
             rename(path, &kept).await?;
             tracing::warn!(volume = name, path = %kept.display(), "kept old data; delete it if it is not needed");
@@ -272,6 +295,19 @@ impl WorkDir {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Returns whether the directory is in a replicated volume.
+    #[must_use]
+    pub const fn is_replicated(&self) -> bool {
+        self.local.is_some()
+    }
+
+    /// Returns the directory for lists and other files that the daemon itself opens. It is always on the
+    /// node's disk, which does not freeze.
+    #[must_use]
+    pub fn scratch(&self) -> &Path {
+        self.local.as_deref().unwrap_or(&self.path)
     }
 
     /// Returns the directory that has the new copies, and nothing else.
@@ -298,6 +334,15 @@ impl WorkDir {
     #[must_use]
     pub fn program<'a>(&self, name: &'a str, arguments: &[&str]) -> Program<'a> {
         Program { lock: Some(self.lock()), limit: files::WALK_LIMIT, ..Program::new(name, arguments) }
+    }
+
+    /// Lets [`Layout::remove_work`] delete the data that [`Fate::Delete`] has moved here. It is one rename.
+    ///
+    /// # Errors
+    /// Fails if the rename does.
+    pub async fn discard_displaced(&self) -> Result<(), VolumeError> {
+        let displaced = self.path.join(DISPLACED);
+        if exists(&displaced).await? { rename(&displaced, &self.path.join(DISCARDED)).await } else { Ok(()) }
     }
 
     /// Deletes the data that [`Fate::Delete`] has moved here.
@@ -327,6 +372,17 @@ fn names_in(directory: &Path) -> io::Result<Vec<String>> {
 
 async fn exists(path: &Path) -> Result<bool, VolumeError> {
     files::blocking("inspect", path, Path::try_exists).await
+}
+
+/// Returns whether `path` was an empty directory, and is gone.
+async fn remove_if_empty(path: &Path) -> Result<bool, VolumeError> {
+    files::blocking("remove", path, |path| match fs::remove_dir(path) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::NotADirectory) => {
+            Ok(false)
+        }
+        removed => removed.and_then(|()| atomic_file::sync_parent(path)).map(|()| true),
+    })
+    .await
 }
 
 fn create_parent(path: &Path) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! The data paths of local volumes: copies with rsync, and backups with restic.
+//! The data paths of provisioned volumes: copies with rsync, and backups with restic.
 //!
 //! A volume can hang any process that touches it, so only child processes read or write its contents.
 

@@ -12,15 +12,16 @@ use std::{
     io::{self, BufRead, BufReader, Read as _},
     os::unix::fs::MetadataExt as _,
     path::Path,
+    time::Duration,
 };
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
 use crate::{error::VolumeError, files, layout::WorkDir, program::Program};
 
-/// A file whose ctime is at most this many seconds before a scan can change again and keep it: the
+/// A file whose ctime is less than this long before a scan can change again and keep it: the
 /// ctime is coarse, and is set at the start of a write.
-const SETTLE_SECONDS: i64 = 1;
+pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The limit of a record, in bytes. rsync cannot copy a path of half this length.
 const MAX_RECORD: u64 = 8192;
@@ -43,6 +44,8 @@ pub(crate) struct Record {
     /// All but the blocks, which writeback changes. Manifests are sorted by it.
     key: Vec<u8>,
     is_settled: bool,
+    /// The time since the Unix epoch, to within a microsecond.
+    ctime: Duration,
     pub is_regular: bool,
     pub inode: u64,
     pub size: u64,
@@ -55,10 +58,11 @@ impl Record {
     fn parse(line: &[u8]) -> Option<Self> {
         let number = |field: &[u8]| std::str::from_utf8(field).ok()?.parse::<u64>().ok();
         let fields: Vec<&[u8]> = line.splitn(7, |byte| *byte == b' ').collect();
-        let &[blocks, settled, kind, inode, _ctime, size, path] = fields.as_slice() else { return None };
+        let &[blocks, settled, kind, inode, ctime, size, path] = fields.as_slice() else { return None };
         Some(Self {
             key: line[blocks.len()..].to_vec(),
             is_settled: settled == b"y",
+            ctime: parse_time(ctime).unwrap_or_default(),
             is_regular: kind == b"f",
             inode: number(inode)?,
             size: number(size)?,
@@ -68,7 +72,12 @@ impl Record {
     }
 }
 
-/// Writes the manifest of `volume` to the new `file`, which must be in the work directory.
+/// Parses a Unix time with a fraction. Returns `None` for one before the epoch.
+fn parse_time(field: &[u8]) -> Option<Duration> {
+    Duration::try_from_secs_f64(std::str::from_utf8(field).ok()?.parse().ok()?).ok()
+}
+
+/// Writes the manifest of `volume` to the new `file`, which must be in [`WorkDir::scratch`].
 ///
 /// # Errors
 /// Fails if the volume cannot be read or the file cannot be written.
@@ -77,11 +86,14 @@ pub async fn scan(work: &WorkDir, volume: &Path, activity: Activity, file: &Path
         let output = File::create(file)?;
         // tmpfs has no writeback, so writes through mmap need never change a ctime.
         let is_tmpfs = statfs(file)?.filesystem_type() == TMPFS_MAGIC;
-        let now = output.metadata()?.ctime();
-        Ok((output, if is_tmpfs { 0 } else { now - SETTLE_SECONDS }))
+        let created = output.metadata()?;
+        let seconds = u64::try_from(created.ctime()).map_err(io::Error::other)?;
+        let nanoseconds = u32::try_from(created.ctime_nsec()).map_err(io::Error::other)?;
+        let now = Duration::new(seconds, nanoseconds);
+        Ok((output, if is_tmpfs { Duration::ZERO } else { now.saturating_sub(SETTLE_TIME) }))
     })
     .await?;
-    let since = format!("@{unsettled_since}");
+    let since = format!("@{}.{:09}", unsettled_since.as_secs(), unsettled_since.subsec_nanos());
     let find = work.program("find", &["-H"]).arg(volume).args(["-xdev", "-ignore_readdir_race"]);
     let find = find.args(["(", "-newerct", since.as_str(), "-printf", "%b n ", "-o", "-printf", "%b y ", ")"]);
     let find = find.args(["-printf", r"%y %i %C@ %s %P\0"]);
@@ -89,12 +101,30 @@ pub async fn scan(work: &WorkDir, volume: &Path, activity: Activity, file: &Path
     let accepted: &[i32] = if activity == Activity::Live { &[1] } else { &[] };
     Program { stdout: Some(output.into()), accepted, ..find }.run().await?;
     let sort = work.program("sort", &["--zero-terminated", "--field-separator", " ", "--key=2", "--buffer-size=32M"]);
-    sort.arg("-T").arg(work.path()).arg("-o").arg(file).arg(file).run().await?;
+    sort.arg("-T").arg(work.scratch()).arg("-o").arg(file).arg(file).run().await?;
     if activity == Activity::Live {
         // A write through mmap changes the ctime only if its page has been written back since the last one.
         files::sync(volume).await?;
     }
     Ok(())
+}
+
+/// Returns the Unix time at which all files of a manifest are settled, or `None` if they already were.
+///
+/// # Errors
+/// Fails if the manifest cannot be read.
+pub async fn settled_at(manifest: &Path) -> Result<Option<Duration>, VolumeError> {
+    files::blocking("read", manifest, |manifest| {
+        let mut records = BufReader::new(File::open(manifest)?);
+        let mut latest: Option<Duration> = None;
+        while let Some(record) = read_record(&mut records)? {
+            if !record.is_settled {
+                latest = latest.max(Some(record.ctime.saturating_add(SETTLE_TIME)));
+            }
+        }
+        Ok(latest)
+    })
+    .await
 }
 
 /// Returns whether anything may have been written, created, renamed or deleted between two scans.
@@ -177,6 +207,19 @@ mod tests {
             ("8 y f 4 90.0 1 recent|", Some("recent")),
         ] {
             assert_eq!(changed(earlier, later), Vec::from_iter(expected), "{later}");
+        }
+    }
+
+    #[tokio::test]
+    async fn manifest_settles_a_second_after_its_latest_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let manifest = dir.path().join("manifest");
+        for (records, expected) in [
+            ("8 y f 1 10.0 1 old|", None),
+            ("8 n f 2 90.5 1 latest|8 n f 3 90.25 1 recent|8 y f 1 10.0 1 old|", Some(Duration::from_millis(91_500))),
+        ] {
+            std::fs::write(&manifest, records.replace('|', "\0")).unwrap();
+            assert_eq!(settled_at(&manifest).await.unwrap(), expected);
         }
     }
 

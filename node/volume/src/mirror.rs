@@ -91,7 +91,7 @@ impl Mirror<'_> {
     /// # Errors
     /// Fails if the source cannot be read, or the disk is down to its reserve.
     pub async fn pass(&self, activity: Activity, on_progress: OnProgress<'_>) -> Result<u64, VolumeError> {
-        space::watch(self.work.path(), Box::pin(self.copy(activity, on_progress))).await
+        space::watch(self.work, Box::pin(self.copy(activity, on_progress))).await
     }
 
     async fn copy(&self, activity: Activity, on_progress: OnProgress<'_>) -> Result<u64, VolumeError> {
@@ -108,7 +108,7 @@ impl Mirror<'_> {
         let plan = files::blocking("compare the lists of files in", &state, plan).await?;
         if !has_baseline {
             let present = files::usage(&staged).await?;
-            space::check(self.work.path(), plan.allocated.saturating_sub(present)).await?;
+            space::check(self.work, plan.allocated.saturating_sub(present)).await?;
         }
 
         let total_bytes = plan.selections.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
@@ -156,7 +156,7 @@ impl Mirror<'_> {
     }
 
     fn state(&self) -> PathBuf {
-        self.work.path().join(format!("mirror-{}", self.name))
+        self.work.scratch().join(format!("mirror-{}", self.name))
     }
 }
 

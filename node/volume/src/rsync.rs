@@ -141,7 +141,7 @@ impl Pull<'_> {
     ) -> Result<bool, VolumeError> {
         let confined = self.work.path().join(CONFINED);
         confine(self.work.staging(), &confined).await?;
-        let listener = listen(self.work.path()).await?;
+        let listener = listen(self.work.scratch()).await?;
         let receiver = self.receiver(&format!("{relay} {SOCKET}"), &confined.join(self.name));
         let forwarded = async {
             let (socket, _) = listener.accept().await?;
@@ -181,7 +181,7 @@ impl Pull<'_> {
         Program {
             accepted: if is_live { &[PARTIAL, VANISHED] } else { &[] },
             is_background: is_live,
-            directory: Some(self.work.path().to_owned()),
+            directory: Some(self.work.scratch().to_owned()),
             inherits_environment: false,
             ..rsync.arg("source::volume/").arg(destination.join(""))
         }
@@ -282,7 +282,7 @@ async fn write_config(work: &WorkDir, volume: &Path) -> Result<NamedTempFile, Vo
          numeric ids = yes\nmunge symlinks = no\ntimeout = 600\n\
          refuse options = copy-links copy-dirlinks copy-unsafe-links copy-devices\n"
     );
-    files::blocking("write a file in", work.path(), move |directory| {
+    files::blocking("write a file in", work.scratch(), move |directory| {
         let mut config = NamedTempFile::new_in(directory)?;
         config.write_all(text.as_bytes())?;
         Ok(config)

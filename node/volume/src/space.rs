@@ -1,16 +1,18 @@
 //! The reserve of disk space that no copy may use.
 //!
-//! It is a tenth more than the threshold of the `DiskPressure` condition, so that a copy gives up
-//! before the node stops taking pods.
+//! On a node's disk, it is a tenth more than the threshold of the `DiskPressure` condition, so that a copy
+//! gives up before the node stops taking pods. In a replicated volume, it is room for the volume's pods.
 
 use std::{path::Path, time::Duration};
 
 use nix::sys::statvfs::statvfs;
 
-use crate::{error::VolumeError, files};
+use crate::{error::VolumeError, files, layout::WorkDir};
 
 /// The largest threshold of `DiskPressure`, in bytes.
 const MAX_THRESHOLD: u64 = 10 << 30;
+/// The largest reserve of a replicated volume, in bytes.
+const MAX_VOLUME_RESERVE: u64 = 256 << 20;
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The size and the free space of a file system.
@@ -56,31 +58,41 @@ impl Space {
         }
         Ok(())
     }
+
+    /// Like [`Self::admit`], for the file system of a replicated volume.
+    fn admit_to_volume(self, needed: u64) -> Result<(), VolumeError> {
+        let reserve = (self.total_bytes / 20).min(MAX_VOLUME_RESERVE);
+        if self.free_bytes < needed.saturating_add(reserve) {
+            return Err(VolumeError::VolumeFull { free: self.free_bytes, needed, reserve });
+        }
+        Ok(())
+    }
 }
 
-/// Checks that the file system that has `path` can take `needed` more bytes.
+/// Checks that the file system of `work` can take `needed` more bytes.
 ///
 /// # Errors
-/// Fails like [`Space::admit`].
-pub async fn check(path: &Path, needed: u64) -> Result<(), VolumeError> {
-    Space::measure(path).await?.admit(needed)
+/// Fails if they do not leave its reserve free.
+pub async fn check(work: &WorkDir, needed: u64) -> Result<(), VolumeError> {
+    let space = Space::measure(work.path()).await?;
+    if work.is_replicated() { space.admit_to_volume(needed) } else { space.admit(needed) }
 }
 
-/// Runs `work`, and cancels it when the file system that has `path` is down to its reserve.
+/// Runs `copy`, and cancels it when the file system of `work` is down to its reserve.
 ///
 /// # Errors
-/// Fails like `work` or [`Space::admit`].
-pub async fn watch<T, E: From<VolumeError>>(path: &Path, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+/// Fails like `copy` or [`check`].
+pub async fn watch<T, E: From<VolumeError>>(work: &WorkDir, copy: impl Future<Output = Result<T, E>>) -> Result<T, E> {
     let exhausted = async {
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
-            if let Err(error) = check(path, 0).await {
+            if let Err(error) = check(work, 0).await {
                 return error;
             }
         }
     };
     tokio::select! {
-        result = work => result,
+        result = copy => result,
         error = exhausted => Err(error.into()),
     }
 }
@@ -88,6 +100,16 @@ pub async fn watch<T, E: From<VolumeError>>(path: &Path, work: impl Future<Outpu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replicated_volume_can_be_filled_up_to_a_small_reserve() {
+        for (total, needed, is_admitted) in
+            [(1000, 950, true), (1000, 951, false), (100_000, 99_744, true), (100_000, 99_745, false)]
+        {
+            let space = Space { total_bytes: total << 20, free_bytes: total << 20, total_inodes: 0, free_inodes: 0 };
+            assert_eq!(space.admit_to_volume(needed << 20).is_ok(), is_admitted, "{total} {needed}");
+        }
+    }
 
     #[test]
     fn reserve_is_above_the_threshold_of_disk_pressure() {

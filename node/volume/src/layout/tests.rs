@@ -101,3 +101,42 @@ async fn marked_copy_is_withdrawn_and_can_return() {
     assert!(!layout.volume("a").unwrap().exists() && !layout.volumes.join(".kept").exists());
     layout.check_disk(&[]).await.unwrap();
 }
+
+#[tokio::test]
+async fn installation_replaces_an_empty_directory_that_has_reappeared() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let work = layout.open_work("op").await.unwrap();
+    let (volume, displaced) = (layout.volume("a").unwrap(), work.path().join("displaced/a"));
+    fill(&displaced, "old");
+    fill(&work.staged("a").unwrap(), "new");
+    fs::create_dir(&volume).unwrap();
+    layout.install(&work, "a", "op-new", Fate::Delete).await.unwrap();
+    assert_eq!([rows(&volume), rows(&displaced)], ["new", "old"]);
+}
+
+#[tokio::test]
+async fn work_directory_is_not_created_in_an_unmounted_volume() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = Layout::new(dir.path()).open_work("op").await.unwrap();
+    let mount_point = dir.path().join("mount");
+    fs::create_dir(&mount_point).unwrap();
+    Layout::new(&mount_point).open_replicated_work(&local).await.unwrap_err();
+    assert_eq!(fs::read_dir(&mount_point).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn discarded_data_is_deleted_with_the_work_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let work = layout.open_work("op").await.unwrap();
+    fill(&layout.volume("a").unwrap(), "old");
+    fill(&work.staged("a").unwrap(), "new");
+    for _ in 0..2 {
+        layout.install(&work, "a", "op-new", Fate::Delete).await.unwrap();
+        work.discard_displaced().await.unwrap();
+    }
+    layout.remove_work("op").await.unwrap();
+    assert_eq!(rows(&layout.volume("a").unwrap()), "new");
+    assert!(!work.path().exists() && !layout.volumes().join(".kept").exists());
+}

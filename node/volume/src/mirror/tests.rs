@@ -10,12 +10,13 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use nix::mount::{MsFlags, mount};
 use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
     capture::Original,
-    layout::Layout,
+    layout::{Fate, Layout},
     rsync::{self, Connection},
 };
 
@@ -114,7 +115,8 @@ async fn root_local_copy_equals_its_source_after_hidden_changes() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());
     let work = layout.open_work("op").await.unwrap();
-    let original = Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap() };
+    let original =
+        Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap(), is_replicated: false };
     Box::pin(check_passes(&work, &original, &original.path)).await;
 }
 
@@ -127,7 +129,8 @@ async fn root_remote_copy_equals_its_source_after_hidden_changes() {
     let relay = dir.path().join("relay.pl");
     fs::write(&relay, RELAY).unwrap();
     let (connections, mut accepted) = mpsc::unbounded_channel();
-    let remote = Remote { original: Original { name: "data".to_owned(), path: path.clone() }, relay, connections };
+    let original = Original { name: "data".to_owned(), path: path.clone(), is_replicated: false };
+    let remote = Remote { original, relay, connections };
     let server = async {
         while let Some(connection) = accepted.recv().await {
             rsync::serve(&sending, &path, Activity::Live, connection).await.unwrap();
@@ -137,4 +140,34 @@ async fn root_remote_copy_equals_its_source_after_hidden_changes() {
         () = Box::pin(check_passes(&receiving, &remote, &path)) => {}
         () = Box::pin(server) => unreachable!("the source outlives the passes"),
     }
+}
+
+#[tokio::test]
+async fn root_copy_into_another_file_system_is_installed_only_if_it_fits() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let local = layout.open_work("op").await.unwrap();
+    let path = layout.existing("data").await.unwrap();
+    let original = Original { name: "data".to_owned(), path, is_replicated: false };
+    let root = dir.path().join("mount");
+    fs::create_dir(&root).unwrap();
+    mount(Some("tmpfs"), &root, Some("tmpfs"), MsFlags::empty(), Some("size=8m")).unwrap();
+    let replicated = Layout::new(&root);
+    let data = replicated.volume("data").unwrap();
+    fs::create_dir_all(&data).unwrap();
+    let work = replicated.open_replicated_work(&local).await.unwrap();
+    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: true };
+
+    fs::write(original.path.join("rows"), vec![1; 9 << 20]).unwrap();
+    let refused = mirror.pass(Activity::Live, &|_| {}).await;
+    fs::write(original.path.join("rows"), vec![2; 7 << 20]).unwrap();
+    mirror.pass(Activity::Quiet, &|_| {}).await.unwrap();
+    replicated.install(&work, "data", "op-target", Fate::Keep).await.unwrap();
+    let copied = fs::read(data.join("rows"));
+    let has_lists_in_volume = work.path().join("mirror-data").exists();
+    files::remove(&root).await.unwrap();
+
+    assert!(matches!(refused, Err(VolumeError::VolumeFull { .. })), "{refused:?}");
+    assert!(copied.unwrap().iter().eq(&vec![2; 7 << 20]));
+    assert!(!has_lists_in_volume);
 }

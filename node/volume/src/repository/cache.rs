@@ -12,6 +12,9 @@ use data_encoding::HEXLOWER;
 use quorate_fs::if_exists;
 use quorate_objects::backup_target::location::Location;
 use ring::digest;
+use tempfile::TempDir;
+
+use super::SnapshotId;
 
 /// The size to which the cache of all repositories is reduced before each transfer.
 const MAX_BYTES: u64 = 1 << 30;
@@ -81,6 +84,23 @@ impl Cache {
     }
 }
 
+/// Deletes a cache that one call of restic has used, and returns the IDs of the snapshots that were in it.
+pub(super) async fn take_snapshot_ids(directory: TempDir) -> io::Result<Vec<SnapshotId>> {
+    let take = move || -> io::Result<Vec<SnapshotId>> {
+        let mut files = Vec::new();
+        collect_files(directory.path(), &mut files)?;
+        directory.close()?;
+        Ok(files.iter().filter_map(|file| snapshot_id(&file.path)).collect())
+    };
+    tokio::task::spawn_blocking(take).await?
+}
+
+/// restic caches a snapshot as `snapshots/PREFIX/ID`.
+fn snapshot_id(path: &Path) -> Option<SnapshotId> {
+    let is_snapshot = path.parent()?.parent()?.ends_with("snapshots");
+    SnapshotId::parse(path.file_name()?.to_str()?).filter(|_| is_snapshot)
+}
+
 fn file_name(text: &str) -> String {
     HEXLOWER.encode(&digest::digest(&digest::SHA256, text.as_bytes()).as_ref()[..16])
 }
@@ -120,6 +140,18 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn only_cached_snapshots_have_ids() {
+        for (path, expected) in [
+            ("016e7973/snapshots/3a/3a5d3135", SnapshotId::parse("3a5d3135")),
+            ("016e7973/snapshots/3a/tmp-123", None),
+            ("016e7973/index/3a/3a5d3135", None),
+            ("016e7973/version", None),
+        ] {
+            assert_eq!(snapshot_id(Path::new(path)), expected, "{path}");
+        }
+    }
 
     #[test]
     fn trim_deletes_the_oldest_files_beyond_the_limit() {

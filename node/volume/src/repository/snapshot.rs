@@ -21,7 +21,7 @@ pub const COMPLETE: &str = "complete";
 const SCHEDULED: &str = "scheduled";
 /// The start of the tag with the ID of the operation that has written a snapshot.
 const OPERATION: &str = "operation=";
-/// The start of the tag `volume=CLAIM:DIRECTORY:BYTES`.
+/// The start of the tag `volume=CLAIM:DIRECTORY:BYTES`. A replicated volume has `:CLASS` after that.
 const VOLUME: &str = "volume=";
 
 /// Maximum length of an object's name.
@@ -138,11 +138,18 @@ impl Snapshot {
 
 fn parse_volume(text: &str) -> Option<BackedUpVolume> {
     let (claim, rest) = text.split_once(':')?;
-    let (directory, bytes) = rest.split_once(':')?;
+    let (directory, rest) = rest.split_once(':')?;
+    let (bytes, class) = rest.split_once(':').map_or((rest, None), |(bytes, class)| (bytes, Some(class)));
     // A quantity is a signed 64-bit number.
     let requested_bytes = u64::try_from(bytes.parse::<i64>().ok()?).ok()?;
-    let is_valid = is_object_name(claim) && is_object_name(directory);
-    is_valid.then(|| BackedUpVolume { claim: claim.to_owned(), directory: directory.to_owned(), requested_bytes })
+    let is_valid = is_object_name(claim) && is_object_name(directory) && class.is_none_or(is_object_name);
+    let class = class.map(str::to_owned);
+    is_valid.then(|| BackedUpVolume {
+        claim: claim.to_owned(),
+        directory: directory.to_owned(),
+        requested_bytes,
+        class,
+    })
 }
 
 fn is_object_name(text: &str) -> bool {
@@ -164,10 +171,12 @@ pub fn backup_tags(operation: &str, is_scheduled: bool, volumes: &[BackedUpVolum
     if is_scheduled {
         tags.push(SCHEDULED.to_owned());
     }
-    for BackedUpVolume { claim, directory, requested_bytes } in volumes {
+    for BackedUpVolume { claim, directory, requested_bytes, class } in volumes {
         // restic selects snapshots only by whole tags.
         tags.push(format!("claim={claim}"));
-        tags.push(format!("{VOLUME}{claim}:{directory}:{}", requested_bytes.min(&i64::MAX.cast_unsigned())));
+        let bytes = (*requested_bytes).min(i64::MAX.cast_unsigned());
+        let class = class.as_ref().map(|class| format!(":{class}")).unwrap_or_default();
+        tags.push(format!("{VOLUME}{claim}:{directory}:{bytes}{class}"));
     }
     tags
 }
@@ -230,13 +239,14 @@ mod tests {
     #[test]
     fn only_complete_snapshots_with_valid_tags_are_backups() {
         assert!(snapshot("00000000", &[COMPLETE, "volume=data:pvc-1:5"]).to_backup().is_some());
-        let rejected: [&[&str]; 8] = [
+        let rejected: [&[&str]; 9] = [
             &["volume=data:pvc-1:5"],
             &[COMPLETE],
             &[COMPLETE, "volume=data:..:5"],
             &[COMPLETE, "volume=data:a/b:5"],
             &[COMPLETE, "volume=data:*:5"],
             &[COMPLETE, "volume=data::5"],
+            &[COMPLETE, "volume=data:pvc-1:5:a/b"],
             &[COMPLETE, "volume=data:pvc-1:-5"],
             &[COMPLETE, "volume=data:pvc-1:5", "volume=logs:pvc-1:5"],
         ];

@@ -54,7 +54,12 @@ async fn marked_snapshot_is_listed_and_restores_metadata() {
     fs::File::create(volume.join("sparse")).unwrap().set_len(4 << 20).unwrap();
     symlink("/etc", root.path().join("pvc-2")).unwrap();
 
-    let described = BackedUpVolume { claim: "data".to_owned(), directory: "pvc-1".to_owned(), requested_bytes: 5 };
+    let described = BackedUpVolume {
+        claim: "data".to_owned(),
+        directory: "pvc-1".to_owned(),
+        requested_bytes: 5,
+        class: Some("replicated".to_owned()),
+    };
     let tags = backup_tags("op1", true, slice::from_ref(&described));
     let directories = ["pvc-1".to_owned(), "pvc-2".to_owned()];
     let deleted_parent = SnapshotId::parse("deadbeef");

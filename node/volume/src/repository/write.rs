@@ -7,7 +7,7 @@ use serde::Deserialize;
 use tokio::{io::AsyncRead, net::unix::pipe, time::sleep};
 
 use super::{
-    COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId,
+    COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, cache,
     command::{Call, Limit},
 };
 use crate::{error::VolumeError, space::Space};
@@ -155,11 +155,20 @@ impl Repository {
     pub async fn mark_complete(&self, id: &SnapshotId) -> Result<SnapshotId, RepositoryError> {
         // The change touches no data, so it needs no lock in the releases that can do without.
         let arguments = ["tag", "--no-lock", "--json", "--add", COMPLETE, id.as_str()];
-        let output = self.run(&arguments, Limit::Total(METADATA_TIMEOUT)).await?;
+        let mut call = self.call(&arguments).await?;
+        let own_cache = tempfile::tempdir_in(self.cache.temporary_directory())?;
+        call.program = call.program.env("RESTIC_CACHE_DIR", own_cache.path());
+        let output = call.run(Limit::Total(METADATA_TIMEOUT)).await?;
         if let Some(marked) = output.lines().find_map(|line| parse_message(line)?.new_snapshot_id) {
             return Ok(marked);
         }
-        // Releases before 0.18 do not print the new ID.
+        // Releases before 0.18 do not print the new ID. They cache the snapshot that they have saved,
+        // which spares a listing and its key derivation.
+        if let [marked] = cache::take_snapshot_ids(own_cache).await?.as_slice()
+            && !marked.as_str().starts_with(id.as_str())
+        {
+            return Ok(marked.clone());
+        }
         let is_original = |original: &str| original.starts_with(id.as_str());
         let mut snapshots = self.snapshots().await?.into_iter();
         let marked = snapshots.find(|found| found.is_complete() && found.original.as_deref().is_some_and(is_original));
