@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 mod point_in_time;
+pub(super) mod snapshots;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use quorate_proto::rpc::volume::{BackedUpVolume, Progress};
 use quorate_volume::{
     error::VolumeError,
     files,
+    layout::WorkDir,
     repository::{self, Repository, RepositoryError, SnapshotId},
     space,
 };
@@ -48,7 +50,8 @@ impl<'a> Session<'a> {
         access::step_error(error, &self.step.operation, self.step.host.clock.wall().as_second())
     }
 
-    /// Repeats `write` while the repository is locked. A new attempt at the step would disturb the pods again.
+    /// Repeats `write` while the repository is locked, for up to [`access::LOCK_RETRY_SECONDS`]. A new
+    /// attempt at the step would disturb the pods again.
     async fn when_unlocked<Write>(&self, write: impl Fn() -> Write) -> Result<SnapshotId, RepositoryError>
     where
         Write: Future<Output = Result<SnapshotId, RepositoryError>>,
@@ -56,11 +59,17 @@ impl<'a> Session<'a> {
         // Two backups that collide get different delays from their IDs.
         let spread = self.step.operation.id.bytes().map(u64::from).sum::<u64>() * 37 % 1000;
         let mut delay = Duration::from_millis(500 + spread);
+        let mut locked_since = None;
         loop {
-            match Box::pin(write()).await {
-                Err(error @ RepositoryError::Locked { .. }) => self.step.waiting(error.to_string()),
+            let error = match Box::pin(write()).await {
+                Err(error @ RepositoryError::Locked { .. }) => error,
                 written => return written,
+            };
+            let now = self.step.host.clock.wall().as_second();
+            if now - *locked_since.get_or_insert(now) >= access::LOCK_RETRY_SECONDS {
+                return Err(error);
             }
+            self.step.waiting(error.to_string());
             Box::pin(self.repository.remove_stale_locks()).await?;
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(MAX_LOCK_DELAY);
@@ -85,6 +94,7 @@ pub(crate) async fn back_up(step: &Step) -> Result<StepResult, StepError> {
         claim: step.operation.volumes[index].claim.clone(),
         directory: names[index].clone(),
         requested_bytes: step.operation.volumes[index].requested_bytes,
+        class: step.operation.volumes[index].class.clone(),
     };
     let described: Vec<BackedUpVolume> = (0..names.len()).map(describe).collect();
     let is_scheduled = step.operation.action == Action::Backup { is_scheduled: true };
@@ -140,33 +150,84 @@ pub(crate) async fn download(step: &Step) -> Result<StepResult, StepError> {
     let claims = access::restored_claims(&step.operation);
     let backup = repository::select(&backups, Some(id.as_str()), &claims)
         .map_err(|error| StepError::Failed(error.to_string()))?;
-    // `select` has checked that the backup has each claim.
-    let directory_of = |claim: &&str| backup.volumes.iter().find(|volume| volume.claim == *claim);
-    let directories: Vec<String> =
-        claims.iter().filter_map(directory_of).map(|volume| volume.directory.clone()).collect();
-
-    // What an earlier attempt has left may not have reached the disk.
-    let target = step.work.path().join(DOWNLOAD);
-    files::remove(&target).await?;
-    for name in &names {
-        files::remove(&step.work.staged(name)?).await?;
+    let mut downloads: Vec<Download> = Vec::new();
+    for (index, volume) in step.operation.volumes.iter().enumerate() {
+        let saved = backup.volumes.iter().find(|saved| saved.claim == claims[index]);
+        let saved = saved.ok_or_else(|| StepError::Failed(format!("the backup lacks the claim {}", claims[index])))?;
+        let work = step.place(volume).await?.work;
+        let position = downloads.iter().position(|download| download.work.path() == work.path());
+        let position = position.unwrap_or_else(|| {
+            downloads.push(Download { work, directories: Vec::new(), names: Vec::new(), bytes: 0 });
+            downloads.len() - 1
+        });
+        downloads[position].directories.push(saved.directory.clone());
+        downloads[position].names.push(names[index].clone());
     }
-    files::blocking("create", &target, |path| atomic_file::create_directory(path, 0o700)).await?;
 
-    let total_bytes = Box::pin(repository.restore_size(&id, &directories)).await.map_err(failed)?;
-    // The size includes holes. If restic skips them, only the watch below can tell whether the data fits.
-    let needed = if repository.restores_holes().await.map_err(failed)? { 0 } else { total_bytes };
-    space::check(&target, needed).await?;
-    let on_progress = |bytes: u64| step.progress(Progress { done_bytes: bytes.min(total_bytes), total_bytes });
-    on_progress(0);
-    let restore = async { repository.restore(&id, &directories, &target, &on_progress).await.map_err(failed) };
-    space::watch(&target, Box::pin(restore)).await?;
-
-    for (directory, name) in directories.iter().zip(&names) {
-        let (restored, staged) = (target.join(directory), step.work.staged(name)?);
-        files::blocking("rename", &restored, move |restored| std::fs::rename(restored, staged)).await?;
+    // The size includes holes. If restic skips them, only a watch can tell whether the data fits.
+    let restores_holes = repository.restores_holes().await.map_err(failed)?;
+    for download in &mut downloads {
+        download.reset().await?;
+        download.bytes = Box::pin(repository.restore_size(&id, &download.directories)).await.map_err(failed)?;
+        space::check(&download.work, if restores_holes { 0 } else { download.bytes }).await?;
     }
-    files::sync(step.work.path()).await?;
-    on_progress(total_bytes);
+    let total_bytes = downloads.iter().map(|download| download.bytes).fold(0, u64::saturating_add);
+    let mut done_before = 0_u64;
+    for download in &downloads {
+        let on_progress = move |bytes: u64| {
+            step.progress(Progress { done_bytes: done_before.saturating_add(bytes.min(download.bytes)), total_bytes });
+        };
+        on_progress(0);
+        Box::pin(download.run(&session, &id, &on_progress)).await?;
+        on_progress(download.bytes);
+        done_before = done_before.saturating_add(download.bytes);
+    }
     Ok(StepResult::default())
+}
+
+/// The volumes of a restore that are on one file system: all local ones, or a replicated one.
+struct Download {
+    work: WorkDir,
+    /// The volumes' directories in the backup.
+    directories: Vec<String>,
+    /// The volumes' names, in the same order.
+    names: Vec<String>,
+    /// The size of their files.
+    bytes: u64,
+}
+
+impl Download {
+    /// Removes what an earlier attempt has left, which may not have reached the disk.
+    async fn reset(&self) -> Result<(), VolumeError> {
+        let target = self.work.path().join(DOWNLOAD);
+        files::remove(&target).await?;
+        for name in &self.names {
+            files::remove(&self.work.staged(name)?).await?;
+        }
+        files::blocking("create", &target, |path| atomic_file::create_directory(path, 0o700)).await
+    }
+
+    async fn run(
+        &self,
+        session: &Session<'_>,
+        id: &SnapshotId,
+        on_progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<(), StepError> {
+        let target = self.work.path().join(DOWNLOAD);
+        let repository = session.repository.clone().with_process_lock(self.work.lock());
+        let restore = async {
+            let restored = repository.restore(id, &self.directories, &target, on_progress).await;
+            if matches!(restored, Err(RepositoryError::DiskFull { .. })) {
+                // restic can be faster than the watch, and does not say which disk is full.
+                space::check(&self.work, 0).await?;
+            }
+            restored.map_err(|error| session.error(&error))
+        };
+        space::watch(&self.work, Box::pin(restore)).await?;
+        for (directory, name) in self.directories.iter().zip(&self.names) {
+            let (restored, staged) = (target.join(directory), self.work.staged(name)?);
+            files::blocking("rename", &restored, move |restored| std::fs::rename(restored, staged)).await?;
+        }
+        Ok(files::sync(self.work.path()).await?)
+    }
 }

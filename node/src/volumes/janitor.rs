@@ -1,41 +1,149 @@
-//! Removal of the work directories of operations that have ended.
+//! Removal of the work directories and snapshots of operations that have ended.
+//!
+//! A frozen replicated volume hangs whatever touches it, and whatever waits for a program that does. Each
+//! job therefore has its own task, which is neither cancelled nor started again while it runs.
 //!
 //! Invariant: a directory is removed only after a linearizable read has shown that its operation has
 //! ended or is gone.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use quorate_objects::volume_operation::Operation;
 use quorate_proto::task_health::TaskHandle;
-use tokio::{sync::Notify, time::timeout};
+use quorate_volume::layout::Layout;
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::step::{StepError, VolumeHost};
+use super::{
+    backup::snapshots,
+    step::{StepError, VolumeHost},
+};
 
 /// The longest pause between passes. It covers failures, and a disk that is mounted late.
 const INTERVAL: Duration = Duration::from_secs(60);
 
+/// How long a pass waits for its jobs. A later pass gets the outcome of those that take longer.
+const JOB_WAIT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    /// The work directory of the operation with this ID, on the node's disk.
+    LocalWork(String),
+    /// The work directories in the replicated volume that is mounted here.
+    ReplicatedWork(PathBuf),
+    Snapshots,
+}
+
+/// The jobs whose outcome has not been collected.
+#[derive(Default)]
+struct Jobs {
+    tracker: TaskTracker,
+    running: BTreeMap<Job, AbortOnDropHandle<Result<(), StepError>>>,
+}
+
+impl Jobs {
+    /// Starts `work`, unless the job still runs.
+    fn start(&mut self, job: Job, work: impl Future<Output = Result<(), StepError>> + Send + 'static) {
+        let tracker = &self.tracker;
+        self.running.entry(job).or_insert_with(|| AbortOnDropHandle::new(tracker.spawn(work)));
+    }
+
+    /// Waits for the jobs, at most for `limit`, and returns the last failure of those that have ended.
+    async fn collect(&mut self, limit: Duration) -> Result<(), StepError> {
+        let mut deadline = Box::pin(sleep(limit));
+        let mut result = Ok(());
+        for (job, mut handle) in std::mem::take(&mut self.running) {
+            let joined = tokio::select! {
+                biased;
+                joined = &mut handle => Some(joined),
+                () = &mut deadline => None,
+            };
+            match joined {
+                Some(Ok(outcome)) => result = outcome.and(result),
+                Some(Err(error)) => result = Err(StepError::Failed(error.to_string())),
+                None => drop(self.running.insert(job, handle)),
+            }
+        }
+        result
+    }
+}
+
 /// Makes a pass at the start, and after each change of the operations. It never returns.
 pub(super) async fn run(host: &VolumeHost, operations_changed: &Notify, task: &TaskHandle) {
+    let mut jobs = Jobs::default();
     loop {
-        task.report(Box::pin(sweep(host)).await);
+        task.report(Box::pin(sweep(host, &mut jobs)).await);
         timeout(INTERVAL, operations_changed.notified()).await.unwrap_or_default();
     }
 }
 
-/// Tries each directory, and returns the last failure.
-async fn sweep(host: &VolumeHost) -> Result<(), StepError> {
-    let mut result = Ok(());
+/// Tries each job, and returns the last failure.
+async fn sweep(host: &VolumeHost, jobs: &mut Jobs) -> Result<(), StepError> {
     for id in host.layout().work_ids().await? {
-        result = remove_if_ended(host, &id).await.and(result);
+        let job = Job::LocalWork(id);
+        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job)));
     }
-    result
+    for root in mounted_roots(host) {
+        let job = Job::ReplicatedWork(root);
+        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job)));
+    }
+    let directories = jobs.collect(JOB_WAIT).await;
+    // Snapshots come last, because the mounts in a work directory keep them open.
+    jobs.start(Job::Snapshots, Box::pin(run_job(host.clone(), Job::Snapshots)));
+    jobs.collect(JOB_WAIT).await.and(directories)
 }
 
-async fn remove_if_ended(host: &VolumeHost, id: &str) -> Result<(), StepError> {
+fn mounted_roots(host: &VolumeHost) -> Vec<PathBuf> {
+    host.replicated_mounts.borrow().values().flatten().map(|mount| mount.root.clone()).collect()
+}
+
+async fn run_job(host: VolumeHost, job: Job) -> Result<(), StepError> {
+    match job {
+        Job::LocalWork(id) => remove_if_ended(&host, &host.layout(), &id).await,
+        Job::ReplicatedWork(root) => {
+            let layout = Layout::new(&root);
+            let mut result = Ok(());
+            for id in layout.work_ids().await? {
+                result = remove_if_ended(&host, &layout, &id).await.and(result);
+            }
+            result
+        }
+        Job::Snapshots => snapshots::remove_abandoned(&host).await,
+    }
+}
+
+async fn remove_if_ended(host: &VolumeHost, layout: &Layout, id: &str) -> Result<(), StepError> {
     let is_running = |operation: Operation| !operation.phase.is_final();
     let seems_running = Operation::find(&host.snapshot(), id).is_some_and(|(_, operation)| is_running(operation));
     if seems_running || host.calls.confirm(id).await?.is_some_and(is_running) {
         return Ok(());
     }
-    Ok(host.layout().remove_work(id).await?)
+    Ok(layout.remove_work(id).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn hung_job_neither_blocks_others_nor_is_started_again() {
+        let mut jobs = Jobs::default();
+        let hung = Job::LocalWork("a".to_owned());
+        let failure = StepError::Failed("busy".to_owned());
+        jobs.start(hung.clone(), pending());
+        jobs.start(Job::Snapshots, ready(Err(failure.clone())));
+        while !jobs.running[&Job::Snapshots].is_finished() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(jobs.collect(Duration::ZERO).await, Err(failure.clone()));
+
+        jobs.start(hung.clone(), ready(Err(failure)));
+        assert_eq!(jobs.collect(Duration::ZERO).await, Ok(()));
+        assert!(jobs.running.keys().eq([&hung]));
+    }
 }

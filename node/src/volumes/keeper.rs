@@ -8,37 +8,25 @@
 pub(crate) mod queries;
 mod steps;
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use quorate_apiserver::ObjectStore;
 use quorate_objects::{
     kinds::VOLUMEOPERATIONS,
     snapshot::{Snapshot, Stored},
-    volume_operation::{Actor, Operation, StepOutcome},
+    volume_operation::{Actor, Operation},
 };
 use quorate_proto::{clock::Clock, rpc::volume::Phase, task_health::TaskHandle};
-use tokio::{
-    sync::{Mutex, Semaphore, watch},
-    time::sleep,
-};
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument as _;
 
 use self::steps::{LeaderStep, RepositoryState};
-use super::{
-    calls::{CallError, Report, VolumeCalls},
-    site::SiteSources,
-    step::StepError,
-};
+use super::{calls::VolumeCalls, site::SiteSources, step::driver};
 use crate::cache::Snapshots;
 
 /// Maximum number of restics that open repositories at once, and again of those that prune.
 const MAX_CONCURRENT: usize = 4;
-
-const RETRY_DELAY: Duration = Duration::from_secs(3);
-
-/// The pause before each report of progress.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The dependencies of the task.
 pub(crate) struct Keeper {
@@ -107,61 +95,7 @@ fn due_steps(snapshot: &Snapshot) -> BTreeMap<String, Operation> {
     due.map(|operation| (operation.id.clone(), operation)).collect()
 }
 
-/// Runs a step until its outcome is recorded, or it is superseded.
 async fn drive(shared: Arc<Shared>, state: Arc<Mutex<RepositoryState>>, id: String, phase: Phase) {
-    let calls = &shared.keeper.calls;
-    let (news, latest) = watch::channel(None);
-    let outcome = tokio::select! {
-        outcome = attempt_until_decided(&shared, &state, &id, phase, &news) => outcome,
-        () = report_news(calls, &id, phase, latest) => None,
-    };
-    let Some(outcome) = outcome else { return };
-    tracing::info!(?outcome, "volume step has ended");
-    loop {
-        match calls.report(&id, phase, Report::Outcome(outcome.clone())).await {
-            Ok(()) | Err(CallError::Superseded) => return,
-            Err(error) => tracing::debug!(%error, "failed to report the outcome of a volume step; retrying"),
-        }
-        sleep(RETRY_DELAY).await;
-    }
-}
-
-/// Returns `None` if the step is superseded.
-async fn attempt_until_decided(
-    shared: &Shared,
-    state: &Mutex<RepositoryState>,
-    id: &str,
-    phase: Phase,
-    news: &watch::Sender<Option<Report>>,
-) -> Option<StepOutcome> {
-    loop {
-        let result = match shared.keeper.calls.begin(id, phase).await {
-            Ok(assignment) => Box::pin(LeaderStep { shared, state, news }.run(assignment)).await,
-            Err(CallError::Superseded) => return None,
-            Err(error) => Err(error.into()),
-        };
-        match result {
-            Ok(result) => return Some(StepOutcome::Done(result)),
-            Err(StepError::Failed(error)) => return Some(StepOutcome::Failed { error }),
-            Err(StepError::Transient(because)) => drop(news.send_replace(Some(Report::Waiting(Some(because))))),
-        }
-        sleep(RETRY_DELAY).await;
-    }
-}
-
-/// Reports the latest news at intervals. Returns if the step turns out to be superseded.
-async fn report_news(calls: &VolumeCalls, id: &str, phase: Phase, mut latest: watch::Receiver<Option<Report>>) {
-    while latest.changed().await.is_ok() {
-        sleep(REPORT_INTERVAL).await;
-        let news = latest.borrow_and_update().clone();
-        let Some(report) = news else { continue };
-        match calls.report(id, phase, report).await {
-            Ok(()) => {}
-            Err(CallError::Superseded) => return,
-            Err(error) => {
-                tracing::debug!(%error, "failed to report the progress of a volume step; retrying");
-                latest.mark_changed();
-            }
-        }
-    }
+    let attempt = |assignment, news| LeaderStep { shared: &shared, state: &state, news }.run(assignment);
+    driver::drive(&shared.keeper.calls, &id, phase, attempt).await;
 }

@@ -1,9 +1,17 @@
 //! The context of a step that a node runs: its operation, its directories, its progress and its errors.
 
+pub(crate) mod driver;
+pub(crate) mod mounts;
+
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use quorate_agent::{Agent, VolumeUserError};
-use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, snapshot::Snapshot, volume_backup, volume_operation::Operation};
+use quorate_agent::{Agent, ReplicatedMounts, VolumeUserError};
+use quorate_objects::{
+    kinds::PERSISTENTVOLUMECLAIMS,
+    snapshot::Snapshot,
+    volume_backup,
+    volume_operation::{Operation, OperationVolume},
+};
 use quorate_proto::{clock::Clock, ids::NodeId, rpc::volume::Progress};
 use quorate_volume::{
     capture::{Capture, Original},
@@ -13,7 +21,10 @@ use quorate_volume::{
 use thiserror::Error;
 use tokio::sync::watch;
 
-use super::calls::{CallError, Report, RepositoryAccess, VolumeCalls};
+use super::{
+    calls::{CallError, Report, RepositoryAccess, VolumeCalls},
+    replicated::{HostMachine, MachineError},
+};
 use crate::peer::PeerTransport;
 
 /// The parts of a node that its steps use. Cheap to clone.
@@ -27,6 +38,9 @@ pub(crate) struct VolumeHost {
     pub calls: VolumeCalls,
     pub links: Arc<dyn PeerTransport>,
     pub clock: Arc<dyn Clock>,
+    pub replicated_mounts: watch::Receiver<ReplicatedMounts>,
+    /// Runs the commands for snapshots of replicated volumes.
+    pub machine: HostMachine,
 }
 
 impl VolumeHost {
@@ -47,12 +61,19 @@ pub(crate) struct Step {
     pub operation: Operation,
     /// The repository, in the `Copying` phase of a backup or a restore.
     pub repository: Option<RepositoryAccess>,
+    /// The directories on the node's disk.
     pub layout: Layout,
-    /// It has what earlier attempts have left, and none of their programs still runs. A restore
-    /// downloads each volume to [`WorkDir::staged`]. The runner removes the directory.
+    /// It has what earlier attempts have left, and none of their programs still runs. The janitor
+    /// removes the directory.
     pub work: WorkDir,
     /// The latest news, which the runner reports.
-    pub news: watch::Sender<Option<Report>>,
+    pub news: driver::News,
+}
+
+/// The directories on the file system that has a volume.
+pub(crate) struct Place {
+    pub layout: Layout,
+    pub work: WorkDir,
 }
 
 /// The reason why an attempt has not completed its step.
@@ -94,6 +115,17 @@ impl From<VolumeUserError> for StepError {
     }
 }
 
+impl From<MachineError> for StepError {
+    fn from(error: MachineError) -> Self {
+        Self::Failed(error.0)
+    }
+}
+
+/// Returns the name of a claim's PersistentVolume.
+pub(crate) fn volume_name(volume: &OperationVolume) -> Result<&str, StepError> {
+    volume.volume.as_deref().ok_or_else(|| StepError::Failed(format!("claim {} has no volume", volume.claim)))
+}
+
 impl Step {
     /// Returns the namespace of the claims.
     pub(crate) fn namespace(&self) -> &str {
@@ -107,8 +139,36 @@ impl Step {
 
     /// Returns the names of the PersistentVolumes, in the order of the claims.
     pub(crate) fn volumes(&self) -> Result<Vec<String>, StepError> {
-        let names: Option<Vec<_>> = self.operation.volumes.iter().map(|volume| volume.volume.clone()).collect();
-        names.ok_or_else(|| StepError::Failed("a claim of the operation has no volume".to_owned()))
+        self.operation.volumes.iter().map(|volume| volume_name(volume).map(str::to_owned)).collect()
+    }
+
+    /// Like [`Self::volumes`], without the replicated ones.
+    pub(crate) fn local_volumes(&self) -> Result<Vec<String>, StepError> {
+        let local = self.operation.volumes.iter().filter(|volume| volume.slot.is_none());
+        local.map(|volume| volume_name(volume).map(str::to_owned)).collect()
+    }
+
+    /// Returns the directories in which new data for a volume is staged and put in place.
+    pub(crate) async fn place(&self, volume: &OperationVolume) -> Result<Place, StepError> {
+        if volume.slot.is_none() {
+            return Ok(Place { layout: self.layout.clone(), work: self.work.clone() });
+        }
+        let mount = mounts::find(&self.host.replicated_mounts, volume_name(volume)?)?;
+        let layout = Layout::new(&mount.root);
+        let work = Box::pin(layout.open_replicated_work(&self.work)).await?;
+        Ok(Place { layout, work })
+    }
+
+    /// Returns the directory that a volume's pods see, for reading.
+    pub(crate) async fn original(&self, volume: &OperationVolume) -> Result<Original, StepError> {
+        let name = volume_name(volume)?;
+        let is_replicated = volume.slot.is_some();
+        let path = if is_replicated {
+            mounts::find(&self.host.replicated_mounts, name)?.data
+        } else {
+            self.layout.existing(name).await?
+        };
+        Ok(Original { name: name.to_owned(), path, is_replicated })
     }
 
     /// Shows the step's progress, and ends a wait. It can be called at any rate.
@@ -127,12 +187,17 @@ impl Step {
         Ok(())
     }
 
-    /// Copies volumes into [`WorkDir::staging`] at one point in time. Returns how long the pods of
-    /// `claims` were frozen for it.
-    pub(crate) async fn capture(&self, originals: &[Original], claims: &[String]) -> Result<Duration, StepError> {
+    /// Copies volumes into the [`WorkDir::staging`] of `work` at one point in time. Returns how long the
+    /// pods of `claims` were frozen for it.
+    pub(crate) async fn capture(
+        &self,
+        work: &WorkDir,
+        originals: &[Original],
+        claims: &[String],
+    ) -> Result<Duration, StepError> {
         let limit = self.freeze_limit(claims)?;
         let on_progress = |progress: Progress| self.progress(progress);
-        let capture = Box::pin(Capture::prepare(&self.work, originals, &on_progress)).await?;
+        let capture = Box::pin(Capture::prepare(work, originals, &on_progress)).await?;
         let frozen = self.host.agent.freeze(self.namespace(), claims, limit).await?;
         let finished = tokio::time::timeout(limit, Box::pin(capture.finish())).await;
         // If the pods ran too early, that is also the cause of a failed copy.

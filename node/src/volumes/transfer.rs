@@ -203,7 +203,8 @@ async fn authorize(host: &VolumeHost, from: NodeId, request: &Request) -> Result
 fn permitted(operation: &Operation, own_uid: &str, peer_uid: &str, request: &Request) -> Option<Activity> {
     let is_source = operation.node.as_ref()?.uid == own_uid;
     let is_for_target = operation.target()?.uid == peer_uid;
-    let has_volume = operation.volumes.iter().any(|volume| volume.volume.as_ref() == Some(&request.volume));
+    let mut local_volumes = operation.volumes.iter().filter(|volume| volume.slot.is_none());
+    let has_volume = local_volumes.any(|volume| volume.volume.as_ref() == Some(&request.volume));
     if !(is_source && is_for_target && has_volume && operation.phase == request.phase) {
         return None;
     }
@@ -257,6 +258,8 @@ mod tests {
             volume: Some("pvc-1".to_owned()),
             requested_bytes: 1,
             restore_from: None,
+            slot: None,
+            class: None,
         });
         for (phase, requested, own, peer, volume, expected) in [
             (Phase::Copying, Phase::Copying, "source", "target", "pvc-1", Some(Activity::Live)),

@@ -14,7 +14,7 @@ const BACKUP_RETRY_SECONDS: i64 = 60;
 const RESTORE_RETRY_SECONDS: i64 = 15 * 60;
 
 /// Seconds for which a locked repository is retried. The lock of a dead machine expires after 30 minutes.
-const LOCK_RETRY_SECONDS: i64 = 40 * 60;
+pub(super) const LOCK_RETRY_SECONDS: i64 = 40 * 60;
 
 /// Returns the directory of restic's cache.
 pub(crate) fn cache_directory(data_dir: &Path) -> PathBuf {
@@ -49,10 +49,16 @@ pub(crate) fn step_error(error: &RepositoryError, operation: &Operation, now: i6
         _ => BACKUP_RETRY_SECONDS,
     };
     if error.is_transient() && now.saturating_sub(operation.phase_started) < retry_seconds {
-        StepError::Transient(describe(error))
-    } else {
-        StepError::Failed(describe(error))
+        return StepError::Transient(describe(error));
     }
+    if matches!(error, RepositoryError::Locked { .. }) {
+        return StepError::Failed(format!(
+            "{error}; it was not unlocked within {} minutes; stop the restic that holds the lock, or run \
+             `restic unlock --remove-all` on the repository if none is running",
+            LOCK_RETRY_SECONDS / 60
+        ));
+    }
+    StepError::Failed(describe(error))
 }
 
 #[cfg(test)]
@@ -78,5 +84,7 @@ mod tests {
         for (error, now, is_retried) in cases {
             assert_eq!(matches!(step_error(error, &backup, now), StepError::Transient(_)), is_retried, "{error} {now}");
         }
+        let given_up = step_error(&locked, &backup, LOCK_RETRY_SECONDS).to_string();
+        assert!(given_up.contains("40 minutes") && given_up.contains("restic unlock"), "{given_up}");
     }
 }

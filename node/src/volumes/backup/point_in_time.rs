@@ -1,4 +1,8 @@
 //! The three methods that write volumes as one point in time, and the choice between them.
+//!
+//! Each method reads a replicated volume from a snapshot, which it takes at its point in time. A snapshot
+//! of a busy volume can have a file's new data with its old ctime, or the reverse. restic would skip that
+//! file, so such a volume is read whole, like a copy of a local one.
 
 use std::{
     path::{Path, PathBuf},
@@ -19,11 +23,8 @@ use quorate_volume::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::Session;
+use super::{Session, snapshots::Snapshots};
 use crate::volumes::step::{Step, StepError};
-
-/// A scan takes a file as settled once the clock has passed this many full seconds since its last change.
-const SETTLE_SECONDS: i64 = 2;
 
 /// The time by which the clock of ctimes can lag.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
@@ -36,7 +37,7 @@ const MAX_LIVE_PASSES: u32 = 3;
 pub(super) enum Method {
     /// restic reads the volumes, and a scan then shows that nothing has changed. No pod is frozen.
     InPlace,
-    /// restic reads a copy, for whose last changes the pods were frozen.
+    /// restic reads a copy, for whose last changes the pods were frozen. Replicated volumes need neither.
     Capture,
     /// restic reads the volumes, and then what has changed while the pods are frozen.
     FrozenPass,
@@ -74,8 +75,12 @@ pub(super) struct Volumes<'a> {
     session: &'a Session<'a>,
     names: &'a [String],
     tags: &'a [String],
+    /// The directories that the pods see.
     originals: Vec<Original>,
-    /// The directory that contains them.
+    /// Those of `originals` that are not replicated.
+    locals: Vec<Original>,
+    snapshots: Snapshots<'a>,
+    /// The directory that contains the local volumes.
     root: PathBuf,
 }
 
@@ -85,23 +90,36 @@ impl<'a> Volumes<'a> {
         names: &'a [String],
         tags: &'a [String],
     ) -> Result<Self, StepError> {
+        let step = session.step;
         let mut originals = Vec::new();
-        for name in names {
-            let path = session.step.layout.existing(name).await?;
+        for volume in &step.operation.volumes {
+            originals.push(step.original(volume).await?);
+        }
+        let locals: Vec<Original> = originals.iter().filter(|original| !original.is_replicated).cloned().collect();
+        for Original { path, .. } in &locals {
             // restic would save the link instead of the data.
-            if files::blocking("inspect", &path, |path| Ok(path.is_symlink())).await? {
+            if files::blocking("inspect", path, |path| Ok(path.is_symlink())).await? {
                 let error = format!("{} is a symbolic link; use a bind mount instead", path.display());
                 return Err(StepError::Failed(error));
             }
-            originals.push(Original { name: name.clone(), path });
         }
-        let root = originals.first().and_then(|original| original.path.parent()).map(Path::to_owned);
-        let root = root.ok_or_else(|| StepError::Failed("the operation has no volumes".to_owned()))?;
-        Ok(Self { session, names, tags, originals, root })
+        if originals.is_empty() {
+            return Err(StepError::Failed("the operation has no volumes".to_owned()));
+        }
+        let snapshots = Snapshots::new(step).await?;
+        Ok(Self { session, names, tags, originals, locals, snapshots, root: step.layout.volumes().to_owned() })
     }
 
     /// Writes a snapshot. A method that turns out not to apply gives way to the next one.
     pub(super) async fn write(&self) -> Result<Written, StepError> {
+        let written = Box::pin(self.write_with_best_method()).await;
+        if let Err(error) = self.snapshots.remove().await {
+            tracing::warn!(%error, "failed to remove the snapshots of a backup; retrying after its end");
+        }
+        written
+    }
+
+    async fn write_with_best_method(&self) -> Result<Written, StepError> {
         self.remove_copies().await?;
         let is_quiet = self.await_quiet().await?;
         let mut conditions = Conditions { is_quiet, can_capture: !is_quiet && self.can_capture().await? };
@@ -127,36 +145,29 @@ impl<'a> Volumes<'a> {
 
     /// Returns whether the volumes are quiet. It gives the output of a backup command time to settle.
     async fn await_quiet(&self) -> Result<bool, VolumeError> {
-        let clock = &self.session.step.host.clock;
-        let settled_at = clock.system_wall().as_second() + SETTLE_SECONDS;
-        for _ in 0..SETTLE_SECONDS {
-            if self.scan_is_settled().await? {
-                return Ok(true);
-            }
-            // Files settle only at full seconds.
-            sleep(until_next_second(clock.system_wall())).await;
-            if clock.system_wall().as_second() >= settled_at {
-                break;
-            }
-        }
-        self.scan_is_settled().await
+        let Some(settled_at) = self.scan().await? else { return Ok(true) };
+        sleep(settle_delay(settled_at, self.session.step.host.clock.system_wall())).await;
+        Ok(self.scan().await?.is_none())
     }
 
-    /// Writes the manifests that [`Self::has_changed`] compares with, unless a file has just changed.
-    async fn scan_is_settled(&self) -> Result<bool, VolumeError> {
+    /// Writes the manifests that [`Self::has_changed`] compares with. If a file has just changed, returns
+    /// the Unix time at which all are settled.
+    async fn scan(&self) -> Result<Option<Duration>, VolumeError> {
+        let mut settled_at: Option<Duration> = None;
         for (index, original) in self.originals.iter().enumerate() {
             let before = self.manifest("before", index);
             Box::pin(manifest::scan(&self.session.step.work, &original.path, Activity::Live, &before)).await?;
-            // A record that is not settled differs even from itself.
-            if manifest::has_changed(&before, &before).await? {
-                return Ok(false);
-            }
+            settled_at = settled_at.max(manifest::settled_at(&before).await?);
         }
-        Ok(true)
+        Ok(settled_at)
     }
 
-    async fn has_changed(&self) -> Result<bool, VolumeError> {
+    /// Returns whether a selected volume has changed since [`Self::scan`].
+    async fn has_changed(&self, is_selected: fn(&Original) -> bool) -> Result<bool, VolumeError> {
         for (index, original) in self.originals.iter().enumerate() {
+            if !is_selected(original) {
+                continue;
+            }
             let (before, after) = (self.manifest("before", index), self.manifest("after", index));
             match Box::pin(manifest::scan(&self.session.step.work, &original.path, Activity::Quiet, &after)).await {
                 // A directory has vanished. The next method reports any other cause.
@@ -176,11 +187,11 @@ impl<'a> Volumes<'a> {
 
     async fn can_capture(&self) -> Result<bool, VolumeError> {
         let work = &self.session.step.work;
-        if capture::has_reflinks(work).await? {
+        if self.locals.is_empty() || capture::has_reflinks(work).await? {
             return Ok(true);
         }
         let mut needed: u64 = 0;
-        for original in &self.originals {
+        for original in &self.locals {
             needed = needed.saturating_add(files::usage(&original.path).await?);
         }
         let has_room = Space::measure(work.path()).await?.admit(needed).is_ok();
@@ -200,25 +211,46 @@ impl<'a> Volumes<'a> {
     /// Returns `None` if a file has changed meanwhile.
     async fn write_in_place(&self) -> Result<Option<Written>, StepError> {
         let parent = self.parent().await?;
-        let Some(id) = self.live_pass(parent.as_ref()).await? else { return Ok(None) };
-        let has_changed = self.has_changed().await?;
+        self.snapshots.prepare().await?;
+        self.snapshots.take().await?;
+        if self.has_changed(|original| original.is_replicated).await? {
+            return Ok(None);
+        }
+        let root = self.snapshots.mount(&self.root).await?;
+        let Some(id) = self.live_pass(&root, parent.as_ref()).await? else { return Ok(None) };
+        let has_changed = self.has_changed(|original| !original.is_replicated).await?;
         Ok((!has_changed).then_some(Written { id, method: Method::InPlace, frozen: None }))
     }
 
     /// Returns `None` if no copy can be made after all.
     async fn write_capture(&self) -> Result<Option<Written>, StepError> {
         let step = self.session.step;
-        let on_progress = |progress: Progress| step.progress(progress);
-        let capture = match Box::pin(Capture::prepare(&step.work, &self.originals, &on_progress)).await {
-            Err(VolumeError::NoSpace { .. } | VolumeError::NoInodes(_) | VolumeError::RsyncMissing) => return Ok(None),
-            prepared => prepared?,
+        let frozen = if self.locals.is_empty() {
+            self.snapshots.prepare().await?;
+            self.snapshots.take().await?;
+            None
+        } else {
+            let on_progress = |progress: Progress| step.progress(progress);
+            let capture = match Box::pin(Capture::prepare(&step.work, &self.locals, &on_progress)).await {
+                Err(VolumeError::NoSpace { .. } | VolumeError::NoInodes(_) | VolumeError::RsyncMissing) => {
+                    return Ok(None);
+                }
+                prepared => prepared?,
+            };
+            self.snapshots.prepare().await?;
+            let finish = async {
+                capture.finish().await?;
+                self.snapshots.take().await
+            };
+            let ((), frozen) = while_frozen(step, Box::pin(finish)).await?;
+            Some(frozen)
         };
-        let finish = async { capture.finish().await.map_err(StepError::from) };
-        let ((), frozen) = while_frozen(step, Box::pin(finish)).await?;
-        let copies = step.work.staging();
-        let written = self.session.when_unlocked(|| self.run_restic(&copies, None)).await;
+        let root = self.snapshots.mount(&step.work.staging()).await?;
+        let written = self.session.when_unlocked(|| self.run_restic(&root, None)).await;
+        // An overflow is also the cause of files that could not be read.
+        self.snapshots.verify().await?;
         let id = written.map_err(|error| self.session.error(&error))?;
-        Ok(Some(Written { id, method: Method::Capture, frozen: Some(frozen) }))
+        Ok(Some(Written { id, method: Method::Capture, frozen }))
     }
 
     async fn write_frozen_pass(&self) -> Result<Written, StepError> {
@@ -226,17 +258,27 @@ impl<'a> Volumes<'a> {
         // ctimes are coarse, and are set at the start of a write.
         let since = step.host.clock.system_wall().as_second() - 2;
         // After writeback, the next write through mmap changes the ctime.
-        files::sync(&self.root).await?;
+        for original in &self.originals {
+            files::sync(&original.path).await?;
+        }
         let mut parent = self.parent().await?;
+        self.snapshots.prepare().await?;
+        self.snapshots.take().await?;
+        let root = self.snapshots.mount(&self.root).await?;
         for _ in 0..MAX_LIVE_PASSES {
-            if let Some(id) = self.live_pass(parent.as_ref()).await? {
+            if let Some(id) = self.live_pass(&root, parent.as_ref()).await? {
                 parent = Some(id);
                 break;
             }
         }
+        self.snapshots.prepare().await?;
         let pass = async {
             self.touch_changed(since).await?;
-            self.run_restic(&self.root, parent.as_ref()).await.map_err(|error| self.session.error(&error))
+            self.snapshots.take().await?;
+            let root = self.snapshots.mount(&self.root).await?;
+            let written = self.run_restic(&root, parent.as_ref()).await;
+            self.snapshots.verify().await?;
+            written.map_err(|error| self.session.error(&error))
         };
         match while_frozen(step, Box::pin(pass)).await {
             Ok((id, frozen)) => Ok(Written { id, method: Method::FrozenPass, frozen: Some(frozen) }),
@@ -263,8 +305,10 @@ impl<'a> Volumes<'a> {
     }
 
     /// Reads the volumes while the pods run. Returns `None` if a file could not be read.
-    async fn live_pass(&self, parent: Option<&SnapshotId>) -> Result<Option<SnapshotId>, StepError> {
-        match self.session.when_unlocked(|| self.run_restic(&self.root, parent)).await {
+    async fn live_pass(&self, root: &Path, parent: Option<&SnapshotId>) -> Result<Option<SnapshotId>, StepError> {
+        let written = self.session.when_unlocked(|| self.run_restic(root, parent)).await;
+        self.snapshots.verify().await?;
+        match written {
             Ok(id) => Ok(Some(id)),
             Err(RepositoryError::Incomplete { .. }) => Ok(None),
             Err(error) => Err(self.session.error(&error)),
@@ -279,10 +323,11 @@ impl<'a> Volumes<'a> {
     }
 }
 
-/// Returns the time until new ctimes are in the next second.
-fn until_next_second(now: Timestamp) -> Duration {
-    let elapsed = Duration::from_nanos(now.subsec_nanosecond().unsigned_abs().into());
-    Duration::from_secs(1).saturating_sub(elapsed) + CLOCK_TICK
+/// Returns the time until new ctimes are past the Unix time `settled_at`. A ctime in the future does not
+/// prolong it.
+fn settle_delay(settled_at: Duration, now: Timestamp) -> Duration {
+    let remaining = settled_at.saturating_sub(now.as_duration().unsigned_abs());
+    remaining.min(manifest::SETTLE_TIME) + CLOCK_TICK
 }
 
 /// Runs `work` while the pods are frozen. Returns its result, and how long they were frozen.
@@ -305,10 +350,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_ends_just_after_the_next_full_second() {
-        for (nanosecond, millis) in [(0, 1020), (900_000_000, 120)] {
-            let now = Timestamp::new(1_800_000_000, nanosecond).unwrap();
-            assert_eq!(until_next_second(now), Duration::from_millis(millis));
+    fn wait_ends_just_after_the_latest_change_has_settled() {
+        let now = Timestamp::new(1000, 500_000_000).unwrap();
+        for (settled_at, millis) in [(999_000, 20), (1_000_800, 320), (5_000_000, 1020)] {
+            assert_eq!(settle_delay(Duration::from_millis(settled_at), now), Duration::from_millis(millis));
         }
     }
 

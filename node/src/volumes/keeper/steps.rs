@@ -20,7 +20,7 @@ use crate::volumes::{
     backup::access,
     calls::{Assignment, Report, RepositoryAccess},
     site::{self, SiteStep},
-    step::StepError,
+    step::{StepError, driver::News},
 };
 
 /// The longest time for which pruning waits for the repository. New backups and restores in the
@@ -44,7 +44,7 @@ struct Opened {
 pub(super) struct LeaderStep<'a> {
     pub shared: &'a Shared,
     pub state: &'a Mutex<RepositoryState>,
-    pub news: &'a watch::Sender<Option<Report>>,
+    pub news: News,
 }
 
 impl LeaderStep<'_> {
@@ -168,7 +168,7 @@ impl LeaderStep<'_> {
         // A failure is not retried, because the namespace's other operations wait meanwhile.
         let pruned = pruned.map_err(|error| {
             let error = access::describe(&error);
-            format!("the backup is complete, but old ones in {} were not deleted: {error}", repository.location())
+            describe_failed_pruning(operation, &format!("{}: {error}", repository.location()))
         });
         self.shared.task.report(pruned.as_ref());
         pruned.map_err(StepError::Failed)
@@ -179,7 +179,8 @@ impl LeaderStep<'_> {
         let listed = repository.snapshots().await?;
         let snapshot = self.snapshot();
         let mut doomed = abandoned(&snapshot, &listed);
-        if operation.action == (Action::Backup { is_scheduled: true }) {
+        // Only a backup that has succeeded makes older ones expire.
+        if operation.action == (Action::Backup { is_scheduled: true }) && operation.error.is_none() {
             let backups: Vec<BackupSnapshot> = listed.iter().filter_map(repository::Snapshot::to_backup).collect();
             let written = operation.snapshot.as_deref();
             let surplus = volume_backup::surplus(&snapshot, namespace, &backups, written, self.now());
@@ -187,7 +188,8 @@ impl LeaderStep<'_> {
         }
         doomed.retain(|id| !is_being_restored(&snapshot, id));
         drop(snapshot);
-        if doomed.is_empty() {
+        // A failed upload leaves data that no snapshot refers to.
+        if doomed.is_empty() && operation.error.is_none() {
             return Ok(());
         }
         repository.forget(&doomed).await?;
@@ -214,10 +216,19 @@ impl LeaderStep<'_> {
     }
 }
 
+fn describe_failed_pruning(operation: &Operation, because: &str) -> String {
+    if operation.error.is_some() {
+        format!("the data of the failed backup was not deleted: {because}")
+    } else {
+        format!("the backup is complete, but old ones were not deleted: {because}")
+    }
+}
+
 /// Returns whether another operation reads or writes the repository of `operation`.
 fn is_in_use(snapshot: &Snapshot, operation: &Operation) -> bool {
     Operation::list(snapshot).any(|(_, other)| {
-        let has_repository = !matches!(other.action, Action::Move { .. } | Action::Clone { .. });
+        let has_repository =
+            !matches!(other.action, Action::Move { .. } | Action::Migrate { .. } | Action::Clone { .. });
         let is_active = matches!(other.phase, Phase::Opening | Phase::Copying);
         other.namespace == operation.namespace && has_repository && is_active
     })
@@ -233,10 +244,10 @@ async fn await_unused(
     match timeout(limit, unused).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(StepError::Transient("the daemon is stopping".to_owned())),
-        Err(_) => Err(StepError::Failed(
-            "the backup is complete, but another operation still uses the repository; a later backup deletes old ones"
-                .to_owned(),
-        )),
+        Err(_) => {
+            let because = "another operation still uses the repository; a later backup prunes it";
+            Err(StepError::Failed(describe_failed_pruning(operation, because)))
+        }
     }
 }
 
