@@ -5,6 +5,7 @@ mod files;
 mod ledger;
 mod moves;
 mod remote_targets;
+mod replicated;
 mod site;
 
 use std::{fs, path::PathBuf, process::Command};

@@ -52,8 +52,13 @@ python3 -c 'import os; print(os.getxattr("random", "user.origin"))'
 
 /// Deploys a claim with further fields in its spec, and waits for its pod.
 pub(super) fn deploy(cluster: &DevCluster, claim: &str, fields: &str) {
-    cluster.apply(&WORKLOAD.replace("CLAIM", claim).replace("SOURCE", fields));
+    apply(cluster, claim, fields);
     wait_for_pod(cluster, claim);
+}
+
+/// Like [`deploy`], without waiting.
+pub(super) fn apply(cluster: &DevCluster, claim: &str, fields: &str) {
+    cluster.apply(&WORKLOAD.replace("CLAIM", claim).replace("SOURCE", fields));
 }
 
 pub(super) fn wait_for_pod(cluster: &DevCluster, claim: &str) {
