@@ -29,6 +29,7 @@ pub(crate) mod persistent_volume;
 pub(crate) mod pod_gc;
 pub(crate) mod replaced_image;
 pub(crate) mod replicaset;
+pub(crate) mod replicated_volume;
 pub(crate) mod resource_claim;
 pub(crate) mod resource_quota;
 pub(crate) mod standard_objects;
@@ -43,8 +44,8 @@ use quorate_objects::{
     kinds::{
         CLAIMRECORDS, CLUSTERROLES, CONTROLLERREVISIONS, CRONJOBS, CUSTOMRESOURCEDEFINITIONS, DAEMONSETS, DEPLOYMENTS,
         DISRUPTIONBUDGETS, EVENTS, INGRESSES, JOBS, JOINTOKENS, Kind, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS,
-        PERSISTENTVOLUMES, REPLICASETS, REPLICATIONCONTROLLERS, RESOURCECLAIMS, RESOURCEQUOTAS, RESOURCESLICES,
-        SERVICES, STATEFULSETS, VOLUMEATTACHMENTS,
+        PERSISTENTVOLUMES, REPLICASETS, REPLICATEDVOLUMES, REPLICATIONCONTROLLERS, RESOURCECLAIMS, RESOURCEQUOTAS,
+        RESOURCESLICES, SERVICES, STATEFULSETS, VOLUMEATTACHMENTS,
     },
     snapshot::{Snapshot, Stored},
 };
@@ -107,6 +108,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Matching(garbage_collector::is_collectable), garbage_collector::reconcile),
     Controller::Each(Scope::Kind(&CUSTOMRESOURCEDEFINITIONS), custom_resource_definition::reconcile),
     Controller::Observer(node_lifecycle::reconcile),
+    Controller::Observer(replicated_volume::reconcile_failover),
     Controller::Observer(taint_eviction::reconcile),
     Controller::Cluster(pod_gc::reconcile),
     Controller::Each(Scope::Kind(&NAMESPACES), identity::reconcile_namespace),
@@ -135,6 +137,9 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), volume_operation::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), persistent_volume::reconcile_claim),
     Controller::Each(Scope::Kind(&PERSISTENTVOLUMES), persistent_volume::reconcile_volume),
+    Controller::Each(Scope::Kind(&REPLICATEDVOLUMES), replicated_volume::reconcile),
+    Controller::Cluster(replicated_volume::reconcile_replacement),
+    Controller::Cluster(replicated_volume::reconcile_class),
     Controller::Each(Scope::Kind(&NAMESPACES), backup_schedule::reconcile_namespace),
     Controller::Cluster(backup_schedule::reconcile_site),
     Controller::Each(Scope::Kind(&NODES), attach_detach::reconcile_node),

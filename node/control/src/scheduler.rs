@@ -5,6 +5,7 @@
 //!
 //! Feasible nodes are ranked by these criteria, in order:
 //!
+//! - no switch of the pod's replicated volumes
 //! - enough free disk space for the pod's new local volumes
 //! - fewest untolerated `PreferNoSchedule` taints
 //! - highest affinity preference
@@ -113,6 +114,8 @@ struct SchedulingPass<'a> {
     /// Claims and ResourceSlices that a binding in this pass writes. Other pods that need them wait
     /// for the next snapshot.
     claimed: BTreeSet<Key>,
+    /// Whether a binding in this pass may create replicated volumes.
+    has_placed_replicas: bool,
     /// The pods that this pass preempts.
     preempted: PreemptedPods,
     /// The latest unschedulable pod of each shape. Cleared whenever a pod is assumed.
@@ -180,6 +183,7 @@ impl Scheduler {
             decision: Decision::default(),
             assumed: Vec::new(),
             claimed: BTreeSet::new(),
+            has_placed_replicas: false,
             preempted: PreemptedPods::default(),
             unschedulable: BTreeMap::new(),
             bound: 0,
@@ -251,6 +255,11 @@ impl SchedulingPass<'_> {
             self.cache.queue.clear_verdict(pod);
             return Ok(());
         }
+        if self.has_placed_replicas && volumes.creates_replicas() {
+            // Only the next snapshot shows which slots and how much space that binding has taken.
+            self.cache.queue.clear_verdict(pod);
+            return Ok(());
+        }
 
         // The replicas of a workload fail alike, so only the first is checked against the nodes. The
         // result for a pod with claims also depends on their volumes or devices, and is not shared.
@@ -263,7 +272,7 @@ impl SchedulingPass<'_> {
             return Err(earlier.result.clone());
         }
 
-        let mut reason = match select_node::select_node_with_space(self.cache, pod, &mut volumes, devices) {
+        let mut reason = match select_node::select_node_for_volumes(self.cache, pod, &mut volumes, devices) {
             Ok(slot) => return self.bind(pod, &volumes, devices, slot),
             Err(fit_errors) => fit_errors.to_string(),
         };
@@ -363,7 +372,7 @@ impl SchedulingPass<'_> {
             // Compare the Node. An in-place pod resize also writes the Node, which makes a binding
             // based on the old free capacity stale.
             txn = txn.expect(registered.stored.key.clone(), Some(registered.stored.modified));
-            txn = volumes.bind(txn, &registered.stored.object, self.context);
+            txn = volumes.bind(txn, &registered.stored.object, self.context).map_err(Unschedulable::on_every_node)?;
         }
         if !devices.is_empty() {
             txn = devices.bind(txn, &bound, &allocation, &locks, &self.cache.objects);
@@ -374,6 +383,7 @@ impl SchedulingPass<'_> {
                 )));
             }
         }
+        self.has_placed_replicas |= volumes.creates_replicas();
         self.claimed.extend(volumes.keys().chain(devices.keys()).cloned().chain(locks));
         let namespace = bound.namespace().unwrap_or_default();
         let name = bound.name();

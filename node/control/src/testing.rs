@@ -5,6 +5,7 @@
 //!
 //! Invariant: no commit overcommits the memory of a node.
 
+pub(crate) mod replication;
 pub(crate) mod storage;
 
 use std::{
@@ -293,6 +294,7 @@ impl Cluster {
         let nodes: Vec<_> = self.objects.list(&NODES).cloned().collect();
         for node in nodes {
             let own = quorate_objects::persistent_volume::on_node(&self.objects, &node.object)
+                .filter(|volume| quorate_objects::replicated_volume::Slot::of(&volume.object).is_none())
                 .map(|volume| (volume.key.clone(), &volume.object));
             let leaving = own.filter(|(_, volume)| quorate_objects::persistent_volume::should_remove_data(volume));
             let leaving: Vec<_> = leaving.map(|(key, _)| key).collect();

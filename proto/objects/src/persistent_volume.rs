@@ -15,6 +15,7 @@ use crate::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STORAGECLASSES},
     meta::selector::Requirement,
     object::Object,
+    replicated_volume,
     snapshot::{Snapshot, Stored},
 };
 
@@ -38,6 +39,9 @@ pub const NODE_UID: &str = "quorate.dev/node-uid";
 /// The annotation of a volume with the markers of the copies that a move has left behind, separated
 /// by commas and oldest first. No node may adopt such a copy.
 pub const STALE_COPIES: &str = "quorate.dev/stale-copies";
+/// The annotation of a replicated volume with the generation of a copy that has failed, a space, and
+/// the time since which the leader knows that.
+pub const COPY_FAILED: &str = "quorate.dev/copy-failed";
 /// Maximum number of [`STALE_COPIES`]. Only the entries of deleted nodes stay for good.
 const MAX_STALE_COPIES: usize = 64;
 
@@ -57,6 +61,26 @@ pub fn class() -> Value {
         "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     })
+}
+
+/// Returns the built-in StorageClass object of replicated volumes.
+#[must_use]
+pub fn replicated_class() -> Value {
+    json!({
+        "apiVersion": STORAGECLASSES.api_version(),
+        "kind": STORAGECLASSES.kind,
+        "metadata": {"name": replicated_volume::CLASS},
+        "provisioner": replicated_volume::PROVISIONER,
+        "reclaimPolicy": "Delete",
+        "volumeBindingMode": "WaitForFirstConsumer",
+        "allowVolumeExpansion": true,
+    })
+}
+
+/// Returns whether the volumes of a storage class are replicated.
+#[must_use]
+pub fn is_replicated_class(class: &Object) -> bool {
+    class.text(&["provisioner"]) == Some(replicated_volume::PROVISIONER)
 }
 
 /// Returns the name of the volume that is provisioned for a claim.
@@ -203,14 +227,16 @@ pub fn default_class(snapshot: &Snapshot) -> Option<&Stored> {
     defaults.max_by_key(|class| (class.created, class.key.clone()))
 }
 
-/// Returns the class of an unbound claim, if the built-in provisioner can create its volume.
+/// Returns the class of an unbound claim, if a built-in provisioner can create its volume, be it local
+/// or replicated.
 #[must_use]
 pub fn builtin_class<'a>(snapshot: &'a Snapshot, claim: &Object) -> Option<&'a Stored> {
     let class: &Stored = match claim.text(&["spec", "storageClassName"]) {
         Some(name) => &**snapshot.find(&STORAGECLASSES, None, name)?,
         None => default_class(snapshot)?,
     };
-    let is_builtin = class.object.text(&["provisioner"]).is_none_or(|name| name == PROVISIONER);
+    let is_local = class.object.text(&["provisioner"]).is_none_or(|name| name == PROVISIONER);
+    let is_builtin = is_local || is_replicated_class(&class.object);
     let needs_static_volume = is_shared(claim) || is_block(claim) || claim.at(&["spec", "selector"]).is_some();
     (is_builtin && !needs_static_volume).then_some(class)
 }

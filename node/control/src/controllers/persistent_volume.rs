@@ -5,6 +5,9 @@
 //! is bound to a claim. The volume is then deleted or retained according to its reclaim policy. Its
 //! node removes the data.
 //!
+//! A volume of a replicated class also gets a copy on a second node. The `replicated_volume`
+//! controllers then look after both.
+//!
 //! A claim can instead bind to a static volume, or wait for an external provisioner to create one.
 //! The sidecars of a CSI driver also delete, expand and modify its volumes.
 //!
@@ -28,7 +31,8 @@ pub(crate) use self::{
     claim::data_loss_reason,
     error::ProvisionError,
     matching::{Provisioner, matching_volumes, requested_bytes, waits_for_consumer},
-    provision::{bind_static, provision},
+    provision::{PROVISIONED_BY, bind_static, provision},
+    replicas::{ReplicaError, ReplicaPlacer, create_replicated},
     selected_node::{SELECTED_NODE, select_node, was_tried},
 };
 use crate::{
@@ -41,6 +45,7 @@ mod error;
 mod matching;
 mod provision;
 mod reclaim;
+mod replicas;
 mod selected_node;
 
 /// Reconciles a PersistentVolumeClaim.

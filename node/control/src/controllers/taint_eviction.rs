@@ -65,11 +65,11 @@ const DEFAULT_TOLERATION: i64 = RECOVERY_PERIOD.as_secs().cast_signed();
 
 /// Delay before pods are displaced from a node that has not returned after a cold start. It may be
 /// checking its file systems.
-const BOOT_PERIOD: Duration = Duration::from_secs(180);
+pub(super) const BOOT_PERIOD: Duration = Duration::from_secs(180);
 
 /// Delay before pods are displaced from a node whose turn it is in an upgrade. Its containers keep
 /// running. The delay is shorter than a trial, because the machine may really have failed.
-const RESTART_PERIOD: Duration = Duration::from_secs(60);
+pub(super) const RESTART_PERIOD: Duration = Duration::from_secs(60);
 
 /// A node from which pods may have to be evicted.
 struct TaintedNode<'a> {

@@ -2,7 +2,7 @@
 //!
 //! A controller never removes a bound pod while its node exists. It sets `deletionTimestamp`, and
 //! the agent confirms termination. The only exceptions are out-of-service nodes and force deletion,
-//! which taint eviction handles.
+//! which taint eviction handles, and the failover of a replicated volume.
 
 use std::time::Duration;
 

@@ -16,9 +16,9 @@ use std::{
 
 use quorate_objects::{
     kinds::{
-        CSIDRIVERS, CSINODES, CSISTORAGECAPACITIES, DEPLOYMENTS, DEVICECLASSES, IMAGES, Kind, NAMESPACES, NODES,
-        PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, REPLICASETS, RESOURCECLAIMS, RESOURCESLICES,
-        SERVICES, STORAGECLASSES,
+        CLUSTERS, CSIDRIVERS, CSINODES, CSISTORAGECAPACITIES, DEPLOYMENTS, DEVICECLASSES, IMAGES, Kind, NAMESPACES,
+        NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, REPLICASETS, REPLICATEDVOLUMES,
+        RESOURCECLAIMS, RESOURCESLICES, SERVICES, STORAGECLASSES,
     },
     node_role,
     object::ControllerId,
@@ -33,7 +33,6 @@ use super::{
     device_index::DeviceIndex,
     equivalence_class::{self, EquivalenceClass, NodeCounts, Presence},
     filter::{
-        image_architecture::ImageArchitectures,
         node_constraints::{self, NodeConstraints},
         topology::Topology,
     },
@@ -43,15 +42,18 @@ use super::{
     queue::{Blocker, SchedulingQueue},
     resources::Resources,
 };
+use crate::object::image_architecture::ImageArchitectures;
 
 /// The kinds other than pods and nodes that a verdict can depend on.
-const SCHEDULING_INPUTS: [&Kind; 8] = [
+const SCHEDULING_INPUTS: [&Kind; 10] = [
+    &CLUSTERS,
     &CSIDRIVERS,
     &CSINODES,
     &CSISTORAGECAPACITIES,
     &NAMESPACES,
     &PERSISTENTVOLUMECLAIMS,
     &PERSISTENTVOLUMES,
+    &REPLICATEDVOLUMES,
     &SERVICES,
     &STORAGECLASSES,
 ];

@@ -5,9 +5,10 @@
 use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
 
 use super::{
-    filter::{FitError, image_architecture::ImageArchitectures, node_constraints::NodeConstraints},
+    filter::{FitError, node_constraints::NodeConstraints},
     node_info::RegisteredNode,
 };
+use crate::object::image_architecture::ImageArchitectures;
 
 /// Returns the first node that the scheduler rejects for `pod` because of disk or memory pressure.
 #[must_use]

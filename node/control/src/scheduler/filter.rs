@@ -9,7 +9,6 @@
 //! counts add up to the number of nodes.
 
 mod domain_counts;
-pub(crate) mod image_architecture;
 pub(crate) mod node_constraints;
 pub(crate) mod pod_affinity;
 pub(crate) mod topology;
@@ -38,7 +37,10 @@ pub(super) enum FitError {
     VolumeNodeConflict(String),
     VolumeZoneConflict(String),
     VolumeInUse { claim: String, pod: String },
+    VolumeLocked(String),
+    VolumeCopyBehind(String),
     VolumeCapacity(String),
+    VolumeNotReplicable { claim: String, reason: String },
     ProvisioningFailed(String),
     VolumeLimit { driver: String },
     MissingTopologyLabel(String),
@@ -104,6 +106,15 @@ impl fmt::Display for FitError {
             }
             Self::VolumeInUse { claim, pod } => {
                 write!(formatter, "node(s) can't attach claim {claim}, which pod {pod} uses on another node")
+            }
+            Self::VolumeLocked(claim) => {
+                write!(formatter, "node(s) can't take over claim {claim} until its volume operation ends")
+            }
+            Self::VolumeCopyBehind(claim) => {
+                write!(formatter, "node(s) had a copy of claim {claim} that is not known to be current")
+            }
+            Self::VolumeNotReplicable { claim, reason } => {
+                write!(formatter, "node(s) can't replicate claim {claim} ({reason})")
             }
             Self::VolumeCapacity(claim) => {
                 write!(formatter, "node(s) did not have enough free storage for claim {claim}")

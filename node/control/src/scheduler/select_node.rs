@@ -22,11 +22,30 @@ use super::{
 /// Number of additional nodes to visit for image locality.
 const IMAGE_LOOKAHEAD: usize = 16;
 
+/// Like [`select_node`], but prefers the node that serves the pod's replicated volumes, and then the
+/// nodes with space for its new volumes.
+pub(super) fn select_node_for_volumes(
+    cache: &mut SchedulerCache,
+    pod: &PodInfo,
+    volumes: &mut PodVolumes<'_>,
+    devices: &PodDevices<'_>,
+) -> Result<usize, FitErrors> {
+    if volumes.can_switch() {
+        volumes.avoids_switch = true;
+        let selected = select_node(cache, pod, volumes, devices);
+        volumes.avoids_switch = false;
+        if selected.is_ok() {
+            return selected;
+        }
+    }
+    select_node_with_space(cache, pod, volumes, devices)
+}
+
 /// Like [`select_node`], but prefers the nodes with space for the pod's new local volumes.
 ///
 /// Requests are not enforced, and charts often ask for more than any disk has. The second choice is
 /// therefore a node with at least half of the largest free space, and the last is any node.
-pub(super) fn select_node_with_space(
+fn select_node_with_space(
     cache: &mut SchedulerCache,
     pod: &PodInfo,
     volumes: &mut PodVolumes<'_>,

@@ -99,6 +99,16 @@ impl<'a> NodeLiveness<'a> {
         self.heartbeats.get(node).copied().unwrap_or(Heartbeat { age: Duration::ZERO, timeout: self.unknown_after })
     }
 
+    /// Returns the time since a node's last heartbeat.
+    pub(crate) fn silence(&self, node: &str) -> Duration {
+        self.heartbeat(node).age
+    }
+
+    /// Returns the time without heartbeats after which a node is unreachable.
+    pub(crate) fn timeout(&self, node: &str) -> Duration {
+        self.heartbeat(node).timeout
+    }
+
     /// Returns the time until a node times out unless it sends a heartbeat.
     pub(crate) fn times_out_in(&self, node: &str) -> Duration {
         let heartbeat = self.heartbeat(node);

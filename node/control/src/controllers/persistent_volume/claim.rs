@@ -12,6 +12,7 @@ use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume::{self, CLAIM_IN_USE},
+    replicated_volume::{ReplicatedVolume, SLOT},
     snapshot::{Snapshot, Stored},
     volume_operation::{
         LOCK,
@@ -27,6 +28,7 @@ use super::{
         Provisioner, attributes_class, is_reserved_for, matching_volumes, mismatched_field, waits_for_consumer,
     },
     provision::{claim_ref, provision},
+    replicas::{ReplicaError, ReplicaPlacer},
     selected_node::{
         SELECTED_NODE, expire_tried_nodes, forget_tried_nodes, reject_unusable_node, select_node, usable_node,
         was_tried,
@@ -35,11 +37,17 @@ use super::{
 };
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::edit::{Condition, set_condition, unset_condition, update, update_as_lock},
+    object::{
+        edit::{Condition, set_condition, unset_condition, update, update_as_lock},
+        event::{self, Event},
+    },
 };
 
 /// The condition that explains why a claim is not bound.
 const BOUND: &str = "Bound";
+
+/// The reason of a claim whose provisioner cannot create a volume.
+const PROVISIONING_FAILED: &str = "ProvisioningFailed";
 
 /// The annotation without which kube-scheduler does not consider a claim bound.
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -56,6 +64,8 @@ enum ClaimPhase<'a> {
     Binding(&'a Stored),
     /// The built-in provisioner can create the volume on this node.
     Provision { class: &'a Object, node: &'a Stored },
+    /// No node can have a replicated volume for the claim.
+    Unreplicable(ReplicaError),
     /// The claim must become a copy of the claim with this name.
     Clone(String),
     /// The claim waits for an external provisioner. `node` must still be selected for it.
@@ -127,10 +137,24 @@ pub(super) fn reconcile(
             ("Pending", "Binding", format!("binding to volume {}", reserved.name()))
         }
         ClaimPhase::Provision { class, node } => {
-            // On a node that was deleted meanwhile, the claim would be lost before its first use.
-            txn = txn.expect(node.key.clone(), Some(node.modified));
-            decision.propose(provision(txn, claim, class, &node.object, context));
-            return;
+            match ReplicaPlacer::new(objects).place_for_class(&next, class, &node.object, context.random) {
+                Ok(replicated) => {
+                    // On a node that was deleted meanwhile, the claim would be lost before its first use.
+                    txn = txn.expect(node.key.clone(), Some(node.modified));
+                    decision.propose(provision(txn, claim, class, &node.object, replicated.as_ref(), context));
+                    return;
+                }
+                Err(error) => {
+                    let message = format!("failed to provision a volume on node {}: {error}", node.object.name());
+                    warn_of_failure(objects, &next, &message, context, decision);
+                    ("Pending", PROVISIONING_FAILED, message)
+                }
+            }
+        }
+        ClaimPhase::Unreplicable(error) => {
+            let message = error.to_string();
+            warn_of_failure(objects, &next, &message, context, decision);
+            ("Pending", PROVISIONING_FAILED, message)
         }
         ClaimPhase::Clone(source) => {
             let identity = NewOperation::new(context.random, context.wall.as_second());
@@ -161,6 +185,18 @@ pub(super) fn reconcile(
     set_condition(&mut next, Condition { kind: BOUND, status: "False", reason, message: &message }, context.wall);
     decision.explain(&claim.key, message);
     decision.propose(update_as_lock(txn, claim, &next));
+}
+
+fn warn_of_failure(
+    objects: &Snapshot,
+    claim: &Object,
+    message: &str,
+    context: &ReconcileContext<'_>,
+    decision: &mut Decision,
+) {
+    let event =
+        Event { kind: "Warning", reason: PROVISIONING_FAILED, message, component: "persistentvolume-controller" };
+    decision.propose(event::record_lasting(objects, claim, event, context));
 }
 
 fn was_bound(claim: &Object) -> bool {
@@ -231,6 +267,12 @@ fn unbound_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -
     };
     match Provisioner::of(class, claim) {
         Ok(Provisioner::Builtin) => {
+            if persistent_volume::is_replicated_class(class)
+                && candidates.is_empty()
+                && let Err(error) = ReplicaPlacer::new(objects).check_cluster(claim)
+            {
+                return ClaimPhase::Unreplicable(error);
+            }
             // The pod's node comes first, because the pod cannot move to the volume.
             if let Some(node) = pod_node.or_else(|| usable_node(objects, selected?)) {
                 return ClaimPhase::Provision { class, node };
@@ -243,7 +285,7 @@ fn unbound_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -
             if let Some(node) = pod_node.map(|node| node.object.name()) {
                 if was_tried(claim, node) {
                     let message = format!("the provisioner `{provisioner}` could not create a volume for node {node}");
-                    return ClaimPhase::Pending("ProvisioningFailed", message);
+                    return ClaimPhase::Pending(PROVISIONING_FAILED, message);
                 }
                 return ClaimPhase::Provisioning { provisioner, node: Some(node) };
             }
@@ -267,10 +309,18 @@ fn unbound_phase<'a>(objects: &'a Snapshot, claim: &Object, users: &[&Object]) -
     }
 }
 
-/// Returns a message if a provisioned volume's data is lost because its node was deleted.
+/// Returns a message if a provisioned volume's data is lost because its nodes were deleted.
 pub(crate) fn data_loss_reason(objects: &Snapshot, volume: &Object) -> Option<String> {
     if !persistent_volume::is_provisioned(volume) {
         return None;
+    }
+    if let Some((_, replicated)) = ReplicatedVolume::of(objects, volume) {
+        let [first, second] = replicated.record.replicas.map(|replica| replica.node);
+        let node_exists = [&first, &second].into_iter().any(|node| objects.find(&NODES, None, node).is_some());
+        return (!node_exists).then(|| format!("the data was on nodes {first} and {second}, which have been deleted"));
+    }
+    if volume.annotation(SLOT).is_some() {
+        return Some("the cluster has no record of the volume's copies".to_owned());
     }
     let node_exists = objects.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
     let node = persistent_volume::node_name(volume).unwrap_or_default();

@@ -36,7 +36,9 @@ impl<'a> Provisioner<'a> {
     /// Fails if no volume can be provisioned for the claim.
     pub(crate) fn of(class: &'a Object, claim: &Object) -> Result<Self, ProvisionError> {
         let class_name = || class.name().to_owned();
-        match class.text(&["provisioner"]).unwrap_or(PROVISIONER) {
+        // Both built-in provisioners serve the same claims.
+        let name = class.text(&["provisioner"]).filter(|_| !persistent_volume::is_replicated_class(class));
+        match name.unwrap_or(PROVISIONER) {
             NO_PROVISIONER => Err(ProvisionError::NoProvisioner { class: class_name() }),
             PROVISIONER if persistent_volume::is_shared(claim) => {
                 Err(ProvisionError::SharedAccess { class: class_name() })

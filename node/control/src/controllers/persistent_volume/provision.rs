@@ -1,4 +1,4 @@
-//! Provisioning of a local volume on the node of its claim's first pod.
+//! Provisioning of a local or replicated volume on the node of its claim's first pod.
 //!
 //! Invariant: the volume and the claim reference each other, and one transaction writes both. If the
 //! built-in scheduler places the pod, that transaction also binds it.
@@ -7,35 +7,48 @@ use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume::{DATA_FINALIZER, NODE_UID, PROVISIONER, VOLUME_IN_USE, name_for, path},
+    replicated_volume::{self, ReplicatedVolume, SLOT},
     snapshot::Stored,
     volume_space,
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 use serde_json::{Value, json};
 
-use super::claim::mark_bound;
+use super::{claim::mark_bound, create_replicated};
 use crate::{
     decision::ReconcileContext,
     object::event::{self, Event},
 };
 
+/// The annotation of a volume with the name of its provisioner.
+pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
 /// Adds the creation of a volume for an unbound claim to a transaction, and binds the claim to it.
+/// `replicated` is the result of [`ReplicaPlacer::place_for_class`](super::ReplicaPlacer::place_for_class).
 pub(crate) fn provision(
     txn: Txn,
     claim: &Stored,
     class: &Object,
     node: &Object,
+    replicated: Option<&ReplicatedVolume>,
     context: &ReconcileContext<'_>,
 ) -> Txn {
     let volume = new_volume(&claim.object, class, node, context);
     match volume.and_then(|volume| Some((PERSISTENTVOLUMES.key(None, volume.name()).ok()?, volume))) {
-        Some((key, volume)) => {
+        Some((key, mut volume)) => {
+            if let Some(replicated) = replicated {
+                volume.set(&["metadata", "annotations", PROVISIONED_BY], replicated_volume::PROVISIONER);
+                volume.set(&["metadata", "annotations", SLOT], replicated.slot.to_string());
+            }
             let mut bound = claim.object.clone();
             bound.set(&["spec", "storageClassName"], class.name());
             mark_bound(&mut bound, &volume);
             let txn = txn.create(key, volume.to_document());
             let txn = txn.update(claim.key.clone(), claim.modified, bound.to_document());
-            warn_of_missing_space(txn, claim, node, context)
+            match replicated {
+                Some(replicated) => create_replicated(txn, replicated),
+                None => warn_of_missing_space(txn, claim, node, context),
+            }
         }
         None => txn,
     }
@@ -92,7 +105,7 @@ fn new_volume(claim: &Object, class: &Object, node: &Object, context: &Reconcile
             "uid": context.random.uid(),
             "creationTimestamp": rfc3339(context.wall),
             "generation": 1,
-            "annotations": {"pv.kubernetes.io/provisioned-by": PROVISIONER, NODE_UID: node.uid()},
+            "annotations": {PROVISIONED_BY: PROVISIONER, NODE_UID: node.uid()},
             "finalizers": [VOLUME_IN_USE, DATA_FINALIZER],
         },
         "spec": {

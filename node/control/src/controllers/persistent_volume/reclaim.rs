@@ -5,9 +5,10 @@
 
 use quorate_objects::{
     kinds::PERSISTENTVOLUMECLAIMS,
-    meta::resource_list::ResourceList,
+    meta::{quantity::Quantity, resource_list::ResourceList},
     object::Object,
     persistent_volume::{self, DATA_FINALIZER, VOLUME_IN_USE},
+    replicated_volume::ReplicatedVolume,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
@@ -40,7 +41,10 @@ pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &Reconcile
         (None, true, false) => ("Released", None),
     };
     next.merge(&json!({"status": {"phase": phase, "reason": reason, "message": lost}}));
-    if let Some(claim) = claim.filter(|_| is_provisioned) {
+    let replicated = ReplicatedVolume::of(objects, &next).map(|(_, replicated)| replicated);
+    if let Some(replicated) = &replicated {
+        follow_file_system(&mut next, replicated);
+    } else if let Some(claim) = claim.filter(|_| is_provisioned) {
         grow(&mut next, claim);
     }
     if claimed && !is_bound && deletes && !next.is_terminating() {
@@ -52,6 +56,9 @@ pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &Reconcile
         next.remove_finalizer(VOLUME_IN_USE);
         if !deletes || lost.is_some() {
             next.remove_finalizer(DATA_FINALIZER);
+        } else if let Some(replicated) = &replicated {
+            let nodes: Vec<&str> = replicated.record.retired.iter().map(|replica| replica.node.as_str()).collect();
+            decision.explain(&volume.key, format!("waiting for the nodes to remove the data: {}", nodes.join(", ")));
         } else {
             let node = persistent_volume::node_name(&next).unwrap_or_default();
             decision.explain(&volume.key, format!("waiting for node {node} to remove the data"));
@@ -74,6 +81,13 @@ fn bound_claim<'a>(objects: &'a Snapshot, volume: &Object) -> Option<&'a Object>
         return None;
     }
     Some(&claim.object).filter(|claim| persistent_volume::is_bound_to(volume, claim))
+}
+
+/// Sets a replicated volume's capacity to the size of its file system, once that exists.
+fn follow_file_system(volume: &mut Object, replicated: &ReplicatedVolume) {
+    if let Ok(bytes @ 1..) = i64::try_from(replicated.record.capacity_bytes) {
+        volume.set(&["spec", "capacity", "storage"], Quantity::from_bytes(bytes).to_string());
+    }
 }
 
 /// Raises a volume's capacity to its claim's request. No work is needed on the node.

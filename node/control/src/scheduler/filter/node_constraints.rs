@@ -14,9 +14,10 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use super::{FitError, FitErrors, image_architecture::ImageArchitectures, topology::Topology};
+use super::{FitError, FitErrors, topology::Topology};
 use crate::{
     object::{
+        image_architecture::ImageArchitectures,
         node_affinity::{NodeAffinity, pinned_to},
         taint::{
             DISK_PRESSURE, MEMORY_PRESSURE, NO_EXECUTE, NO_SCHEDULE, NOT_READY, PREFER_NO_SCHEDULE, UNREACHABLE,

@@ -7,8 +7,9 @@ use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume,
+    replicated_volume::ReplicatedVolume,
     snapshot::{Snapshot, Stored},
-    volume_operation::create::held_reason,
+    volume_operation::{LOCK, create::held_reason},
 };
 use quorate_proto::kv::key::Key;
 use thiserror::Error;
@@ -19,8 +20,8 @@ use super::{
 };
 use crate::{
     controllers::persistent_volume::{
-        ProvisionError, Provisioner, SELECTED_NODE, claim_users, data_loss_reason, is_block, matching_volumes,
-        storage_class, waits_for_consumer, was_tried,
+        ProvisionError, Provisioner, ReplicaError, SELECTED_NODE, claim_users, data_loss_reason, is_block,
+        matching_volumes, storage_class, waits_for_consumer, was_tried,
     },
     scheduler::filter::FitError,
 };
@@ -45,6 +46,8 @@ pub(super) enum ClaimProblem {
     AwaitsVolume { class: String },
     #[error("is not bound: {0}")]
     Unprovisionable(#[from] ProvisionError),
+    #[error("is not bound: {0}")]
+    Unreplicable(#[from] ReplicaError),
     #[error("is not bound to the volume that it names")]
     NotBoundToVolume,
     #[error(
@@ -71,6 +74,13 @@ enum Source<'a> {
         volume: &'a Object,
         holders: Vec<&'a Object>,
     },
+    /// `standby` is the node of the copy that does not serve the volume.
+    Replicated {
+        volume: &'a Stored,
+        standby: String,
+        /// Why the volume cannot switch to `standby` now.
+        obstacle: Option<FitError>,
+    },
     /// The volume is being provisioned for a node.
     Selected {
         class: &'a Object,
@@ -96,6 +106,8 @@ enum Supply {
 pub(super) enum Choice<'a> {
     /// The claim has this volume.
     Bound(&'a Object),
+    /// The claim has this replicated volume, which the node serves or takes over.
+    Replicated(&'a Stored),
     /// The claim binds to this available volume.
     Static(&'a Stored),
     /// The built-in provisioner creates a volume of this class.
@@ -145,6 +157,24 @@ impl<'a> Claim<'a> {
         matches!(self.source, Source::Unbound { supply: Supply::Builtin, .. })
     }
 
+    /// Returns whether the claim is unbound, and can only get a new replicated volume.
+    pub(super) fn needs_replicated_volume(&self) -> bool {
+        matches!(&self.source, Source::Unbound { candidates, .. } if candidates.is_empty()) && self.may_be_replicated()
+    }
+
+    /// Returns whether the claim is unbound, and its provisioner creates replicated volumes.
+    pub(super) fn may_be_replicated(&self) -> bool {
+        matches!(
+            &self.source,
+            Source::Unbound { class, supply: Supply::Builtin, .. } if persistent_volume::is_replicated_class(class)
+        )
+    }
+
+    /// Returns whether the claim's volume can switch to the node of its other copy.
+    pub(super) const fn can_switch(&self) -> bool {
+        matches!(self.source, Source::Replicated { obstacle: None, .. })
+    }
+
     /// Chooses the claim's volume on a node. `taken` has the static volumes of the pod's other claims.
     ///
     /// # Errors
@@ -161,8 +191,14 @@ impl<'a> Claim<'a> {
                     _ => Ok(Choice::Bound(volume)),
                 }
             }
+            Source::Replicated { volume, .. } if persistent_volume::is_on(&volume.object, node) => {
+                Ok(Choice::Replicated(volume))
+            }
+            Source::Replicated { volume, standby, obstacle } if standby == node.name() => {
+                obstacle.clone().map_or(Ok(Choice::Replicated(volume)), Err)
+            }
             Source::Selected { class, node: selected } if *selected == node.name() => Ok(Choice::Awaited(class)),
-            Source::Selected { .. } => Err(FitError::VolumeNodeConflict(self.name())),
+            Source::Replicated { .. } | Source::Selected { .. } => Err(FitError::VolumeNodeConflict(self.name())),
             Source::Unbound { class, candidates, supply } => {
                 for volume in candidates {
                     if self.check_access(&volume.object, node).is_ok() && taken.insert(volume.key.clone()) {
@@ -213,11 +249,15 @@ impl<'a> Claim<'a> {
 
 impl<'a> Source<'a> {
     fn bound(objects: &'a Snapshot, claim: &Object, volume_name: &str) -> Result<Self, ClaimProblem> {
-        let volume = objects.find(&PERSISTENTVOLUMES, None, volume_name).map(|volume| &volume.object);
-        let volume = volume.filter(|volume| persistent_volume::is_bound_to(volume, claim));
-        let volume = volume.ok_or(ClaimProblem::NotBoundToVolume)?;
+        let stored = objects.find(&PERSISTENTVOLUMES, None, volume_name);
+        let stored = stored.filter(|stored| persistent_volume::is_bound_to(&stored.object, claim));
+        let stored: &'a Stored = stored.ok_or(ClaimProblem::NotBoundToVolume)?;
+        let volume = &stored.object;
         if let Some(reason) = data_loss_reason(objects, volume) {
             return Err(ClaimProblem::Lost { reason });
+        }
+        if let Some((_, replicated)) = ReplicatedVolume::of(objects, volume) {
+            return Ok(Self::replicated(objects, claim, stored, &replicated));
         }
         let mut holders = Vec::new();
         if csi::driver_of(volume).is_some() && !csi::allows_several_nodes(volume) {
@@ -227,6 +267,24 @@ impl<'a> Source<'a> {
             holders.retain(|pod| pod.as_pod().is_active() && pod.as_pod().node_name().is_some());
         }
         Ok(Self::Bound { volume, holders })
+    }
+
+    fn replicated(objects: &Snapshot, claim: &Object, volume: &'a Stored, replicated: &ReplicatedVolume) -> Self {
+        let serving = persistent_volume::node_name(&volume.object).unwrap_or_default();
+        let standby = replicated.record.peer(serving).node.clone();
+        // A terminating pod counts, because the node steps down only when its processes have ended.
+        let holder = claim_users(objects, claim).into_iter().find(|pod| pod.as_pod().node_name() == Some(serving));
+        let name = claim.name().to_owned();
+        let obstacle = if let Some(pod) = holder {
+            Some(FitError::VolumeInUse { claim: name, pod: pod.name().to_owned() })
+        } else if claim.annotation(LOCK).is_some() {
+            Some(FitError::VolumeLocked(name))
+        } else if !replicated.can_serve(&standby) || replicated.record.is_forced(serving) {
+            Some(FitError::VolumeCopyBehind(name))
+        } else {
+            None
+        };
+        Self::Replicated { volume, standby, obstacle }
     }
 
     fn unbound(objects: &'a Snapshot, claim: &'a Object) -> Result<Self, ClaimProblem> {
