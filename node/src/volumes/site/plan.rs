@@ -144,6 +144,7 @@ mod tests {
             claim: (*claim).to_owned(),
             directory: (*claim).to_owned(),
             requested_bytes: 1,
+            class: None,
         };
         BackupSnapshot { id: time.to_string(), time, is_scheduled: true, volumes: claims.iter().map(volume).collect() }
     }

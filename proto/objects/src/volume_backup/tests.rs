@@ -157,6 +157,7 @@ fn backup(age: i64, claims: &[&str]) -> BackupSnapshot {
         claim: (*claim).to_owned(),
         directory: format!("pvc-{claim}"),
         requested_bytes: 1,
+        class: None,
     };
     BackupSnapshot {
         id: age.to_string(),
