@@ -11,7 +11,12 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use nix::sys::statvfs::statvfs;
 use quorate_fs::submounts::is_mount_point;
-use quorate_objects::{kinds::PERSISTENTVOLUMES, persistent_volume, replicated_volume::Slot, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::PERSISTENTVOLUMES,
+    persistent_volume,
+    replicated_volume::{DIRECTORY, MOUNTS, Slot},
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     clock::{Clock, Instant},
     error::chain,
@@ -30,9 +35,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The time for which a request waits for new measurements. It then returns the previous ones.
 const REQUEST_WAIT: Duration = Duration::from_secs(3);
-
-/// The directory in which replicated volumes are mounted by slot, relative to the data directory.
-const REPLICA_MOUNTS: &str = "pods/replicas/mounts";
 
 /// How long a measurement is reused: for `minimum`, or for `factor` times as long as it took.
 #[derive(Debug, Clone, Copy)]
@@ -154,7 +156,7 @@ impl VolumeMeter {
     async fn measure(&self, data_dir: &Path, volume: String, slot: Option<Slot>, clock: &dyn Clock) {
         let started = clock.now();
         let result = match slot {
-            Some(slot) => file_system_usage(&data_dir.join(REPLICA_MOUNTS).join(slot.to_string())).await,
+            Some(slot) => file_system_usage(&data_dir.join(DIRECTORY).join(MOUNTS).join(slot.to_string())).await,
             None => directory_usage(&Layout::new(data_dir), &volume).await,
         };
         let ended = clock.now();

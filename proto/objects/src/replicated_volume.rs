@@ -115,7 +115,7 @@ impl Slot {
 /// The state of a copy, as its node has last seen it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Health {
-    /// Both copies are current, and receive every write.
+    /// Both copies are current and receive every write, and either node may take over.
     InSync,
     /// This copy was current when it last heard from the other one, which is away or behind.
     Current,

@@ -334,8 +334,9 @@ impl CopyTask<'_> {
         let failed = self.failure.as_ref().and_then(|failure| failure.operation.as_ref());
         let failure = self.failure.as_ref().map(|failure| failure.text.clone());
         let mount = self.mount.clone().filter(|_| is_usable);
+        let has_standby = self.planner.record().is_some_and(|record| record.standby);
         let report = Report {
-            health: report::health(seen, self.wait.as_ref(), failed),
+            health: report::health(seen, has_standby, self.wait.as_ref(), failed),
             is_serving: mount.is_some(),
             waiting: failure.or_else(|| self.wait.as_ref().map(Wait::to_string)),
         };

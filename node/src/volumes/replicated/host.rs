@@ -175,6 +175,8 @@ impl HostMachine {
                 let device = kernel::device_number(layout.minor);
                 Ok(blocking("detach the mounts of", &layout.mount_point, move |own| detach_binds(&device, own)).await?)
             }
+            // So would those of a backup that was interrupted.
+            Operation::Down => Ok(blocking("detach", &snapshot::mount_point(layout), detach_snapshot_binds).await?),
             _ => Ok(()),
         }
     }
@@ -213,6 +215,11 @@ fn detach_binds(device: &str, own: &Path) -> io::Result<()> {
     let mut binds = mount_table::read()?;
     binds.retain(|mount| mount.device == device && mount.mount_point != own);
     submounts::detach(|mount_point| binds.iter().any(|bind| bind.mount_point == mount_point))
+}
+
+fn detach_snapshot_binds(mount_point: &Path) -> io::Result<()> {
+    let snapshot = mount_table::read()?.into_iter().find(|mount| mount.mount_point == mount_point);
+    snapshot.map_or(Ok(()), |snapshot| detach_binds(&snapshot.device, mount_point))
 }
 
 fn rename_copy(directory: &Path, marker: &Path) -> io::Result<PathBuf> {

@@ -21,9 +21,10 @@ const MIN_INTERVAL: Duration = Duration::from_millis(500);
 const TEXT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the state of a copy. `failed` is the operation that has just failed, if any.
-pub(super) fn health(seen: &Observation, wait: Option<&Wait>, failed: Option<&Operation>) -> Health {
+pub(super) fn health(seen: &Observation, has_standby: bool, wait: Option<&Wait>, failed: Option<&Operation>) -> Health {
     let status = &seen.status;
-    if status.is_in_sync() {
+    // Users take this to mean that either machine may fail now, which also needs the record's permission.
+    if status.is_in_sync() && has_standby {
         return Health::InSync;
     }
     if status.disk == Disk::UpToDate {
@@ -92,16 +93,21 @@ mod tests {
             (Disk::Consistent, Connection::Connecting, Health::Behind),
             (Disk::Inconsistent, Connection::SyncTarget, Health::Behind),
         ] {
-            assert_eq!(health(&seen(Role::Secondary, disk, connection), None, None), expected);
+            assert_eq!(health(&seen(Role::Secondary, disk, connection), true, None, None), expected);
         }
+        let unarmed = seen(Role::Primary, Disk::UpToDate, Connection::Connected);
+        assert_eq!(health(&unarmed, false, None, None), Health::Current);
     }
 
     #[test]
     fn copy_that_is_still_being_attached_has_not_failed() {
         let detached = seen(Role::Secondary, Disk::Diskless, Connection::StandAlone);
-        assert_eq!(health(&detached, None, None), Health::Behind);
-        assert_eq!(health(&detached, Some(&Wait::CopyMissing), None), Health::Failed);
-        assert_eq!(health(&detached, None, Some(&Operation::Attach)), Health::Failed);
-        assert_eq!(health(&seen(Role::Primary, Disk::Diskless, Connection::Connected), None, None), Health::Failed);
+        assert_eq!(health(&detached, false, None, None), Health::Behind);
+        assert_eq!(health(&detached, false, Some(&Wait::CopyMissing), None), Health::Failed);
+        assert_eq!(health(&detached, false, None, Some(&Operation::Attach)), Health::Failed);
+        assert_eq!(
+            health(&seen(Role::Primary, Disk::Diskless, Connection::Connected), false, None, None),
+            Health::Failed
+        );
     }
 }
