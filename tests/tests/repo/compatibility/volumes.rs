@@ -15,6 +15,8 @@ fn volume_request_encoding_is_stable() {
     let start =
         VolumeRequest::Start { request, namespace: text("shop"), claims: vec![text("db")], intent: Intent::Backup };
     let target = TargetSettings { location: text("/backups"), credentials: SecretDocument(Document("{}".into())) };
+    let promote =
+        VolumeRequest::Promote { request, namespace: text("shop"), claim: text("db"), node: text("n2"), dry_run: true };
     let schedule = Schedule { every_seconds: 3600, keep: 300 };
     golden.variants(
         "volume-request",
@@ -28,6 +30,7 @@ fn volume_request_encoding_is_stable() {
             ("set-target", VolumeRequest::SetTarget { request, target: Some(target) }),
             ("set-schedule", VolumeRequest::SetSchedule { request, schedule: Some(schedule) }),
             ("back-up-site", VolumeRequest::BackUpSite { request }),
+            ("promote", promote),
         ],
     );
     golden.variants(
@@ -36,6 +39,7 @@ fn volume_request_encoding_is_stable() {
             ("move", Intent::Move { node: Some(text("n2")), force: true }),
             ("backup", Intent::Backup),
             ("restore", Intent::Restore { snapshot: Some(text("0f")), from: Some(text("old")), force: true }),
+            ("migrate", Intent::Migrate { class: text("replicated"), force: true }),
         ],
     );
     golden.close();
