@@ -57,6 +57,16 @@ fn pod_fails_over_when_its_node_is_partitioned() {
     });
 }
 
+#[test]
+fn pod_moves_when_the_disk_of_its_node_fails() {
+    directed(async |sim| {
+        let placement = start_site(sim).await;
+        sim.replication().fail_disk(&placement.server, placement.slot);
+        expect_failover(sim, &placement).await;
+        assert_eq!(wait_until_healthy(sim).await, placement.switched());
+    });
+}
+
 /// Checks that the pod keeps writing while the other node is away, and that its copy catches up.
 async fn check_outage_of_other_node(sim: &mut Sim, fault: impl AsyncFn(&mut Sim, &Placement)) {
     let placement = start_site(sim).await;
