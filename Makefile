@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long deny test-vm test-upgrade nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes build package install fmt lint clean help
+.PHONY: demo check test test-long deny test-vm test-vm-replicated test-upgrade nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build package install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -24,13 +24,13 @@ test: install lint build-tests ## `check`, plus simulations and tests of real pr
 	. tools/env
 	$(NEXTEST) $(ARGS)
 
-test-long: install build-tests ## The slow tests, cargo deny, the upgrade test if OLD is set, mutants, fuzzing, chaos, conformance and the VM test; needs root
+test-long: install build-tests ## The slow tests, cargo deny, the upgrade test if OLD is set, mutants, fuzzing, chaos, conformance and the VM tests; needs root
 	@tools/install test
 	tools/engine
 	. tools/env
 	PATH=$$(tools/rclone):$$PATH $(NEXTEST) --profile long
 	DRBD_SEEDS=60000 $(NEXTEST) --lib --run-ignored all -E 'package(quorate-drbd)'
-	$(MAKE) --no-print-directory --keep-going deny $(if $(OLD),test-upgrade) mutants fuzz chaos conformance test-vm
+	$(MAKE) --no-print-directory --keep-going deny $(if $(OLD),test-upgrade) mutants fuzz chaos conformance test-vm test-vm-replicated
 
 deny: ## Check the dependencies for banned crates and licences
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked --debug cargo-deny --version 0.19.0
@@ -40,6 +40,11 @@ test-vm: ## Install the x86-64 .deb, or DEB=path, in a Debian VM and reboot it; 
 	@deb="$(DEB)"
 	if [ -z "$$deb" ]; then deb=$$(echo "$$(tools/package x86_64-unknown-linux-gnu)"/quorate_*_amd64.deb); fi
 	tools/vm/test "$$deb"
+
+test-vm-replicated: ## Test a database on a replicated volume in two VMs, with ROUNDS=20 faults; needs root; takes DEB=path and ONLY="faults drain"
+	@deb="$(DEB)"
+	if [ -z "$$deb" ]; then deb=$$(echo "$$(tools/package x86_64-unknown-linux-gnu)"/quorate_*_amd64.deb); fi
+	SEED=$(SEED) tools/vm/cluster test "$$deb" $(ONLY)
 
 test-upgrade: install nextest ## Upgrade three hosts one by one from OLD=path/to/binary; needs root
 	@if [ ! -f "$(OLD)" ] || [ ! -x "$(OLD)" ]; then
@@ -121,6 +126,9 @@ bench-network: install ## Benchmark the pod network, Services, Ingress and DNS, 
 
 bench-volumes: install ## Benchmark volume moves and backups against rsync and restic by hand: 15 minutes; needs root
 	@tools/bench-volumes $(ARGS)
+
+bench-replicated: ## Benchmark pgbench on a replicated volume against DRBD by hand, in two VMs; needs root; takes DEB=path
+	@$(MAKE) --no-print-directory test-vm-replicated ONLY=benchmark
 
 build: install ## Build the release binary
 	@. tools/env

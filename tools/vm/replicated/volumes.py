@@ -1,0 +1,45 @@
+"""The state of replicated volumes, according to the cluster and to the guests' kernels."""
+
+import re
+
+from .cluster import Cluster, Json
+from .database import Database, Workload
+from .process import Failure, ensure, wait_for
+
+CLASS = "replicated"
+# A volume's slot is its DRBD minor, and its port is the first one plus the slot.
+PORTS = range(21000, 22024)
+
+
+def summary(workload: Workload) -> Json:
+    volumes: list[Json] = workload.cluster.read("volume", "list")["items"]
+    for volume in volumes:
+        if volume["claim"] == workload.claim:
+            return volume
+    raise Failure(f"the claim {workload.claim} is not listed")
+
+
+def wait_until_in_sync(workload: Workload) -> None:
+    """Waits until the workload can lose either machine."""
+    workload.cluster.wait_until_whole()
+
+    def attempt() -> None:
+        volume = summary(workload)
+        states = [(copy["state"], copy["waiting"]) for copy in volume["replicas"]]
+        ensure(states == [("InSync", None)] * 2, f"the copies are {volume['replicas']}")
+        # Reports can be older than a short fault.
+        slot = workload.cluster.read("get", "pv", volume["volume"])["metadata"]["annotations"][
+            "quorate.dev/replica-slot"
+        ]
+        for status in workload.cluster.on_both(lambda machine: machine.shell("cat /proc/drbd")):
+            ensure(re.search(rf"^ *{slot}: cs:Connected \S+ ds:UpToDate/UpToDate", status, re.MULTILINE), status)
+
+    wait_for(f"both copies of {workload.claim}", attempt, interval=2)
+
+
+def replicated_database(cluster: Cluster) -> Database:
+    """Returns the database that most checks use, and deploys it if it does not exist."""
+    database = Database(cluster, "db", 30432)
+    database.deploy(database.manifest(CLASS, "256Mi"))
+    wait_until_in_sync(database)
+    return database
