@@ -51,6 +51,7 @@ pub mod single_writer;
 pub mod snapshot;
 pub mod upgrade;
 pub mod volume_backup;
+pub mod volume_copies;
 pub mod volume_operation;
 pub mod volume_space;
 pub mod workload;

@@ -18,6 +18,7 @@ mod local_volume;
 pub mod near_match;
 mod node;
 pub mod pod;
+pub mod replication;
 pub mod resource_claim;
 pub mod service;
 mod settings;
@@ -51,6 +52,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     claim::report(inspector, &mut report);
     backup::report(inspector, &mut report);
     local_volume::report(inspector, &mut report);
+    replication::report(inspector, &mut report);
     volume::report(inspector, &mut report);
     service::report(inspector, &mut report);
     ingress::report(inspector, &mut report);

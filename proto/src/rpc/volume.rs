@@ -1,4 +1,4 @@
-//! Requests about local volumes: their list, their operations, and their backups.
+//! Requests about provisioned volumes: their list, their operations, and their backups.
 //!
 //! Responses are JSON, so that fields can be added.
 
@@ -14,7 +14,7 @@ pub const MAX_VOLUMES: usize = 16;
 /// A request about volumes. Each variant names the JSON of its `Response::Volume`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeRequest {
-    /// Lists the claims of the built-in class. Response: a [`VolumeList`].
+    /// Lists the claims of the built-in classes. Response: a [`VolumeList`].
     List {
         /// `None` selects all namespaces.
         namespace: Option<String>,
@@ -76,6 +76,19 @@ pub enum VolumeRequest {
         /// The idempotency key.
         request: RequestId,
     },
+    /// Lets a node serve a replicated volume although its copy may lack writes. Response: a [`Promotion`].
+    Promote {
+        /// The idempotency key.
+        request: RequestId,
+        /// The namespace of the claim.
+        namespace: String,
+        /// The claim.
+        claim: String,
+        /// The node whose copy is kept.
+        node: String,
+        /// Whether to change nothing, and only report what may be lost.
+        dry_run: bool,
+    },
 }
 
 impl VolumeRequest {
@@ -87,6 +100,7 @@ impl VolumeRequest {
             | Self::Cancel { request, .. }
             | Self::SetTarget { request, .. }
             | Self::SetSchedule { request, .. }
+            | Self::Promote { request, .. }
             | Self::BackUpSite { request } => Some(*request),
             Self::List { .. } | Self::Operations { .. } | Self::Snapshots { .. } | Self::Target => None,
         }
@@ -172,7 +186,7 @@ pub struct Progress {
 pub struct OperationStatus {
     /// The ID.
     pub id: String,
-    /// `Move`, `Backup`, `Restore`, `Clone` or `SiteBackup`.
+    /// `Move`, `Backup`, `Restore`, `Clone`, `Migrate` or `SiteBackup`.
     pub action: String,
     /// `None` for a backup of the site.
     pub namespace: Option<String>,
@@ -224,9 +238,12 @@ pub struct BackedUpVolume {
     pub directory: String,
     /// The claim's storage request, in bytes.
     pub requested_bytes: u64,
+    /// The claim's storage class, if it is replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
 }
 
-/// The claims of the built-in class.
+/// The claims of the built-in classes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeList {
@@ -248,7 +265,7 @@ pub struct VolumeSummary {
     pub class: String,
     /// The PersistentVolume, once the claim is bound.
     pub volume: Option<String>,
-    /// The node that has the data.
+    /// The node that has the data, or that is to serve a replicated volume.
     pub node: Option<String>,
     /// The claim's storage request, in bytes.
     pub requested_bytes: u64,
@@ -256,12 +273,90 @@ pub struct VolumeSummary {
     pub used_bytes: Option<u64>,
     /// The number of current copies on existing nodes.
     pub copies: u32,
+    /// Both copies of a replicated volume. It is empty for a local one.
+    #[serde(default)]
+    pub replicas: Vec<CopyStatus>,
     /// The time of the last backup, as a Unix timestamp.
     pub last_backup: Option<i64>,
     /// The schedule that applies to the claim.
     pub schedule: Option<Schedule>,
     /// The action of the operation that is running.
     pub operation: Option<String>,
+}
+
+/// One copy of a replicated volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CopyStatus {
+    /// The node that has the copy.
+    pub node: String,
+    /// The state of the copy.
+    pub state: CopyState,
+    /// Whether pods can use the volume on this node.
+    pub is_serving: bool,
+    /// What the node waits for, or what has failed.
+    pub waiting: Option<String>,
+}
+
+impl fmt::Display for CopyStatus {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "the copy on node {} is {}", self.node, self.state)?;
+        match &self.waiting {
+            Some(waiting) => write!(formatter, " ({waiting})"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The state of a copy of a replicated volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyState {
+    /// Both copies receive every write.
+    InSync,
+    /// The copy has every acknowledged write, and the other one is away or behind.
+    Current,
+    /// The copy may lack writes.
+    Behind,
+    /// The copy is missing, its disk has failed, or it cannot be created.
+    Failed,
+    /// Its node has not reported on it yet.
+    Pending,
+    /// Its node does not respond, so its last report is outdated.
+    Unreachable,
+    /// Its node has been deleted.
+    Lost,
+}
+
+impl CopyState {
+    /// Returns whether the copy is known to have every acknowledged write.
+    #[must_use]
+    pub const fn is_current(self) -> bool {
+        matches!(self, Self::InSync | Self::Current)
+    }
+}
+
+impl fmt::Display for CopyState {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::InSync => "in sync",
+            Self::Current => "current",
+            Self::Behind => "behind",
+            Self::Failed => "faulty",
+            Self::Pending => "pending",
+            Self::Unreachable => "unreachable",
+            Self::Lost => "lost",
+        })
+    }
+}
+
+/// The consequences of a forced promotion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Promotion {
+    /// What may be lost.
+    pub loss: String,
+    /// Whether both copies are in sync, so that a move switches the volume without any loss.
+    pub is_in_sync: bool,
 }
 
 /// The interval and the retention of scheduled backups.

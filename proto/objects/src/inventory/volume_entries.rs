@@ -1,7 +1,7 @@
-//! The inventory's entries for the backups, the operations and the space of local volumes.
+//! The inventory's entries for the backups, the operations the space and the replication of volumes.
 
 use super::{Entry, Location, Writer};
-use crate::kinds::{NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS};
+use crate::kinds::{NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, STORAGECLASSES};
 
 /// The entries, in the order of the reference page.
 pub(super) const ENTRIES: &[Entry] = &[
@@ -66,14 +66,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::Cluster,
-        effect: "The move, backup, restore or clone that has locked the claim.",
+        effect: "The move, backup, restore, clone or migration that has locked the claim.",
     },
     Entry {
         key: "quorate.dev/volume-hold",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::Cluster,
-        effect: "Keeps the claim's pods from being scheduled or started, and says why.",
+        effect: "Keeps the claim's pods from being scheduled or started. Its value is a keyword for the reason.",
     },
     Entry {
         key: "quorate.dev/stale-copies",
@@ -81,6 +81,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::Cluster,
         effect: "The outdated copies that moves have left behind, which no node may adopt.",
+    },
+    Entry {
+        key: "quorate.dev/copy-markers",
+        kinds: &[&PERSISTENTVOLUMES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "The markers that the current copy may have, which a restore of the lost volume lists as stale.",
     },
     Entry {
         key: "quorate.dev/used-bytes",
@@ -95,5 +102,40 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::Cluster,
         effect: "The node's approximate free space for volumes, which the scheduler considers.",
+    },
+    Entry {
+        key: "quorate.dev/restored-from",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "The backup for which `quorate volume restore` created the claim. A Compose project may adopt it.",
+    },
+    Entry {
+        key: "quorate.dev/replicated",
+        kinds: &[&STORAGECLASSES],
+        location: Location::Value,
+        writer: Writer::Editors,
+        effect: "As `provisioner`, selects volumes with a copy on a second node.",
+    },
+    Entry {
+        key: "quorate.dev/replica-slot",
+        kinds: &[&PERSISTENTVOLUMES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "Marks the volume as replicated, and selects its copies, its device and its port.",
+    },
+    Entry {
+        key: "quorate.dev/copy-failed",
+        kinds: &[&PERSISTENTVOLUMES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "Records the failure of a copy of a replicated volume, from which its replacement is timed.",
+    },
+    Entry {
+        key: "quorate.dev/replication",
+        kinds: &[&NODES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "`supported` if the node can keep copies of replicated volumes, or else what its machine lacks.",
     },
 ];

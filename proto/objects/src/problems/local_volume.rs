@@ -13,7 +13,7 @@ use crate::{
     kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
     volume_backup,
-    volume_operation::{Action, HOLD, Operation},
+    volume_operation::{Action, Operation, create::held_reason},
     volume_space,
 };
 
@@ -51,12 +51,17 @@ const fn failure_reason(operation: &Operation) -> Option<&'static str> {
         Action::Move { .. } => Some("MoveFailed"),
         Action::Restore { .. } => Some("RestoreFailed"),
         Action::Clone { .. } => Some("CloneFailed"),
+        Action::Migrate { .. } => Some("MigrationFailed"),
         Action::Backup { .. } | Action::SiteBackup { .. } => None,
     }
 }
 
 fn describe(operation: &Operation) -> String {
-    format!("its {} {}", operation.action.name().to_lowercase(), operation.id)
+    let noun = match operation.action {
+        Action::Migrate { .. } => "migration".to_owned(),
+        _ => operation.action.name().to_lowercase(),
+    };
+    format!("its {noun} {}", operation.id)
 }
 
 fn check_failure(operation: &Operation) -> Option<Finding> {
@@ -86,7 +91,7 @@ fn check_progress(operation: &Operation) -> Option<Finding> {
 }
 
 fn check_hold(claim: &Object, operations: &[&Operation]) -> Option<Finding> {
-    let because = claim.annotation(HOLD)?;
+    let because = held_reason(claim)?;
     if operations.iter().any(|operation| !operation.phase.is_final()) {
         return None;
     }

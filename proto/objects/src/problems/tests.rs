@@ -12,6 +12,7 @@ use crate::{
 };
 
 mod local_volumes;
+mod replication;
 mod resource_claims;
 mod volumes;
 

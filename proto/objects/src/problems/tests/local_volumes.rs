@@ -51,6 +51,8 @@ fn with_operation(mut snapshot: Snapshot, action: Action, phase: Phase, age: i64
         volume: None,
         requested_bytes: 0,
         restore_from: None,
+        slot: None,
+        class: None,
     });
     snapshot.commit(&Txn::new().put(operation.key().unwrap(), operation.to_document())).unwrap();
     snapshot
