@@ -578,6 +578,7 @@ impl VolumeBackend for StubBackend {
             claim: claim.to_owned(),
             directory: claim.to_owned(),
             requested_bytes: 1 << 30,
+            class: None,
         };
         let volumes = vec![volume("db"), volume("wal")];
         let backup =

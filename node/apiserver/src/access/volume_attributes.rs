@@ -19,6 +19,7 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
         VolumeRequest::Start { namespace, .. } | VolumeRequest::Cancel { namespace: Some(namespace), .. } => {
             on_claims("update", namespace)
         }
+        VolumeRequest::Promote { .. } => volume_administration(),
         VolumeRequest::BackUpSite { .. } | VolumeRequest::Cancel { namespace: None, .. } => site_backups(),
         VolumeRequest::Target => Attributes::new("get", GROUP, "backuptargets"),
         VolumeRequest::SetTarget { .. } | VolumeRequest::SetSchedule { .. } => {
@@ -32,16 +33,28 @@ pub(crate) fn site_backups() -> Attributes {
     Attributes::new("create", GROUP, "backups")
 }
 
+/// Returns the permission to cordon nodes, which also lets a user start and cancel the moves of a drain.
+pub(crate) fn evacuations() -> Attributes {
+    Attributes::new("patch", "", "nodes")
+}
+
+/// Returns the permission to decide which node has a volume.
+fn volume_administration() -> Attributes {
+    Attributes::new("update", "", "persistentvolumes")
+}
+
 /// Returns the permissions that a request needs besides its [`attributes`], each with a hint.
 pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes, &'static str)> {
     let mut permissions = Vec::new();
-    if let VolumeRequest::Start { namespace, intent: Intent::Move { .. } | Intent::Restore { .. }, .. } = request {
-        let hint = "a move or a restore deletes the pods that use the claims";
+    if let VolumeRequest::Start { namespace, intent, .. } = request
+        && *intent != Intent::Backup
+    {
+        let hint = "a move, a restore or a migration deletes the pods that use the claims";
         permissions.push((Attributes::new("delete", "", "pods").on(namespace, ""), hint));
     }
     if let VolumeRequest::Start { intent: Intent::Move { node: Some(_), .. }, .. } = request {
         let hint = "only an administrator may choose the node of a volume";
-        permissions.push((Attributes::new("update", "", "persistentvolumes"), hint));
+        permissions.push((volume_administration(), hint));
     }
     if let VolumeRequest::SetTarget { .. } = request {
         let hint = "the target receives all volumes and Secrets, so only a cluster administrator may set it";
@@ -62,6 +75,7 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
                 Intent::Move { .. } => "move",
                 Intent::Backup => "backup",
                 Intent::Restore { .. } => "restore",
+                Intent::Migrate { .. } => "migrate",
             };
             format!("{action}/{}", claims.join(","))
         }
@@ -71,6 +85,10 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
         VolumeRequest::SetTarget { target: None, .. } => "target/remove".to_owned(),
         VolumeRequest::SetSchedule { .. } => "schedule".to_owned(),
         VolumeRequest::BackUpSite { .. } => "site-backup".to_owned(),
+        VolumeRequest::Promote { namespace, claim, node, dry_run, .. } => {
+            let query = if *dry_run { "?dryRun=All" } else { "" };
+            format!("promote/{namespace}/{claim}/{node}{query}")
+        }
     };
     format!("/volume/{path}")
 }

@@ -76,6 +76,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             | VolumeRequest::Cancel { request, .. }
             | VolumeRequest::SetTarget { request, .. }
             | VolumeRequest::SetSchedule { request, .. }
+            | VolumeRequest::Promote { request, .. }
             | VolumeRequest::BackUpSite { request },
         )
         | Request::Store(KvRequest::Execute(

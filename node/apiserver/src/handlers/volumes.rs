@@ -5,6 +5,7 @@
 //! Invariant: a request that was authorized for one namespace neither sees nor changes an operation of
 //! another.
 
+mod promote;
 mod restore;
 mod target;
 
@@ -16,7 +17,7 @@ use quorate_objects::{
     release::Release,
     snapshot::Snapshot,
     volume_operation::{
-        Action, Operation,
+        Action, Operation, Origin,
         create::{self, CreateError, NewOperation},
     },
 };
@@ -36,7 +37,7 @@ use quorate_proto::{
 };
 use serde::Serialize;
 
-use self::restore::RestoreRequest;
+use self::{promote::PromoteRequest, restore::RestoreRequest};
 use super::{
     Shared,
     idempotency::{self, MAX_WRITE_ATTEMPTS},
@@ -54,6 +55,7 @@ use crate::{
 const MAX_RESPONSE: usize = cap::API - 1024;
 
 const NOT_MOVED: &str = "failed to start the move";
+const NOT_MIGRATED: &str = "failed to start the migration";
 const NOT_BACKED_UP: &str = "failed to start the backup";
 const NOT_CANCELLED: &str = "failed to cancel the operation";
 
@@ -83,7 +85,7 @@ impl Shared {
                 respond(&self.create_operation(NOT_BACKED_UP, request, None, construct).await?)
             }
             VolumeRequest::Cancel { request, namespace, id } => {
-                let plan = |snapshot: &Snapshot| plan_cancel(snapshot, namespace.as_deref(), &id);
+                let plan = |snapshot: &Snapshot| plan_cancel(caller, snapshot, namespace.as_deref(), &id);
                 respond(&self.commit_planned(NOT_CANCELLED, request, plan).await?)
             }
             VolumeRequest::Operations { namespace, id } => {
@@ -110,6 +112,12 @@ impl Shared {
                 respond(&serde_json::Value::Null)
             }
             VolumeRequest::SetSchedule { request, schedule } => respond(&self.set_schedule(request, schedule).await?),
+            VolumeRequest::Promote { request, namespace, claim, node, dry_run } => {
+                check_namespace(&namespace)?;
+                let promotion = PromoteRequest { namespace: &namespace, claim: &claim, node: &node, dry_run };
+                let plan = |snapshot: &Snapshot| promotion.plan(snapshot);
+                respond(&self.commit_planned(promote::NOT_PROMOTED, request, plan).await?)
+            }
         }
     }
 
@@ -124,7 +132,11 @@ impl Shared {
         match intent {
             Intent::Move { node, force } => {
                 let construct = |new: NewOperation, snapshot: &Snapshot| {
-                    new.move_volumes(snapshot, namespace, claims, node.as_deref(), force)
+                    // Only a drain and a leave let the cluster choose the node.
+                    let is_evacuation = node.is_none() && may_evacuate(caller, snapshot);
+                    let origin = if is_evacuation { Origin::Evacuation } else { Origin::Request };
+                    let created = new.move_volumes(snapshot, namespace, claims, node.as_deref(), force);
+                    created.map(|operation| Operation { origin, ..operation })
                 };
                 self.create_operation(NOT_MOVED, request, Some(namespace), construct).await
             }
@@ -135,6 +147,11 @@ impl Shared {
             Intent::Restore { snapshot, from, force } => {
                 let (backup, from) = (snapshot.as_deref(), from.as_deref());
                 self.restore(caller, RestoreRequest { request, namespace, claims, backup, from, force }).await
+            }
+            Intent::Migrate { class, force } => {
+                let construct =
+                    |new: NewOperation, snapshot: &Snapshot| new.migrate(snapshot, namespace, claims, &class, force);
+                self.create_operation(NOT_MIGRATED, request, Some(namespace), construct).await
             }
         }
     }
@@ -244,19 +261,29 @@ fn plan_operation(
 }
 
 const fn uses_target(operation: &Operation) -> bool {
-    !matches!(operation.action, Action::Move { .. } | Action::Clone { .. })
+    !matches!(operation.action, Action::Move { .. } | Action::Clone { .. } | Action::Migrate { .. })
 }
 
-fn plan_cancel(snapshot: &Snapshot, namespace: Option<&str>, id: &str) -> Planned<OperationStatus> {
+fn may_evacuate(caller: &Caller, snapshot: &Snapshot) -> bool {
+    rbac::is_allowed(&caller.user(), &volume_attributes::evacuations(), snapshot)
+}
+
+fn plan_cancel(caller: &Caller, snapshot: &Snapshot, namespace: Option<&str>, id: &str) -> Planned<OperationStatus> {
     let found = Operation::find(snapshot, id).filter(|(_, operation)| operation.namespace.as_deref() == namespace);
     let (stored, mut operation) = found.ok_or_else(|| operation_not_found(NOT_CANCELLED, id))?;
+    if operation.origin == Origin::Evacuation && !may_evacuate(caller, snapshot) {
+        return Err(ApiError::new(Reason::Forbidden, NOT_CANCELLED, "the move is part of the drain of a node")
+            .hint("only a user who may patch nodes can cancel it"));
+    }
     if operation.is_cancelled || operation.phase == Phase::Aborting {
         return Ok((Txn::new(), operation.status()));
     }
     let too_late = match operation.phase {
         Phase::Succeeded | Phase::Failed => Some("it has already ended"),
         Phase::Cleaning | Phase::Pruning => Some("it has taken effect, and only deletes old data"),
-        Phase::Finishing if operation.target().is_none() => Some("it is already replacing the data"),
+        Phase::Finishing if matches!(operation.action, Action::Restore { .. }) => {
+            Some("it is already replacing the data")
+        }
         _ => None,
     };
     if let Some(because) = too_late {

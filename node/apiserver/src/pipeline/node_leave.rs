@@ -4,13 +4,16 @@
 //! its object is deleted last. The intent is written once and reconciled by whichever node is the
 //! leader. A node that dies while leaving can be deleted.
 //!
-//! Invariant: the last ready node cannot leave, nor can a node that holds persistent volume data.
+//! Invariant: the last ready node cannot leave, nor can a node that serves a persistent volume or has
+//! its only current copy.
 
 use quorate_objects::{
     kinds::{Kind, NODES},
     object::{LEAVE_FINALIZER, Object},
     persistent_volume,
+    replicated_volume::Slot,
     snapshot::Snapshot,
+    volume_operation::create::only_current_copy_on,
     workload::disruption_budget,
 };
 use quorate_proto::{
@@ -23,7 +26,7 @@ use serde_json::json;
 
 use crate::{
     errors::Verb,
-    pipeline::{self, RequestContext, WritePlan, delete},
+    pipeline::{self, RequestContext, WritePlan, delete, node_volumes},
 };
 
 /// Finalizer that keeps a leaving node registered until it no longer votes or runs pods.
@@ -70,14 +73,8 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
             .error(Reason::Conflict, because)
             .hint("`quorate cluster status` shows the state of the other nodes"));
     }
-    let volumes = persistent_volume::on_node(snapshot, &stored.object).filter(|volume| !volume.object.is_terminating());
-    let volumes: Vec<&str> = volumes.map(|volume| volume.object.name()).collect();
-    if let [first, rest @ ..] = volumes.as_slice() {
-        let others = if rest.is_empty() { String::new() } else { format!(" and {} others", rest.len()) };
-        let because = format!("it holds the data of persistent volume {first}{others}, which would be lost");
-        let hint = "add --move-volumes to `quorate leave` to move them to other nodes, or run `quorate cordon` on the \
-            node, then delete the claims of these volumes and the pods that use them";
-        return Err(subject.error(Reason::Conflict, because).hint(hint));
+    if let Some(obstacle) = volume_obstacle(snapshot, &stored.object) {
+        return Err(subject.error(Reason::Conflict, obstacle.because).hint(obstacle.hint));
     }
     let mut object = stored.object.clone();
     object.set(&["metadata", "deletionTimestamp"], rfc3339(context.wall));
@@ -92,7 +89,46 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
         txn,
         object,
         change: ChangeKind::Configured,
-        warnings: Vec::new(),
+        warnings: node_volumes::copy_warnings(snapshot, node),
         previous_revision: Some(stored.modified),
     })
+}
+
+/// The reason why the volumes of a node keep it from leaving.
+struct VolumeObstacle {
+    because: String,
+    hint: &'static str,
+}
+
+fn volume_obstacle(snapshot: &Snapshot, node: &Object) -> Option<VolumeObstacle> {
+    let mut local = Vec::new();
+    let mut served = Vec::new();
+    for volume in persistent_volume::on_node(snapshot, node).filter(|volume| !volume.object.is_terminating()) {
+        let names = if Slot::of(&volume.object).is_some() { &mut served } else { &mut local };
+        names.push(volume.object.name().to_owned());
+    }
+    if let Some(volumes) = name_first(&local) {
+        return Some(VolumeObstacle {
+            because: format!("it holds the data of persistent volume {volumes}, which would be lost"),
+            hint: "add --move-volumes to `quorate leave` to move them to other nodes, or run `quorate cordon` on the \
+                node, then delete the claims of these volumes and the pods that use them",
+        });
+    }
+    if let Some(replicated) = only_current_copy_on(snapshot, node) {
+        return Some(VolumeObstacle {
+            because: format!("it has the only current copy of replicated volume {}", replicated.volume),
+            hint: "try again when `quorate volume list -A` shows two copies",
+        });
+    }
+    // A node that loses its link while it serves a volume continues alone, which outdates the other copy.
+    Some(VolumeObstacle {
+        because: format!("it serves replicated volume {}", name_first(&served)?),
+        hint: "add --move-volumes to `quorate leave` to switch them to their other copies",
+    })
+}
+
+/// Names the first volume, and counts the others.
+fn name_first(volumes: &[String]) -> Option<String> {
+    let (first, rest) = volumes.split_first()?;
+    Some(if rest.is_empty() { first.clone() } else { format!("{first} and {} others", rest.len()) })
 }

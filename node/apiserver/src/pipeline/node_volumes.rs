@@ -1,4 +1,4 @@
-//! The CSI volumes of a node that is deleted.
+//! The CSI volumes and the replicated volumes of a node that is deleted.
 //!
 //! The deletion revokes its grants, but the machine may still run its pods. Its single-node volumes are
 //! therefore put on hold, unless an operator has declared the node out of service. If the holds exceed
@@ -8,6 +8,7 @@ use quorate_objects::{
     kinds::NODES,
     single_writer::{self, ATTACH_HOLD, HOLD_FINALIZER},
     snapshot::{Snapshot, Stored},
+    volume_copies,
 };
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
@@ -23,8 +24,10 @@ pub(super) fn protect(mut plan: WritePlan, snapshot: &Snapshot, wall: Timestamp)
     }
     let Some(stored) = snapshot.find(&NODES, None, plan.object.name()) else { return plan };
     let node = stored.object.name();
+    plan.warnings.extend(copy_warnings(snapshot, node));
     let volumes = single_writer::exclusive_volumes(snapshot, &stored.object);
-    let Some(description) = describe(&volumes) else { return plan };
+    let names: Vec<String> = volumes.iter().map(|volume| volume.object.name().to_owned()).collect();
+    let Some(description) = describe(&names) else { return plan };
     plan.warnings.push(format!(
         "{node} may still be using {description}, which no other node gets until you power off the machine and run \
          `kubectl annotate pv NAME {ATTACH_HOLD}-`"
@@ -58,9 +61,24 @@ fn defer_holds(mut plan: WritePlan, stored: &Stored, wall: Timestamp) -> WritePl
     plan
 }
 
-fn describe(volumes: &[&Stored]) -> Option<String> {
-    let (first, others) = volumes.split_first()?;
-    let name = first.object.name();
+/// Says what the removal of a node means to the replicated volumes that have a copy on it.
+pub(super) fn copy_warnings(snapshot: &Snapshot, node: &str) -> Vec<String> {
+    let copies = volume_copies::on_node(snapshot, node);
+    let mut warnings = Vec::new();
+    if let Some(volumes) = describe(&copies.irreplaceable) {
+        warnings.push(format!(
+            "{node} may have the only current copy of replicated {volumes}; `quorate volume promote` says what the \
+             other copy may lack"
+        ));
+    }
+    if let Some(volumes) = describe(&copies.redundant) {
+        warnings.push(format!("only one copy of replicated {volumes} remains until another node replaces {node}"));
+    }
+    warnings
+}
+
+fn describe(volumes: &[String]) -> Option<String> {
+    let (name, others) = volumes.split_first()?;
     Some(match others.len() {
         0 => format!("volume {name}"),
         count => format!("volume {name} and {count} more"),

@@ -22,6 +22,7 @@ mod managed_fields;
 mod protected_metadata;
 mod quantities;
 mod quota;
+mod replication;
 mod resize;
 mod security;
 mod service_account;

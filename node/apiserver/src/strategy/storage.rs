@@ -1,6 +1,6 @@
 //! Strategies of the `storage.k8s.io` group.
 
-use quorate_objects::{object::Object, persistent_volume::PROVISIONER};
+use quorate_objects::{object::Object, persistent_volume, replicated_volume};
 
 use super::Strategy;
 use crate::{
@@ -12,12 +12,20 @@ use crate::{
     validation::{field::check, immutable_field, immutable_field_as, names},
 };
 
+/// The provisioners that are part of Quorate.
+const BUILTIN_PROVISIONERS: [&str; 2] = [persistent_volume::PROVISIONER, replicated_volume::PROVISIONER];
+
+/// Returns the provisioner of a class, if it is a built-in one.
+fn builtin_provisioner(class: &Object) -> Option<&str> {
+    class.text(&["provisioner"]).filter(|name| BUILTIN_PROVISIONERS.contains(name))
+}
+
 pub(super) struct StorageClassStrategy;
 
 impl Strategy for StorageClassStrategy {
     fn set_defaults(&self, object: &mut Object) {
-        // The built-in provisioner always creates a volume on the node of its first consumer.
-        let is_builtin = object.text(&["provisioner"]) == Some(PROVISIONER);
+        // A built-in provisioner always creates a volume on the node of its first consumer.
+        let is_builtin = builtin_provisioner(object).is_some();
         let binding_mode = if is_builtin { "WaitForFirstConsumer" } else { "Immediate" };
         for (field, value) in [("reclaimPolicy", "Delete"), ("volumeBindingMode", binding_mode)] {
             if object.at(&[field]).is_none() {
@@ -30,13 +38,13 @@ impl Strategy for StorageClassStrategy {
         check(object, errors, |class| {
             class.get("provisioner").required().syntax(names::qualified);
             class.get("reclaimPolicy").one_of(&["Delete", "Retain"]);
-            if class.get("provisioner").text() != Some(PROVISIONER) {
+            let Some(provisioner) = builtin_provisioner(object) else {
                 return class.get("volumeBindingMode").one_of(&["Immediate", "WaitForFirstConsumer"]);
-            }
+            };
             class.get("volumeBindingMode").one_of(&["WaitForFirstConsumer"]);
             let parameters = (!object.strings(&["parameters"]).is_empty()).then_some("parameters");
             for field in parameters.into_iter().chain(["allowedTopologies", "mountOptions"]) {
-                class.get(field).forbidden(&format!("for the provisioner `{PROVISIONER}`"));
+                class.get(field).forbidden(&format!("for the provisioner `{provisioner}`"));
             }
         });
     }

@@ -1,5 +1,5 @@
 // @ts-check
-// The local volumes that `quorate volume list` shows.
+// The volumes that `quorate volume list` shows.
 
 import { usePoll } from "../ui/runtime.js";
 import { json } from "./client.js";
@@ -13,6 +13,7 @@ import { json } from "./client.js";
  * @property {number} requestedBytes
  * @property {number | null} usedBytes
  * @property {number} copies
+ * @property {{node: string, state: string, isServing: boolean, waiting: string | null}[]} [replicas]
  * @property {number | null} lastBackup
  * @property {{everySeconds: number, keep: number} | null} schedule
  * @property {string | null} operation

@@ -1,5 +1,5 @@
 // @ts-check
-// The node, usage, copies and last backup of local volumes, in the list of claims and in summaries.
+// The node, usage, copies and last backup of provisioned volumes, in the list of claims and in summaries.
 
 import { useVolumes } from "../api/volumes.js";
 import { bytes } from "../model/format.js";
@@ -31,6 +31,17 @@ function usageOf({ usedBytes, requestedBytes }) {
 /** @param {Volume} volume @returns {Child} */
 const lastBackupOf = ({ lastBackup }) => (lastBackup === null ? "Never" : ago(new Date(1000 * lastBackup).toISOString(), " ago"));
 
+/** @param {Volume} volume @returns {Child} The number of current copies, out of all if the volume is replicated. */
+const copiesOf = ({ copies, replicas = [] }) => (replicas.length > 0 ? `${copies} of ${replicas.length}` : String(copies));
+
+/** @param {Volume} volume @returns {[string, Child][]} */
+function copyFacts({ replicas = [] }) {
+  return replicas.map(({ node, state, isServing, waiting }) => {
+    const details = [state === "InSync" ? "In sync" : state, isServing && "serving", waiting];
+    return [`Copy on ${node}`, details.filter(Boolean).join(", ")];
+  });
+}
+
 /** @param {string} namespace @returns {import("../ui/table.js").Column[]} The further columns of the list of claims. */
 export function volumeColumns(namespace) {
   const find = useVolumes(namespace);
@@ -42,7 +53,7 @@ export function volumeColumns(namespace) {
   return [
     { title: "Node", style: "minor", value: (claim) => find(claim.metadata)?.node ?? "", cell: cell(nodeOf) },
     { title: "Used", style: "minor number", value: (claim) => find(claim.metadata)?.usedBytes ?? -1, cell: cell(usageOf) },
-    { title: "Copies", style: "minor number", value: (claim) => find(claim.metadata)?.copies ?? -1, cell: cell(({ copies }) => String(copies)) },
+    { title: "Copies", style: "minor number", value: (claim) => find(claim.metadata)?.copies ?? -1, cell: cell(copiesOf) },
     { title: "Last backup", style: "minor number muted", value: (claim) => -(find(claim.metadata)?.lastBackup ?? 0), cell: cell(lastBackupOf) },
   ];
 }
@@ -53,7 +64,8 @@ export function volumeFacts(volume) {
   return [
     ["Node", nodeOf(volume)],
     ["Used", usageOf(volume)],
-    ["Copies", String(volume.copies)],
+    ["Copies", copiesOf(volume)],
+    ...copyFacts(volume),
     ["Last backup", lastBackupOf(volume)],
     ["Backup schedule", schedule ? `Every ${interval(schedule.everySeconds)}, keeping ${schedule.keep}` : "None"],
     ["Operation", volume.operation ?? undefined],

@@ -1,4 +1,4 @@
-//! The list of the claims of the built-in class, with the usage that their nodes measure.
+//! The list of the claims of the built-in classes, with the usage that their nodes measure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +15,9 @@ use quorate_objects::{
     object::Object,
     persistent_volume,
     release::Release,
+    replicated_volume::ReplicatedVolume,
     snapshot::Snapshot,
-    volume_backup,
+    volume_backup, volume_copies,
     volume_operation::{LOCK, Operation, create::Hold},
     volume_space,
 };
@@ -95,6 +96,15 @@ fn summarize(snapshot: &Snapshot, claim: &Object, site: Option<Schedule>) -> Opt
     let namespace = claim.namespace()?;
     let namespace_object = snapshot.find(&NAMESPACES, None, namespace).map(|stored| &stored.object);
     let operation = claim.annotation(LOCK).and_then(|id| Operation::find(snapshot, id));
+    let replicated = volume.and_then(|volume| ReplicatedVolume::of(snapshot, volume));
+    let replicas = replicated.map(|(_, state)| volume_copies::describe(snapshot, &state)).unwrap_or_default();
+    let copies = if Hold::awaits_data(claim) {
+        0
+    } else if replicas.is_empty() {
+        u32::from(node.is_some())
+    } else {
+        replicas.iter().map(|copy| u32::from(copy.state.is_current())).sum()
+    };
     Some(VolumeSummary {
         namespace: namespace.to_owned(),
         claim: claim.name().to_owned(),
@@ -104,7 +114,8 @@ fn summarize(snapshot: &Snapshot, claim: &Object, site: Option<Schedule>) -> Opt
         node: node.map(|node| node.name().to_owned()),
         requested_bytes: volume_space::requested_bytes(claim),
         used_bytes: None,
-        copies: u32::from(node.is_some() && !Hold::awaits_data(claim)),
+        copies,
+        replicas,
         last_backup: volume_backup::last_backup(claim),
         schedule: volume_backup::resolve_schedule(claim, namespace_object, site),
         operation: operation.map(|(_, operation)| operation.action.name().to_owned()),

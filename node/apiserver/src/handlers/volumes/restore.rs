@@ -6,9 +6,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_objects::{
-    kinds::PERSISTENTVOLUMECLAIMS,
+    compose::RESTORED_FROM,
+    kinds::{PERSISTENTVOLUMECLAIMS, STORAGECLASSES},
     object::Object,
-    persistent_volume,
+    persistent_volume, replicated_volume,
     snapshot::Snapshot,
     volume_operation::create::{CreateError, Hold, RestoredClaim},
 };
@@ -133,7 +134,9 @@ impl Shared {
                 claims.push(stored.object.clone());
                 continue;
             }
-            let manifest = claim_manifest(namespace, name, restore.source(backup, name)?.requested_bytes);
+            let source = restore.source(backup, name)?;
+            let class = restored_class(&snapshot, source);
+            let manifest = claim_manifest(namespace, name, &backup.id, class, source.requested_bytes);
             let (txn, claim) = Box::pin(self.plan_held_claim(caller, request, manifest, &planned)).await?;
             planned.commit(&txn).map_err(|key| {
                 ApiError::new(Reason::Internal, NOT_RESTORED, format!("the plan conflicts with itself at {key}"))
@@ -179,12 +182,20 @@ impl Shared {
     }
 }
 
-fn claim_manifest(namespace: &str, name: &str, bytes: u64) -> Document {
+/// Returns the class of a new claim, which is replicated if the volume in the backup was.
+fn restored_class<'a>(snapshot: &Snapshot, source: &'a BackedUpVolume) -> &'a str {
+    let Some(name) = source.class.as_deref() else { return persistent_volume::CLASS };
+    let class = snapshot.find(&STORAGECLASSES, None, name);
+    let is_usable = class.is_some_and(|class| persistent_volume::is_replicated_class(&class.object));
+    if is_usable { name } else { replicated_volume::CLASS }
+}
+
+fn claim_manifest(namespace: &str, name: &str, backup: &str, class: &str, bytes: u64) -> Document {
     let claim = json!({
         "apiVersion": "v1", "kind": PERSISTENTVOLUMECLAIMS.kind,
-        "metadata": {"namespace": namespace, "name": name},
+        "metadata": {"namespace": namespace, "name": name, "annotations": {RESTORED_FROM: backup}},
         "spec": {
-            "storageClassName": persistent_volume::CLASS,
+            "storageClassName": class,
             "accessModes": ["ReadWriteOnce"],
             "resources": {"requests": {"storage": quantity(bytes.max(1))}},
         },

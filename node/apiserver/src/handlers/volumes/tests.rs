@@ -3,6 +3,10 @@
 use quorate_objects::{
     kinds::{CLUSTERS, PERSISTENTVOLUMECLAIMS},
     persistent_volume,
+    replicated_volume::{
+        self, Health, ReplicatedVolume, Report, Slot,
+        record::{self, Record, Replica},
+    },
     volume_operation::create::Hold,
 };
 use quorate_proto::{
@@ -44,6 +48,11 @@ fn restore(snapshot: Option<&str>) -> Intent {
     Intent::Restore { snapshot: snapshot.map(str::to_owned), from: None, force: false }
 }
 
+fn promote(fixture: &Fixture, node: &str, dry_run: bool) -> VolumeRequest {
+    let request = fixture.random.request_id();
+    VolumeRequest::Promote { request, namespace: "shop".into(), claim: "db".into(), node: node.into(), dry_run }
+}
+
 /// Returns a cluster whose target has the backups `aa01` and `aa02`, each of the claims `db` and `wal`.
 async fn with_target() -> Fixture {
     let fixture = Fixture::new();
@@ -76,6 +85,9 @@ async fn roles_allow_volume_requests_only_in_their_namespace() {
         (start(&fixture, "default", &["db"], restore(None)), [false, false]),
         (start(&fixture, "shop", &["db"], move_to(None)), [false, true]),
         (start(&fixture, "shop", &["db"], move_to(Some("n1"))), [false, false]),
+        (start(&fixture, "shop", &["db"], Intent::Migrate { class: "replicated".into(), force: false }), [false, true]),
+        (promote(&fixture, "n1", true), [false, false]),
+        (promote(&fixture, "n1", false), [false, false]),
         (VolumeRequest::Target, [false, false]),
         (set_target(&fixture, "/other"), [false, false]),
         (VolumeRequest::SetSchedule { request: RequestId(1), schedule: None }, [false, false]),
@@ -166,4 +178,57 @@ async fn schedule_must_be_within_its_limits() {
         assert_eq!(response.is_ok(), is_valid, "{schedule:?}");
         assert_eq!(BackupTarget::read(&fixture.store.current()).unwrap().schedule, schedule.filter(|_| is_valid));
     }
+}
+
+#[tokio::test]
+async fn only_a_confirmed_promotion_of_an_existing_copy_is_recorded() {
+    let fixture = with_target().await;
+    fixture.put(json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": "shop", "name": "db"},
+        "spec": {"volumeName": "v"},
+    }));
+    let uid =
+        fixture.store.current().find(&PERSISTENTVOLUMECLAIMS, Some("shop"), "db").unwrap().object.uid().to_owned();
+    fixture.put(json!({
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": "v", "annotations": {replicated_volume::SLOT: "0"}}, "spec": {"claimRef": {"uid": uid}},
+    }));
+    let slot = Slot::try_from(0).unwrap();
+    let new = Record::new(Replica::new("deleted", 1), Replica::new("n1", 2), 0).unwrap();
+    let volume = ReplicatedVolume {
+        slot,
+        volume: "v".to_owned(),
+        record: Record { phase: record::Phase::Formatted, ..new },
+        reports: [("n1".to_owned(), Report { health: Health::Behind, is_serving: false, waiting: None })].into(),
+    };
+    fixture.store.commit(&Txn::new().put(volume.key().unwrap(), volume.to_document()));
+    let forced = || ReplicatedVolume::find(&fixture.store.current(), slot).unwrap().1.record.forced;
+
+    for (node, reason) in [("n9", Reason::Invalid), ("deleted", Reason::Conflict)] {
+        assert_eq!(send(&fixture, &user(), promote(&fixture, node, false)).await.unwrap_err().reason, reason);
+    }
+    let preview = send(&fixture, &user(), promote(&fixture, "n1", true)).await.unwrap();
+    assert!(preview["loss"].as_str().unwrap().starts_with("every write since"), "{preview}");
+    assert_eq!(forced(), None);
+    send(&fixture, &user(), promote(&fixture, "n1", false)).await.unwrap();
+    assert_eq!(forced().as_deref(), Some("n1"));
+}
+
+#[tokio::test]
+async fn tenant_cannot_cancel_the_move_of_a_drain() {
+    let fixture = with_target().await;
+    let editor = fixture.caller_with_role("editor", "edit", Some("shop")).await;
+    let cancel = |id: &str| {
+        let request = fixture.random.request_id();
+        VolumeRequest::Cancel { request, namespace: Some("shop".to_owned()), id: id.to_owned() }
+    };
+    for (id, origin) in [("a1", Origin::Request), ("a2", Origin::Evacuation)] {
+        let action = Action::Move { target: None, force: false };
+        let operation = Operation::new(id.to_owned(), CLUSTER, Some("shop".to_owned()), action, 0);
+        let operation = Operation { origin, ..operation };
+        fixture.store.commit(&Txn::new().put(operation.key().unwrap(), operation.to_document()));
+    }
+    send(&fixture, &editor, cancel("a1")).await.unwrap();
+    assert_eq!(send(&fixture, &editor, cancel("a2")).await.unwrap_err().reason, Reason::Forbidden);
+    send(&fixture, &user(), cancel("a2")).await.unwrap();
 }

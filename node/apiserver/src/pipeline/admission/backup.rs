@@ -4,7 +4,6 @@ use quorate_objects::{
     backup_target::BackupTarget,
     kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
-    persistent_volume::PROVISIONER,
     pod::container_options::PodDefinition,
     snapshot::Snapshot,
     volume_backup::{COMMAND, CONTAINER, EVERY, FREEZE_LIMIT, Interval, KEEP, ScheduleSettings, TIMEOUT},
@@ -56,8 +55,8 @@ fn inspect(object: &Object, snapshot: &Snapshot) -> Vec<String> {
 fn unserved_schedule(path: &str, annotations: &Value, claim: Option<&Value>, snapshot: &Snapshot) -> Option<String> {
     let settings = ScheduleSettings::parse(annotations[EVERY].as_str(), None);
     let Some(Interval::Seconds(_)) = settings.every else { return None };
-    let because = if claim.is_some_and(|spec| !storage::is_local(spec, snapshot)) {
-        format!("only the volumes of the provisioner `{PROVISIONER}` are backed up")
+    let because = if claim.is_some_and(|spec| storage::provisioner(spec, snapshot).is_none()) {
+        "only the volumes of the built-in provisioners are backed up".to_owned()
     } else if BackupTarget::read(snapshot).is_none() {
         "the cluster has no backup target yet".to_owned()
     } else {

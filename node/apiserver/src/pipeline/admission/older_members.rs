@@ -10,7 +10,7 @@ use quorate_objects::{
     disk,
     endpoints::has_sctp_port,
     identity,
-    kinds::{CRONJOBS, DAEMONSETS, HORIZONTALPODAUTOSCALERS, JOBS, NODES, PERSISTENTVOLUMES, SERVICES},
+    kinds::{CRONJOBS, DAEMONSETS, HORIZONTALPODAUTOSCALERS, JOBS, NODES, PERSISTENTVOLUMES, SERVICES, STORAGECLASSES},
     node_role,
     object::Object,
     persistent_volume::is_block,
@@ -19,6 +19,7 @@ use quorate_objects::{
         release_0_3,
     },
     release::Release,
+    replicated_volume,
     snapshot::Snapshot,
     workload::{
         autoscaler,
@@ -104,7 +105,7 @@ fn object_settings(object: &Object) -> Vec<String> {
     settings
 }
 
-/// Names the field of a workload, an autoscaler, a Service or a volume that needs release 0.3.
+/// Names the field of a workload, an autoscaler, a Service, a volume or its class that needs release 0.3.
 fn new_field(object: &Object) -> Option<&'static str> {
     let kind = object.kind();
     if kind == DAEMONSETS.kind {
@@ -120,6 +121,9 @@ fn new_field(object: &Object) -> Option<&'static str> {
         has_sctp_port(object).then_some("SCTP ports")
     } else if kind == PERSISTENTVOLUMES.kind {
         is_block(object).then_some("`spec.volumeMode`").or_else(|| disk::driver_field(object))
+    } else if kind == STORAGECLASSES.kind {
+        let is_replicated = object.text(&["provisioner"]) == Some(replicated_volume::PROVISIONER);
+        is_replicated.then_some("a class of replicated volumes")
     } else {
         None
     }
@@ -211,6 +215,15 @@ mod tests {
         assert_eq!(ignoring_node(None, &bound, &with_worker), None);
         bound.set(&["spec", "volumes"], json!([{"name": "data", "ephemeral": {}}]));
         assert_eq!(ignoring_node(None, &bound, &with_worker), Some("old"));
+    }
+
+    #[test]
+    fn replicated_class_waits_for_the_members() {
+        let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "safe"},
+            "provisioner": replicated_volume::PROVISIONER});
+        let class = Object::from_value(class).unwrap();
+        assert_eq!(ignoring_node(None, &class, &cluster_with_old_node(None)), Some("old"));
+        assert_eq!(ignoring_node(None, &class, &cluster_with_old_node(Some("worker"))), None);
     }
 
     #[test]

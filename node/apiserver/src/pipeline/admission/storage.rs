@@ -7,14 +7,31 @@ use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STATEFULSETS, STORAGECLASSES},
     meta::resource_list::ResourceList,
     object::Object,
-    persistent_volume::{self, CLASS, DEFAULT_CLASS, PROVISIONER, SIZE_NOT_ENFORCED},
+    persistent_volume::{self, CLASS, PROVISIONER, SIZE_NOT_ENFORCED},
     pod::container_options::PodDefinition,
+    replicated_volume::{self, Slot, record::MAX_SIZE_BYTES},
     snapshot::Snapshot,
 };
 use quorate_proto::error::Reason;
 use serde_json::Value;
 
 use crate::errors::{ErrorSubject, FieldError, StatusError};
+
+/// A provisioner that is part of Quorate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Builtin {
+    Local,
+    Replicated,
+}
+
+impl Builtin {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Local => PROVISIONER,
+            Self::Replicated => replicated_volume::PROVISIONER,
+        }
+    }
+}
 
 /// The spec of a claim or of a claim template.
 struct ClaimSpec<'a> {
@@ -27,7 +44,7 @@ struct ClaimSpec<'a> {
 struct DriverField<'a> {
     path: String,
     value: &'a Value,
-    /// The reason why the built-in provisioner cannot.
+    /// The reason why a built-in provisioner cannot.
     limitation: &'static str,
 }
 
@@ -43,8 +60,8 @@ pub(crate) fn check(
     }
     let known = before.map(|before| unsupported_fields(before, snapshot)).unwrap_or_default();
     let mut problems = Vec::new();
-    for field in unsupported_fields(after, snapshot).iter().filter(|field| !known.contains(field)) {
-        let message = format!("is not supported by the provisioner `{PROVISIONER}`: {}", field.limitation);
+    for (provisioner, field) in unsupported_fields(after, snapshot).iter().filter(|found| !known.contains(found)) {
+        let message = format!("is not supported by the provisioner `{}`: {}", provisioner.name(), field.limitation);
         let problem = FieldError::not_supported(&field.path, message);
         problems.push(problem.hint("set `storageClassName` to the class of a CSI driver"));
     }
@@ -58,7 +75,7 @@ pub(crate) fn check(
     }
 }
 
-/// Warns about the new or resized claims of the built-in provisioner.
+/// Warns about the new or resized claims of the local provisioner.
 pub(super) fn warnings(before: Option<&Object>, after: &Object, snapshot: &Snapshot) -> Vec<String> {
     if after.is_custom() {
         return Vec::new();
@@ -67,7 +84,7 @@ pub(super) fn warnings(before: Option<&Object>, after: &Object, snapshot: &Snaps
     let mut warnings = Vec::new();
     for ClaimSpec { path, spec } in claim_specs(after) {
         let is_known = known.iter().any(|old| old.path == path && old.spec["resources"] == spec["resources"]);
-        if is_known || !is_local(spec, snapshot) {
+        if is_known || provisioner(spec, snapshot) != Some(Builtin::Local) {
             continue;
         }
         warnings.push(format!("`{path}.resources.requests` {SIZE_NOT_ENFORCED}"));
@@ -117,26 +134,53 @@ fn claim_specs(object: &Object) -> Vec<ClaimSpec<'_>> {
     claims
 }
 
-/// Returns whether the built-in provisioner serves a claim.
-pub(super) fn is_local(claim: &Value, snapshot: &Snapshot) -> bool {
+/// Returns the built-in provisioner that serves a claim, if one does.
+pub(super) fn provisioner(claim: &Value, snapshot: &Snapshot) -> Option<Builtin> {
     if let Some(name) = claim["volumeName"].as_str().filter(|name| !name.is_empty()) {
-        let volume = snapshot.find(&PERSISTENTVOLUMES, None, name);
-        return volume.is_some_and(|volume| persistent_volume::is_provisioned(&volume.object));
+        let volume = &snapshot.find(&PERSISTENTVOLUMES, None, name)?.object;
+        let builtin = if Slot::of(volume).is_some() { Builtin::Replicated } else { Builtin::Local };
+        return persistent_volume::is_provisioned(volume).then_some(builtin);
     }
     let name = claim["storageClassName"].as_str();
     let class = match name {
-        Some(name) => snapshot.find(&STORAGECLASSES, None, name),
-        None => snapshot
-            .list(&STORAGECLASSES)
-            .filter(|class| class.object.annotation(DEFAULT_CLASS) == Some("true"))
-            .max_by_key(|class| class.created),
+        Some(name) => snapshot.find(&STORAGECLASSES, None, name).map(|class| &class.object),
+        None => persistent_volume::default_class(snapshot).map(|class| &class.object),
     };
     match (class, name) {
-        (Some(class), _) => class.object.text(&["provisioner"]) == Some(PROVISIONER),
-        // A new cluster may not have created the built-in class yet.
-        (None, Some(name)) => name == CLASS,
-        (None, None) => snapshot.list(&STORAGECLASSES).next().is_none(),
+        (Some(class), _) => {
+            let named = class.text(&["provisioner"])?;
+            [Builtin::Local, Builtin::Replicated].into_iter().find(|builtin| builtin.name() == named)
+        }
+        // A new cluster may not have created the built-in classes yet.
+        (None, Some(CLASS)) => Some(Builtin::Local),
+        (None, Some(replicated_volume::CLASS)) => Some(Builtin::Replicated),
+        (None, Some(_)) => None,
+        (None, None) => snapshot.list(&STORAGECLASSES).next().is_none().then_some(Builtin::Local),
     }
+}
+
+/// Returns the fields that a local claim may have and a replicated one may not. A static volume can serve
+/// such a local claim, and its size is only recorded.
+fn unreplicable_fields<'a>(claim: &ClaimSpec<'a>) -> Vec<DriverField<'a>> {
+    let spec = claim.spec;
+    let requests = &spec["resources"]["requests"];
+    let size = ResourceList::from_quantities(Some(requests)).get("storage");
+    let is_too_large = size.is_some_and(|bytes| u64::try_from(bytes).is_ok_and(|bytes| bytes > MAX_SIZE_BYTES));
+    let is_shared = items(&spec["accessModes"]).iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany");
+    let mut fields = Vec::new();
+    let mut refuse = |field: &str, value: &'a Value, limitation: &'static str| {
+        fields.push(DriverField { path: format!("{}.{field}", claim.path), value, limitation });
+    };
+    if is_too_large {
+        refuse("resources.requests", requests, "the size exceeds its limit of 15 TiB");
+    }
+    if is_shared {
+        refuse("accessModes", &spec["accessModes"], "only one node at a time mounts its volumes");
+    }
+    if is_set(&spec["selector"]) {
+        refuse("selector", &spec["selector"], "its volumes have no labels to select");
+    }
+    fields
 }
 
 fn driver_fields<'a>(claim: &ClaimSpec<'a>) -> Vec<DriverField<'a>> {
@@ -147,7 +191,7 @@ fn driver_fields<'a>(claim: &ClaimSpec<'a>) -> Vec<DriverField<'a>> {
         (source, &spec[source], "it can copy only another claim"),
         ("volumeMode", &spec["volumeMode"], "its volumes are directories, not block devices"),
         ("volumeAttributesClassName", &spec["volumeAttributesClassName"], "its volumes have no attributes"),
-        ("resources.limits", &spec["resources"]["limits"], "its volumes can grow until the disk is full"),
+        ("resources.limits", &spec["resources"]["limits"], "it applies no such limit to its volumes"),
     ];
     let mut fields = Vec::new();
     for (field, value, limitation) in candidates {
@@ -160,11 +204,19 @@ fn driver_fields<'a>(claim: &ClaimSpec<'a>) -> Vec<DriverField<'a>> {
 }
 
 /// Returns the fields of an object's claims that their provisioner cannot honour.
-fn unsupported_fields<'a>(object: &'a Object, snapshot: &Snapshot) -> Vec<DriverField<'a>> {
-    let claims = claim_specs(object);
-    let fields = claims.iter().filter(|claim| is_local(claim.spec, snapshot)).flat_map(driver_fields);
-    // A clone is supported, but stays among the fields that members before release 0.3 would ignore.
-    fields.filter(|field| persistent_volume::cloned_claim(field.value).is_none()).collect()
+fn unsupported_fields<'a>(object: &'a Object, snapshot: &Snapshot) -> Vec<(Builtin, DriverField<'a>)> {
+    let mut unsupported = Vec::new();
+    for claim in claim_specs(object) {
+        let Some(builtin) = provisioner(claim.spec, snapshot) else { continue };
+        let mut fields = driver_fields(&claim);
+        // A clone is supported, but stays among the fields that members before release 0.3 would ignore.
+        fields.retain(|field| persistent_volume::cloned_claim(field.value).is_none());
+        if builtin == Builtin::Replicated {
+            fields.extend(unreplicable_fields(&claim));
+        }
+        unsupported.extend(fields.into_iter().map(|field| (builtin, field)));
+    }
+    unsupported
 }
 
 /// Returns the paths of the fields of an object's claims that only a CSI driver can honour.
@@ -179,7 +231,7 @@ fn expansion_obstacle(before: &Object, after: &Object, snapshot: &Snapshot) -> O
     if after.kind() != PERSISTENTVOLUMECLAIMS.kind || size(after) <= size(before) {
         return None;
     }
-    if is_local(after.at(&["spec"])?, snapshot) {
+    if provisioner(after.at(&["spec"])?, snapshot) == Some(Builtin::Local) {
         return None; // Its size is only recorded.
     }
     if before.text(&["status", "phase"]) != Some("Bound") {
