@@ -8,16 +8,11 @@ use std::{
     fmt,
 };
 
+pub use quorate_objects::compose::{PIN_CLAIM, ROLE_ANNOTATION};
 use serde::{Deserialize, Serialize};
-
-/// The annotation of a claim that holds its [`ClaimRole`].
-pub const ROLE_ANNOTATION: &str = "quorate.dev/compose-volume";
 
 /// The label of a project's record. Its value is the project's name.
 pub const RECORD_LABEL: &str = "quorate.dev/compose-record";
-
-/// The empty claim that keeps services on one node whose name is not known in advance.
-pub const PIN_CLAIM: &str = "compose-node";
 
 /// The entry of [`MountRecord::host_paths`] that stands for the unknown paths of release 0.2.
 pub(crate) const ANY_PATH: &str = "/";
@@ -48,8 +43,12 @@ pub struct ExistingClaim {
     pub is_bound: bool,
     /// Whether several nodes can mount it.
     pub is_shared: bool,
-    /// The node that has its data, if that is known.
+    /// The node that has its data, or that serves a replicated volume, if that is known.
     pub node: Option<String>,
+    /// Its storage class, if its volume is replicated or will be.
+    pub replicated_class: Option<String>,
+    /// Its storage request, as a quantity.
+    pub size: Option<String>,
 }
 
 /// The storage of a workload in the cluster.

@@ -5,6 +5,7 @@
 
 pub(crate) mod anonymous;
 mod build;
+mod claim_class;
 mod container;
 mod context;
 mod device_rules;

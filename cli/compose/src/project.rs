@@ -5,16 +5,13 @@ use std::{
     path::PathBuf,
 };
 
-pub use quorate_objects::compose::{ONE_OFF_LABEL, SERVICE_LABEL};
+pub use quorate_objects::compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use serde_json::Value;
 
 use crate::{
     cluster::MountRecord,
     diagnostic::{Diagnostic, Location},
 };
-
-/// The label on every object of a project. Its value is the project's name.
-pub const PROJECT_LABEL: &str = "quorate.dev/compose-project";
 
 /// The name of a project and its place in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

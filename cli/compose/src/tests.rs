@@ -6,6 +6,7 @@ mod loading;
 mod networking;
 mod properties;
 mod rendering;
+mod replication;
 mod storage;
 mod traefik;
 mod warning_rules;

@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
+use quorate_objects::replicated_volume;
 
 use super::{
     StatusOutput,
@@ -16,18 +17,22 @@ const TARGET_HELP: &str = "Keep a copy of the password outside the cluster. It c
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// List the claims of the built-in class, with their node, usage and last backup
+    /// List the claims of the built-in classes, with their node, usage, copies and last backup
     #[command(alias = "ls")]
     List(ListArgs),
     /// Move a volume and its pods to another node
     Move(MoveArgs),
+    /// Convert a local volume to a replicated one
+    Migrate(MigrateArgs),
+    /// Keep one copy of a replicated volume whose other copy is gone, even if it lacks writes
+    Promote(PromoteArgs),
     /// Back up volumes to the backup target
     Backup(BackupArgs),
     /// List the backups of a namespace or a claim
     Snapshots(SnapshotsArgs),
     /// Replace the contents of volumes with a backup
     Restore(RestoreArgs),
-    /// List running and recent moves, backups, restores and clones
+    /// List running and recent moves, backups, restores, clones and migrations
     Operations(OperationsArgs),
     /// Cancel an operation that has not replaced any data yet
     Cancel(CancelArgs),
@@ -75,6 +80,34 @@ pub(crate) struct MoveArgs {
     pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MigrateArgs {
+    /// Claim as NAME or pvc/NAME
+    #[arg(value_name = "CLAIM", value_parser = claim)]
+    pub(crate) claim: String,
+    /// Storage class of replicated volumes that the claim gets
+    #[arg(long, value_name = "NAME", default_value = replicated_volume::CLASS)]
+    pub(crate) class: String,
+    /// Also delete pods that no controller will recreate
+    #[arg(long)]
+    pub(crate) force: bool,
+    #[command(flatten)]
+    pub(crate) wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PromoteArgs {
+    /// Claim as NAME or pvc/NAME
+    #[arg(value_name = "CLAIM", value_parser = claim)]
+    pub(crate) claim: String,
+    /// Node whose copy is kept
+    #[arg(value_name = "NODE")]
+    pub(crate) node: String,
+    /// Accept the loss; without this flag, the command only says what may be lost
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, Args)]

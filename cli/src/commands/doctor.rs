@@ -10,6 +10,7 @@ mod finding;
 mod firewall;
 mod kubelet_api;
 mod plugins;
+mod replication;
 
 use std::{
     fs,
@@ -114,6 +115,7 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
         let state = kubelet_dir::inspect(&settings.kubelet_dir, &settings.data, has_started);
         findings.push(plugins::kubelet_dir(&settings.kubelet_dir, state, has_started));
         findings.extend(Box::pin(check_data_programs()).await);
+        findings.push(Box::pin(replication::check(&settings.data)).await);
         findings.extend(plugins::cni(plugins::file_names(Path::new(plugins::CNI_DIRECTORY))));
         let has_nft = stdout("nft", &["--version"]).await.is_ok();
         if !has_nft {

@@ -8,6 +8,7 @@
 
 mod filter;
 mod pinned_data;
+mod replicated_data;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -96,6 +97,7 @@ async fn pods_to_evict(
         .filter(|pod| pinned_data::has_claims(pod) && reported.insert(format!("claims of {}", pod.uid())))
         .collect();
     let pinned = pinned_data::warnings(session, node, &unchecked, arguments.move_volumes).await?;
+    Box::pin(replicated_data::check(session, node, &unchecked, arguments)).await?;
     for warning in pinned.into_iter().chain(filtered.warnings) {
         if reported.insert(warning.clone()) {
             writeln!(session.console.err, "warning: {warning}")?;

@@ -18,7 +18,7 @@ mod workload;
 
 use quorate_objects::{
     ingress::is_builtin,
-    kinds::{INGRESSES, Kind, PODS, SERVICES},
+    kinds::{INGRESSES, Kind, PERSISTENTVOLUMECLAIMS, PODS, SERVICES},
     object::Object,
 };
 
@@ -53,7 +53,11 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result
             Ok((object, mut context)) => {
                 add_leader_reasons(session, kind, &object, &mut context).await;
                 if kind == &INGRESSES && is_builtin(&object, &context.objects) {
-                    Box::pin(add_reported_problems(session, &object, &mut context)).await;
+                    let what = "the nodes' Ingress proxies";
+                    Box::pin(add_reported_problems(session, &object, what, &mut context)).await;
+                } else if kind == &PERSISTENTVOLUMECLAIMS || has_unready_pod_with_claims(&context) {
+                    let what = "the copies of replicated volumes";
+                    Box::pin(add_reported_problems(session, &object, what, &mut context)).await;
                 }
                 let targets = listening::targets(context.inspector(), &object);
                 let tests = Box::pin(listening::test(session, targets)).await;
@@ -75,12 +79,17 @@ async fn add_leader_reasons(session: &Session<'_>, kind: &Kind, object: &Object,
     }
 }
 
-/// Adds the cluster's problems, because no object shows that a node's Ingress proxy fails.
-async fn add_reported_problems(session: &Session<'_>, object: &Object, context: &mut ExplainContext) {
+fn has_unready_pod_with_claims(context: &ExplainContext) -> bool {
+    let mut pods = context.objects.list(&PODS).map(|stored| stored.object.as_pod());
+    pods.any(|pod| pod.is_active() && !pod.is_ready() && pod.claims().next().is_some())
+}
+
+/// Adds the cluster's problems, because no object that a client can read shows the state of `what`.
+async fn add_reported_problems(session: &Session<'_>, object: &Object, what: &str, context: &mut ExplainContext) {
     let namespace = object.namespace().map(str::to_owned);
     match problems::fetch(&session.client, namespace).await {
         Ok(list) => context.reported_problems = list.problems,
-        Err(error) => context.mark_unchecked("the nodes' Ingress proxies", &error.because),
+        Err(error) => context.mark_unchecked(what, &error.because),
     }
 }
 

@@ -32,7 +32,9 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
         Box::pin(evacuate::move_volumes(session, evacuation)).await?;
     }
     let request = Request::Leave { request: session.client.request_id(), node: arguments.name.clone() };
-    let node = session.write(request).await?.object;
+    let written = session.write(request).await?;
+    session.warn(&written.warnings)?;
+    let node = written.object;
     let name = qualified_name(&NODES, &arguments.name);
     if !arguments.wait {
         writeln!(session.console.out, "{name} is leaving")?;

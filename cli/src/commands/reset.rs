@@ -7,7 +7,9 @@
 //! Invariant: persistent volumes are deleted only after a confirmation of their own, or with
 //! `--delete-volumes`.
 
-use std::{io::BufRead, path::Path};
+mod copies;
+
+use std::{io::BufRead, os::unix::net::UnixStream, path::Path};
 
 use quorate_node::daemon::{
     maintenance::{self, RESET_FAILED},
@@ -18,6 +20,7 @@ use quorate_proto::{
     rpc::cluster::NodeRole,
 };
 
+use self::copies::Copies;
 use super::{init, up};
 use crate::{
     args::{FlagValues, Reset},
@@ -56,7 +59,16 @@ pub(crate) async fn run(
         (settings.service_range, settings.pod_range, settings.ipv6) = (node.service_range, node.pod_range, node.ipv6);
     }
     let volumes = maintenance::persistent_volumes(&settings.data)?;
-    let delete_volumes = confirm(arguments, node.as_ref(), &volumes, stdin, console)?;
+    let copies = Copies::find(&settings.data).await?;
+    if !copies.is_empty() {
+        writeln!(
+            console.err,
+            "warning: this node has copies of replicated volumes, which may be the only current ones; check with \
+             `quorate volume list -A`"
+        )?;
+    }
+    let all_data: Vec<String> = volumes.iter().cloned().chain(copies.names()).collect();
+    let delete_volumes = confirm(arguments, node.as_ref(), &all_data, stdin, console)?;
 
     let progress = Progress::spinner("Removing the node");
     let systemd = systemd::is_booted().then_some(Systemd { what: RESET_FAILED });
@@ -64,6 +76,11 @@ pub(crate) async fn run(
         && systemd.state().await?.is_running
     {
         systemd.stop().await?;
+    }
+    // A container on a frozen volume cannot be removed, so the devices go first. A daemon outside the
+    // service still needs them, and makes the next step fail.
+    if UnixStream::connect(&settings.socket).is_err() {
+        Box::pin(copies.release(delete_volumes)).await?;
     }
     let doomed = if delete_volumes { volumes.as_slice() } else { &[] };
     Box::pin(maintenance::reset(&settings, doomed, arguments.skip_docker)).await?;
@@ -87,6 +104,9 @@ pub(crate) async fn run(
     if !delete_volumes && !volumes.is_empty() {
         let data = settings.data.display();
         writeln!(console.out, "Kept the persistent volumes in {data}/pods/volumes: {}", volumes.join(", "))?;
+    }
+    if !delete_volumes && !copies.is_empty() {
+        writeln!(console.out, "Kept the copies of replicated volumes in {}", copies.directory().display())?;
     }
     if let Some(node) = node.filter(has_peers) {
         writeln!(

@@ -1,10 +1,10 @@
-//! `quorate volume`: list, move, back up, restore, import and export persistent volumes.
+//! `quorate volume`: list, move, migrate, back up, restore, import and export persistent volumes.
 //!
 //! A move, a backup and a restore run in the cluster, and the command only records and follows them.
 //! An import and an export pass through this machine, and end with the command.
 
 mod access;
-mod claims;
+pub(crate) mod claims;
 pub(crate) mod credentials;
 pub(crate) mod evacuate;
 mod export;
@@ -13,6 +13,7 @@ pub(crate) mod follow;
 mod format;
 mod import;
 mod list;
+mod promote;
 mod schedule;
 mod start;
 mod target;
@@ -29,6 +30,8 @@ pub(crate) async fn run(
     match command {
         VolumeCommand::List(arguments) => Box::pin(list::volumes(session, &arguments)).await,
         VolumeCommand::Move(arguments) => Box::pin(start::move_claim(session, arguments)).await,
+        VolumeCommand::Migrate(arguments) => Box::pin(start::migrate(session, arguments)).await,
+        VolumeCommand::Promote(arguments) => Box::pin(promote::run(session, arguments)).await,
         VolumeCommand::Backup(arguments) => Box::pin(start::back_up(session, arguments)).await,
         VolumeCommand::Snapshots(arguments) => Box::pin(list::snapshots(session, &arguments)).await,
         VolumeCommand::Restore(arguments) => Box::pin(start::restore(session, arguments, stdin)).await,

@@ -503,5 +503,6 @@ fn claim<'a>(context: &Context<'_>, name: String, directory: &Path, node: &'a No
         description: context.files.display(directory),
         definition: node,
         nfs: None,
+        replicated_size: None,
     })
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::Path, rc::Rc};
 
 use super::{
     anonymous::{AnonymousClaims, Declaration},
+    claim_class,
     context::Context,
     directories::{Directories, Local},
     file_mount::{self, Content},
@@ -72,6 +73,8 @@ pub(super) struct Claim<'a> {
     pub(super) description: String,
     pub(super) definition: &'a Node,
     pub(super) nfs: Option<Nfs<'a>>,
+    /// The size of a volume with `driver: replicated`, as a quantity.
+    pub(super) replicated_size: Option<String>,
 }
 
 /// An NFS export.
@@ -324,6 +327,7 @@ fn anonymous_volume<'a>(
         description: target.to_owned(),
         definition: entry.node,
         nfs: None,
+        replicated_size: None,
     }))
 }
 
@@ -397,25 +401,23 @@ fn named_volume<'a>(context: &mut Context<'a>, project: &str, key: &'a str, node
     };
     let definition = context.root.definition("volumes", key).ok_or_else(missing)?;
     let claim = |name: &str, origin: ClaimOrigin, role: Option<ClaimRole>, nfs: Option<Nfs<'a>>| {
-        Source::Claim(Claim { name: dns_label(name), origin, role, description: name.to_owned(), definition, nfs })
+        let description = name.to_owned();
+        Claim { name: dns_label(name), origin, role, description, definition, nfs, replicated_size: None }
     };
     // Only tools that talk to a Docker Engine read the labels of a volume.
     if let Some(labels) = definition.get("labels") {
         labels.mark_read();
     }
     if let Some(name) = external_name(key, definition)? {
-        return Ok(claim(name, ClaimOrigin::External { engine_name: name.to_owned() }, None, None));
+        return Ok(Source::Claim(claim(name, ClaimOrigin::External { engine_name: name.to_owned() }, None, None)));
     }
-    if let Some(driver) = definition.get("driver")
-        && driver.text()? != "local"
-    {
-        return Err(driver.problem("must be `local`").hint("create a claim yourself, and mark the volume `external`"));
-    }
+    let replicated_size = claim_class::replicated_size(definition)?;
     let own_name = definition.text_of("name")?;
     let name = own_name.unwrap_or(key);
-    let Some(settings) = definition.get("driver_opts") else {
+    let Some(settings) = definition.get("driver_opts").filter(|_| replicated_size.is_none()) else {
         let engine_name = own_name.map_or_else(|| format!("{project}_{key}"), str::to_owned);
-        return Ok(claim(name, ClaimOrigin::Named { key: key.to_owned(), engine_name }, Some(ClaimRole::Named), None));
+        let origin = ClaimOrigin::Named { key: key.to_owned(), engine_name };
+        return Ok(Source::Claim(Claim { replicated_size, ..claim(name, origin, Some(ClaimRole::Named), None) }));
     };
     let text = |key| settings.text_of(key).map(Option::unwrap_or_default);
     let (device, flags) = (text("device")?, text("o")?);
@@ -428,7 +430,8 @@ fn named_volume<'a>(context: &mut Context<'a>, project: &str, key: &'a str, node
                 return Err(settings.problem("needs `addr=SERVER` in `o`, and `:/PATH` in `device`"));
             }
             let options = flags.split(',').filter(|flag| !flag.is_empty() && !flag.starts_with("addr=")).collect();
-            Ok(claim(name, ClaimOrigin::Nfs, Some(ClaimRole::Named), Some(Nfs { server, path, options })))
+            let export = Nfs { server, path, options };
+            Ok(Source::Claim(claim(name, ClaimOrigin::Nfs, Some(ClaimRole::Named), Some(export))))
         }
         _ if flags.split(',').any(|flag| flag.ends_with("bind")) && device.starts_with('/') => Ok(host_path(device)),
         _ => Err(settings

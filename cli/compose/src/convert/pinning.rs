@@ -227,6 +227,15 @@ impl<'a, 'b> Planner<'a, 'b> {
         component.claims.keys().any(|name| self.cluster.claims.get(*name).is_some_and(|claim| claim.is_bound))
     }
 
+    /// Returns whether a claim follows its pods to another node, instead of keeping them in place.
+    fn is_replicated(&self, claim: &str) -> bool {
+        self.cluster.claims.get(claim).is_some_and(|existing| existing.replicated_class.is_some())
+    }
+
+    fn has_replicated_claim(&self, component: &Component<'a, 'b>) -> bool {
+        component.claims.keys().any(|name| self.is_replicated(name))
+    }
+
     /// Returns an anchor for each bind mount of a node's data.
     fn place_paths(
         &mut self,
@@ -332,7 +341,7 @@ impl<'a, 'b> Planner<'a, 'b> {
             return Some(Pin::Node(node.to_owned()));
         }
         // A claim whose node is unknown already keeps the component in place.
-        if self.has_bound_claim(component) {
+        if self.has_bound_claim(component) && !self.has_replicated_claim(component) {
             return Some(Pin::Constraints);
         }
         let recorded = self.record.services.get(workload.group.name());
@@ -420,8 +429,9 @@ impl<'a, 'b> Planner<'a, 'b> {
         let recorded = recorded.find(usable);
 
         let pin = if is_settled || settled.is_some() {
-            // The claims keep the component in place. Only new claims need help.
-            recorded.cloned().or_else(|| settled.clone().filter(|_| can_split))?
+            // The claims keep the component in place. Only new claims and replicated ones need help.
+            let needs_pin = can_split || self.has_replicated_claim(component);
+            recorded.cloned().or_else(|| settled.clone().filter(|_| needs_pin))?
         } else {
             let ports = self.loopback.as_ref().filter(|_| component.has_need(NeedKind::HostNetwork));
             let other_ports = self.loopback.as_ref().filter(|_| component.has_need(NeedKind::Loopback));

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     anonymous::AnonymousClaims,
+    claim_class::{self, DEFAULT_SIZE},
     context::{Context, push},
     directories::Directories,
     file_mount,
@@ -26,9 +27,6 @@ use crate::{
     node::Node,
     project::{ClaimMount, ClaimOrigin, ProjectStorage, Resource, ServiceStorage},
 };
-
-/// The requested size of every claim. The default storage class does not enforce it.
-const CLAIM_SIZE: &str = "1Gi";
 
 /// The facts about a service that decide where its storage is.
 pub(super) struct Consumer<'a, 'b> {
@@ -244,10 +242,10 @@ impl Claims {
     /// Creates the claim of a mount, unless it is external.
     fn define(&mut self, context: &mut Context<'_>, claim: &Claim<'_>) -> Result<()> {
         let Some(role) = &claim.role else { return Ok(()) };
-        self.create(context, &claim.name, role, &claim.description, claim.definition, claim.nfs.as_ref())
+        self.create(context, &claim.name, role, &claim.description, claim.definition, Some(claim))
     }
 
-    /// Creates a claim on its first use.
+    /// Creates a claim on its first use. `mounted` is `None` for the claim that only pins.
     fn create(
         &mut self,
         context: &mut Context<'_>,
@@ -255,7 +253,7 @@ impl Claims {
         role: &ClaimRole,
         description: &str,
         node: &Node,
-        nfs: Option<&Nfs<'_>>,
+        mounted: Option<&Claim<'_>>,
     ) -> Result<()> {
         match self.0.get(name) {
             Some(first) if first.description == description && first.role == *role => return Ok(()),
@@ -275,12 +273,12 @@ impl Claims {
         }
 
         let mut resources = Vec::new();
-        let mut spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}});
-        if let Some(Nfs { server, path, options }) = nfs {
+        let mut spec = claim_class::spec(context, name, mounted.and_then(|it| it.replicated_size.as_deref()), node);
+        if let Some(Nfs { server, path, options }) = mounted.and_then(|claim| claim.nfs.as_ref()) {
             let volume_name = format!("{}.{name}", context.id.namespace);
             let volume = json!({"spec": {
                 "accessModes": ["ReadWriteMany"],
-                "capacity": {"storage": CLAIM_SIZE},
+                "capacity": {"storage": DEFAULT_SIZE},
                 "claimRef": {"namespace": context.id.namespace, "name": name},
                 "mountOptions": options,
                 "nfs": {"server": server, "path": path},

@@ -81,7 +81,7 @@ mod tests {
         for (name, path, node) in [("db-old", "/old", "n1"), ("db-new", "/new", "n2")] {
             let role = Some(ClaimRole::Anonymous { service: "db".to_owned(), path: path.to_owned() });
             let node = Some(node.to_owned());
-            let claim = ExistingClaim { is_own: true, role, is_bound: true, is_shared: false, node };
+            let claim = ExistingClaim { is_own: true, role, is_bound: true, node, ..ExistingClaim::default() };
             cluster.claims.insert(name.to_owned(), claim);
         }
         let site = Site { cluster: Some(cluster), ..Site::default() };

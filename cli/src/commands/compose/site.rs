@@ -18,6 +18,7 @@ use quorate_objects::{
     node_role,
     object::Object,
     persistent_volume, pod_security,
+    replicated_volume::{self, Slot},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -149,11 +150,15 @@ async fn forbids_host_paths(session: &Session<'_>) -> Result<bool, ApiError> {
 
 fn existing_claim(claim: &Object, project: &str, volumes: &[Object], pods: &[Object]) -> ExistingClaim {
     let volume_name = claim.text(&["spec", "volumeName"]).filter(|name| !name.is_empty());
-    let is_local = volume_name.is_some() && claim.text(&["spec", "storageClassName"]) == Some(persistent_volume::CLASS);
-    let node = match volumes.iter().find(|volume| Some(volume.name()) == volume_name) {
+    let class = claim.text(&["spec", "storageClassName"]);
+    let volume = volumes.iter().find(|volume| Some(volume.name()) == volume_name);
+    // The user may not be allowed to read volumes, and an unbound claim has none.
+    let is_replicated = class == Some(replicated_volume::CLASS) || volume.and_then(Slot::of).is_some();
+    let is_builtin = volume_name.is_some() && (is_replicated || class == Some(persistent_volume::CLASS));
+    let node = match volume {
         Some(volume) if persistent_volume::is_provisioned(volume) => persistent_volume::node_name(volume),
-        // A pod runs where its local volume is.
-        None if is_local => {
+        // A pod runs on the node that serves its volume.
+        None if is_builtin => {
             let mut users = pods.iter().filter(|pod| pod.as_pod().named_claims().any(|name| name == claim.name()));
             users.find_map(|pod| pod.as_pod().node_name())
         }
@@ -165,6 +170,8 @@ fn existing_claim(claim: &Object, project: &str, volumes: &[Object], pods: &[Obj
         is_bound: volume_name.is_some(),
         is_shared: persistent_volume::is_shared(claim),
         node: node.map(str::to_owned),
+        replicated_class: class.filter(|_| is_replicated).map(str::to_owned),
+        size: claim.text(&["spec", "resources", "requests", "storage"]).map(str::to_owned),
     }
 }
 

@@ -112,10 +112,12 @@ fn summary(service: &Service, cluster: &Cluster, knows_images: bool) -> String {
     for mount in &service.claims {
         let existing = cluster.claims.get(&mount.claim);
         let is_shared = mount.origin == ClaimOrigin::Nfs || existing.is_some_and(|claim| claim.is_shared);
-        has_local_data |= !is_shared;
+        let is_replicated = existing.is_some_and(|claim| claim.replicated_class.is_some());
+        has_local_data |= !is_shared && !is_replicated;
         node = node.or(existing.and_then(|claim| claim.node.as_deref()));
         let place = match &mount.origin {
             _ if is_shared => format!("shared volume {}", mount.claim),
+            _ if is_replicated => format!("replicated volume {}", mount.claim),
             ClaimOrigin::Bind { directory } => {
                 format!("volume {} (not synchronised with {})", mount.claim, directory.display())
             }
@@ -190,5 +192,9 @@ volumes: {data: , media: {driver_opts: {type: nfs, o: addr=nas, device: ':/media
             "no mounted data; a failover loses the data in its image's VOLUME, if it has one"
         );
         assert_eq!(unmounted_claims(&project, &cluster), ["old"]);
+
+        let mut migrated = cluster;
+        migrated.claims.get_mut("data").unwrap().replicated_class = Some("replicated".to_owned());
+        assert_eq!(summary(&project.services[0], &migrated, true), "data in replicated volume data; can fail over");
     }
 }

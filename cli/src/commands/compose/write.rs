@@ -2,11 +2,13 @@
 
 use quorate_compose::{ONE_OFF_LABEL, PROJECT_LABEL, Project, Resource, Service};
 use quorate_objects::{
-    kinds::{CONFIGMAPS, INGRESSES, JOBS, Kind, Registry, SECRETS},
+    compose::RESTORED_FROM,
+    kinds::{CONFIGMAPS, INGRESSES, JOBS, Kind, PERSISTENTVOLUMECLAIMS, Registry, SECRETS},
     manifest::ManifestObject,
     object::Object,
     persistent_volume::SIZE_NOT_ENFORCED,
     pod_security::ENFORCE,
+    volume_operation::HOLD,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -46,11 +48,11 @@ pub(super) async fn preflight(session: &Session<'_>, project: &Project, services
     for resource in project.volumes.iter().chain(resources) {
         let manifest = compose::to_manifest(resource, "apply")?;
         let mode = match inventory::find(session, &manifest.object).await? {
-            Some(stored) if stored.label(PROJECT_LABEL) != Some(&project.id.name) => {
+            Some(stored) if stored.label(PROJECT_LABEL) != Some(&project.id.name) && !can_adopt(&stored) => {
                 let because = format!("{}: it exists and is not part of project {}", manifest.origin, project.id.name);
                 let error =
                     ApiError::new(Reason::Conflict, format!("failed to apply {}", object_name(&stored)), because);
-                errors.push(error.hint("delete it, or select another namespace with -n"));
+                errors.push(error.hint(conflict_hint(&stored)));
                 continue;
             }
             Some(stored) if holds_data(&stored) || stored.kind() == JOBS.kind => continue,
@@ -65,6 +67,29 @@ pub(super) async fn preflight(session: &Session<'_>, project: &Project, services
         errors.extend(check_host_paths(session, service).await.err());
     }
     CliError::if_any(errors)
+}
+
+/// Returns whether an object is a claim that a restore has created, and that nothing else has taken.
+fn is_restored_claim(stored: &Object) -> bool {
+    let is_free = stored.label(PROJECT_LABEL).is_none() && !stored.is_owned();
+    stored.kind() == PERSISTENTVOLUMECLAIMS.kind && stored.annotation(RESTORED_FROM).is_some() && is_free
+}
+
+/// Returns whether an object may become part of a project. A claim that still waits for its data would
+/// count as empty, and receive an image's files.
+fn can_adopt(stored: &Object) -> bool {
+    is_restored_claim(stored) && stored.annotation(HOLD).is_none()
+}
+
+/// Says what to do about an object that has the name of one of the project's.
+fn conflict_hint(stored: &Object) -> &'static str {
+    if is_restored_claim(stored) {
+        "the project adopts it once its restore has succeeded; see `quorate volume operations`"
+    } else if stored.kind() == PERSISTENTVOLUMECLAIMS.kind {
+        "to use its data, mark the volume `external`; or select another namespace with -n"
+    } else {
+        "delete it, or select another namespace with -n"
+    }
 }
 
 /// Checks that the namespace admits the host paths of a service. Admission judges only pods, and a
@@ -219,7 +244,7 @@ async fn must_recreate(session: &Session<'_>, stored: &Object, manifest: &Manife
 async fn send(session: &mut Session<'_>, mode: WriteMode, manifest: &ManifestObject) -> Result<Object, CliError> {
     let WriteResult { change, object, warnings } =
         apply::write(session, Registry::builtin(), mode, manifest, false).await?;
-    // A Compose file does not choose the size of a claim.
+    // A Compose file does not choose the size of a local claim.
     for warning in warnings.iter().filter(|warning| !warning.ends_with(SIZE_NOT_ENFORCED)) {
         writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
     }
@@ -241,6 +266,22 @@ mod tests {
         assert_eq!(without_host_paths(&template).as_ref(), Some(&harmless));
         assert_eq!(without_host_paths(&harmless), None);
         assert_eq!(without_host_paths(&json!({"spec": {}})), None);
+    }
+
+    #[test]
+    fn only_a_restored_claim_without_a_project_is_adopted() {
+        for (annotations, labels, expected) in [
+            (json!({RESTORED_FROM: "aa01"}), json!({}), true),
+            (json!({RESTORED_FROM: "aa01", HOLD: "it waits for a restore"}), json!({}), false),
+            (json!({RESTORED_FROM: "aa01"}), json!({PROJECT_LABEL: "other"}), false),
+            (json!({}), json!({}), false),
+        ] {
+            let metadata = json!({"name": "data", "annotations": annotations, "labels": labels});
+            let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
+            let claim = Object::from_value(claim).unwrap();
+            assert_eq!(can_adopt(&claim), expected, "{metadata}");
+            assert!(!conflict_hint(&claim).contains("delete"));
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::{
 
 use quorate_compose::{FileSystem, Metadata, Options, PROJECT_LABEL, Project};
 use quorate_dashboard::Manifests;
-use quorate_objects::{manifest::ManifestObject, object::Object};
+use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, manifest::ManifestObject, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -124,7 +124,12 @@ fn check_replacement(stored: &Object, manifest: &ManifestObject, project: &str) 
     };
     if stored.label(PROJECT_LABEL) != Some(project) {
         let error = conflict(format!("it exists and is not part of project {project}"));
-        return Err(error.hint("delete it, or select another namespace"));
+        let hint = if stored.kind() == PERSISTENTVOLUMECLAIMS.kind {
+            "to use its data, mark the volume `external`; `quorate compose up` also adopts a restored claim"
+        } else {
+            "delete it, or select another namespace"
+        };
+        return Err(error.hint(hint));
     }
     // `quorate compose up` also mounts a node's directories and the volumes that an image declares.
     let kept = data_sources(&manifest.object);

@@ -4,6 +4,7 @@ use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
     persistent_volume,
+    replicated_volume::Slot,
 };
 use quorate_proto::error::{ApiError, Reason};
 
@@ -16,7 +17,7 @@ pub(super) fn has_claims(pod: &Object) -> bool {
 }
 
 /// Returns a warning for each of the pods that cannot leave `node`. With `move_volumes`, volumes of the
-/// built-in class hold no pod back.
+/// built-in classes hold no pod back. A replicated volume never does.
 ///
 /// # Errors
 /// Fails if the volumes or nodes cannot be listed, except for lack of permission.
@@ -35,6 +36,7 @@ pub(super) async fn warnings(
     match (volumes, nodes) {
         (Ok((_, mut volumes)), Ok((_, mut others))) => {
             volumes.retain(|volume| !(move_volumes && persistent_volume::is_provisioned(volume)));
+            volumes.retain(|volume| Slot::of(volume).is_none());
             others.retain(|other| other.name() != node);
             Ok(pods.iter().filter_map(|pod| warning(pod, &volumes, &others)).collect())
         }

@@ -13,7 +13,7 @@ use quorate_objects::{
     kinds::{EVENTS, INGRESSES, Kind, NAMESPACES, NETWORKPOLICIES, NODES, PODS, SERVICES},
     meta::age,
     object::Object,
-    problems::{Finding, Inspector, Warnings, deletion},
+    problems::{Finding, Inspector, Warnings, deletion, replication},
     snapshot::Snapshot,
 };
 use quorate_proto::{clock::Timestamp, kv::txn::Txn, rpc::problem::Problem};
@@ -36,7 +36,7 @@ pub(super) struct ExplainContext {
     pub(super) client: Option<Object>,
     /// The leader's latest reasons why the object is pending.
     pub(super) leader_reasons: Vec<String>,
-    /// The problems that the cluster reports. Fetched only for an Ingress of the built-in class.
+    /// The problems that the cluster reports. Fetched only for an Ingress of the built-in class, and for claims.
     pub(super) reported_problems: Vec<Problem>,
     /// The tests of the ports to which the object leads.
     pub(super) port_tests: PortTests,
@@ -100,6 +100,17 @@ impl ExplainContext {
     /// Records something that the explanation leaves out.
     pub(super) fn mark_unchecked(&mut self, what: &str, because: &str) {
         self.unchecked.entry(because.to_owned()).or_default().insert(what.to_owned());
+    }
+
+    /// Appends the problems of a claim's replication. The claim is in the namespace of `object`.
+    pub(super) fn append_replication(&self, object: &Object, claim: &str, depth: usize, explanation: &mut Explanation) {
+        let is_own = |problem: &&Problem| replication::is_about(problem, object.namespace(), claim);
+        for problem in self.reported_problems.iter().filter(is_own) {
+            explanation.line(depth, &format!("pvc/{claim}: {}", problem.cause));
+            if let Some(hint) = &problem.hint {
+                explanation.line(depth + 1, &format!("hint: {hint}"));
+            }
+        }
     }
 
     pub(super) fn add_port_tests(&mut self, tests: PortTests) {

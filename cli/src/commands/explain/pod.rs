@@ -73,6 +73,9 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
     if let Some(pending) = status.condition("PodResizePending") {
         explanation.line(depth + 1, &format!("its resize is pending: {}", condition_message(pending)));
     }
+    for claim in pod.as_pod().claims() {
+        context.append_replication(pod, &claim, depth + 1, explanation);
+    }
     match node {
         Some(node) if !node::is_ready(node) => return node::explain(context, node, depth + 1, explanation),
         None if context.inspector().knows(&NODES) => {

@@ -30,6 +30,7 @@ pub(super) fn explain(context: &ExplainContext, pod: &Object, depth: usize, expl
         }
     }
     for name in pod.as_pod().claims() {
+        context.append_replication(pod, &name, depth + 1, explanation);
         let Some(stored) = context.objects.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), &name) else { continue };
         if let Some(finding) = claim::check(context.inspector(), &stored.object) {
             explanation.line(depth + 1, &format!("{}: {}", object_name(&stored.object), finding.cause));

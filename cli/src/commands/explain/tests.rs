@@ -424,3 +424,23 @@ fn terminating_namespace_names_the_object_and_the_finalizer() {
     let explanation = explain_object(&namespace, &[held]);
     assert!(explanation.contains("it still contains configmap/state (held by example.com/keep)"), "{explanation}");
 }
+
+#[test]
+fn pod_shows_what_its_replicated_volume_waits_for() {
+    let mut waiting = pod("db", Some("n1"), &json!({"phase": "Pending"}));
+    waiting["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let mut context = context_with(&waiting, &[]);
+    for (namespace, cause) in [("default", "no node serves its volume"), ("other", "a namesake is unavailable")] {
+        let kind = "PersistentVolumeClaim".to_owned();
+        context.reported_problems.push(Problem {
+            object: Subject { kind, namespace: Some(namespace.to_owned()), name: "data".to_owned() },
+            reason: "VolumeUnavailable".to_owned(),
+            severity: Severity::Error,
+            cause: cause.to_owned(),
+            hint: None,
+            since: None,
+        });
+    }
+    let text = context.explain(&Object::from_value(waiting).unwrap());
+    assert!(text.contains("pvc/data: no node serves its volume") && !text.contains("namesake"), "{text}");
+}

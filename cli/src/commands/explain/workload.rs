@@ -64,6 +64,9 @@ pub(super) fn explain(context: &ExplainContext, object: &Object, depth: usize, e
     if let Some(finding) = finding {
         explanation.hint(depth + 1, &finding);
     }
+    if object.kind() == PERSISTENTVOLUMECLAIMS.kind {
+        context.append_replication(object, object.name(), depth + 1, explanation);
+    }
     context.append_warnings(object, depth + 1, explanation);
     let owned = KINDS.iter().flat_map(|kind| context.objects.list(kind)).map(|stored| &stored.object);
     let (pods, others): (Vec<&Object>, Vec<&Object>) =

@@ -10,7 +10,7 @@ use quorate_objects::{
     kinds::{DEPLOYMENTS, PODS},
     object::Object,
     persistent_volume,
-    volume_operation::HOLD,
+    volume_operation::create::held_reason,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -62,7 +62,7 @@ pub(super) fn check_mountable(claim: &Object, what: &str) -> Result<(), ApiError
     if claim.text(&["status", "phase"]) == Some("Lost") {
         return Err(refused("the claim has lost its volume").hint("`quorate volume restore` restores it from a backup"));
     }
-    match claim.annotation(HOLD) {
+    match held_reason(claim) {
         Some(reason) => Err(refused(reason).hint("try again when `quorate volume operations` shows that it has ended")),
         None => Ok(()),
     }

@@ -20,8 +20,8 @@ use crate::{
 /// Maximum number of edits between a mistyped name and a suggestion.
 const MAX_TYPOS: usize = 2;
 
-/// Lists the claims of the built-in class.
-pub(super) async fn summaries(session: &Session<'_>, all_namespaces: bool) -> Result<Vec<VolumeSummary>, ApiError> {
+/// Lists the claims of the built-in classes.
+pub(crate) async fn summaries(session: &Session<'_>, all_namespaces: bool) -> Result<Vec<VolumeSummary>, ApiError> {
     let namespace = (!all_namespaces).then(|| session.namespace().to_owned());
     let request = VolumeRequest::List { namespace };
     let list: VolumeList = volumes::request(&session.client, request, "failed to list volumes").await?;

@@ -82,6 +82,7 @@ pub(super) fn result(operation: &OperationStatus, current: &str) -> String {
         ("Move", _) => format!("{subject} moved to node/{}", operation.target_node.as_deref().unwrap_or(NONE)),
         ("Backup", Some(millis @ 1..)) => format!("{subject} backed up as snapshot {snapshot}, frozen for {millis} ms"),
         ("Backup" | "SiteBackup", _) => format!("{subject} backed up as snapshot {snapshot}"),
+        ("Migrate", _) => format!("{subject} migrated to a replicated volume"),
         ("Restore", _) => format!("{subject} restored from snapshot {snapshot}"),
         (action, _) => format!("{subject}: {action} succeeded"),
     }

@@ -18,7 +18,7 @@ use crate::{
     },
     client::volumes,
     error::CliError,
-    output::{TableWriter, progress::Progress},
+    output::{TableWriter, escape_control_chars, progress::Progress},
     session::{Filter, Session},
 };
 
@@ -36,6 +36,12 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
     print_table(session, &headings, rows, arguments.all_namespaces)?;
     if items.is_empty() {
         return Ok(());
+    }
+    for summary in &items {
+        let name = format::claim(&summary.namespace, &summary.claim, session.namespace());
+        for copy in summary.replicas.iter().filter(|copy| copy.waiting.is_some()) {
+            session.warn(&[format!("{name}: {}", escape_control_chars(&copy.to_string()))])?;
+        }
     }
     let filter = Filter { all_namespaces: arguments.all_namespaces, ..Filter::default() };
     let (_, stored) = session.list(&PERSISTENTVOLUMECLAIMS, &filter).await?;
@@ -59,11 +65,20 @@ fn volume_row(summary: &VolumeSummary, now: Timestamp) -> Vec<String> {
         summary.node.as_deref().unwrap_or(NONE).to_owned(),
         used,
         format::size(summary.requested_bytes),
-        summary.copies.to_string(),
+        copies_cell(summary),
         format::ago(summary.last_backup, now),
         format::schedule(summary.schedule),
         summary.operation.as_deref().unwrap_or(NONE).to_owned(),
     ]
+}
+
+/// Returns the number of current copies, and the state of each copy of a replicated volume.
+fn copies_cell(summary: &VolumeSummary) -> String {
+    if summary.replicas.is_empty() {
+        return summary.copies.to_string();
+    }
+    let states: Vec<String> = summary.replicas.iter().map(|copy| format!("{} {}", copy.node, copy.state)).collect();
+    format!("{} ({})", summary.copies, states.join(", "))
 }
 
 pub(super) async fn snapshots(session: &mut Session<'_>, arguments: &SnapshotsArgs) -> Result<(), CliError> {

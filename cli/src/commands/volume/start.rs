@@ -1,4 +1,4 @@
-//! `quorate volume move`, `backup`, `restore` and `cancel`: record operations, and follow them.
+//! `quorate volume move`, `migrate`, `backup`, `restore` and `cancel`: record operations, and follow them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use super::{
     format, list,
 };
 use crate::{
-    args::volume::{BackupArgs, CancelArgs, MoveArgs, RestoreArgs},
+    args::volume::{BackupArgs, CancelArgs, MigrateArgs, MoveArgs, RestoreArgs},
     client::volumes,
     confirmation::ask,
     error::CliError,
@@ -36,6 +36,13 @@ pub(super) async fn move_claim(session: &mut Session<'_>, arguments: MoveArgs) -
     let node = node.strip_prefix("node/").unwrap_or(&node).to_owned();
     let group = ClaimGroup { namespace: session.namespace().to_owned(), claims: vec![claim] };
     let operation = start(session, &group, &Intent::Move { node: Some(node), force }).await?;
+    follow::follow(session, vec![operation], wait).await
+}
+
+pub(super) async fn migrate(session: &mut Session<'_>, arguments: MigrateArgs) -> Result<(), CliError> {
+    let MigrateArgs { claim, class, force, wait } = arguments;
+    let group = ClaimGroup { namespace: session.namespace().to_owned(), claims: vec![claim] };
+    let operation = start(session, &group, &Intent::Migrate { class, force }).await?;
     follow::follow(session, vec![operation], wait).await
 }
 
@@ -178,6 +185,7 @@ async fn start(session: &Session<'_>, group: &ClaimGroup, intent: &Intent) -> Re
         Intent::Move { .. } => "move",
         Intent::Backup => "back up",
         Intent::Restore { .. } => "restore",
+        Intent::Migrate { .. } => "migrate",
     };
     let subject = format::claim(&group.namespace, &group.claims.join(", pvc/"), session.namespace());
     let request = VolumeRequest::Start {

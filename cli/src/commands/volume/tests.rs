@@ -143,3 +143,39 @@ async fn repeated_drain_follows_the_move_that_is_running() {
     let printed = run_command("quorate drain n1 --move-volumes", "", responses).await;
     assert!(printed.contains("pvc/data, pvc/logs moved to node/n2\nnode/n1 drained\n"), "{printed}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn migration_is_followed_to_its_end() {
+    let responses = vec![answer(&operation("Migrate", "Copying")), polled("Migrate", "Succeeded")];
+    let output = run_command("quorate volume migrate data", "", responses).await;
+    assert!(output.contains("pvc/data, pvc/logs migrated to a replicated volume\n"), "{output}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn promotion_needs_force_and_states_its_loss() {
+    for (flag, is_in_sync, expected) in [
+        ("", false, "add --force to accept this loss"),
+        ("", true, "`quorate volume move data n2 -n default`"),
+        (" --force", false, "pvc/data is being promoted on node/n2"),
+    ] {
+        let responses = vec![answer(&json!({"loss": "writes may be lost", "isInSync": is_in_sync}))];
+        let output = run_command(&format!("quorate volume promote data n2{flag}"), "", responses).await;
+        assert!(output.contains(expected), "{output}");
+        assert_eq!(output.contains("writes may be lost"), !is_in_sync, "{output}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn list_shows_each_copy_and_its_wait() {
+    let replicas = json!([
+        {"node": "n1", "state": "Current", "isServing": true},
+        {"node": "n2", "state": "Failed", "isServing": false, "waiting": "the disk is full"},
+    ]);
+    let item = json!({
+        "namespace": "default", "claim": "data", "phase": "Bound", "class": "replicated", "volume": "v",
+        "node": "n1", "requestedBytes": 1024, "copies": 1, "replicas": replicas,
+    });
+    let output = run_command("quorate volume list", "", vec![answer(&json!({"items": [item]})), empty_list()]).await;
+    assert!(output.contains("1 (n1 current, n2 faulty)"), "{output}");
+    assert!(output.contains("pvc/data: the copy on node n2 is faulty (the disk is full)"), "{output}");
+}

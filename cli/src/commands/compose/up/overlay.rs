@@ -6,7 +6,10 @@ use quorate_compose::{
     ClaimOrigin, ClaimRole, Diagnostic, ExistingClaim, ONE_OFF_LABEL, Options, Project, ROLE_ANNOTATION, Resource,
     Service, dns_label,
 };
-use quorate_objects::kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, SECRETS};
+use quorate_objects::{
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, SECRETS},
+    replicated_volume,
+};
 use quorate_proto::error::ApiError;
 use serde_json::json;
 
@@ -27,7 +30,9 @@ pub(super) fn apply(
         cluster.record = Some(project.storage.record.clone());
         for claim in project.volumes.iter().filter(|it| it.object["kind"] == *PERSISTENTVOLUMECLAIMS.kind) {
             let role = claim.object["metadata"]["annotations"][ROLE_ANNOTATION].as_str().map(ClaimRole::parse);
-            let new_claim = ExistingClaim { is_own: true, role, ..ExistingClaim::default() };
+            let class = claim.object["spec"]["storageClassName"].as_str();
+            let replicated_class = class.filter(|class| *class == replicated_volume::CLASS).map(str::to_owned);
+            let new_claim = ExistingClaim { is_own: true, role, replicated_class, ..ExistingClaim::default() };
             cluster.claims.entry(name_of(claim).to_owned()).or_insert(new_claim);
         }
     }
