@@ -1,6 +1,7 @@
 //! Runs one table of DRBD's transitions against the model, and against the module in guests.
 
 mod guests;
+mod snapshots;
 
 use crate::{
     model::Model,
@@ -103,16 +104,15 @@ fn run_statement<M: Machines>(machines: &mut M, at: usize, words: &[&str]) -> Re
     }
 }
 
-fn run_table(machines: &mut impl Machines) {
-    for (index, line) in TRANSITIONS.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
-    {
+fn run_table(machines: &mut impl Machines, table: &str) {
+    for (index, line) in table.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let (subjects, statements) = line.split_once(": ").unwrap();
         for subject in subjects.split(' ') {
             let at = NAMES.iter().position(|name| *name == subject).unwrap();
             for statement in statements.split(", ") {
                 let words: Vec<_> = statement.split(' ').collect();
                 if let Err(state) = run_statement(machines, at, &words) {
-                    panic!("transitions.txt:{}: `{subject}: {statement}` failed: {state}", index + 1);
+                    panic!("line {}: `{subject}: {statement}` failed: {state}", index + 1);
                 }
             }
         }
@@ -179,11 +179,11 @@ impl Machines for Modelled {
 
 #[test]
 fn model_follows_the_table() {
-    run_table(&mut Modelled { model: Model::new(&NAMES), verdicts: [None; 2] });
+    run_table(&mut Modelled { model: Model::new(&NAMES), verdicts: [None; 2] }, TRANSITIONS);
 }
 
 #[test]
 #[ignore = "boots guests; run by make test-long"]
 fn kernel_module_follows_the_table() {
-    run_table(&mut guests::Guests::boot());
+    run_table(&mut guests::Guests::boot("table"), TRANSITIONS);
 }

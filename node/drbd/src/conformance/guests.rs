@@ -1,6 +1,7 @@
 //! Two QEMU guests that run the crate's own commands, and whose state its own parser reads.
 
 use std::{
+    ffi::OsStr,
     fs,
     io::{BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
@@ -77,12 +78,19 @@ fn tool(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tools/drbd").join(name)
 }
 
+/// Quotes an argument so that it fits on one line, because a guest reads one command per line.
+fn quote(argument: &OsStr) -> String {
+    let text = argument.to_str().unwrap().replace('\'', r"'\''");
+    let lines: Vec<_> = text.split('\n').map(|line| format!("'{line}'")).collect();
+    lines.join("\"$NEWLINE\"")
+}
+
 fn shell_line(action: &Action) -> String {
     match action {
         Action::Run { program, arguments } => {
             // BusyBox prefers its own applets to programs that are not named by path.
             let directory = if matches!(*program, "mkdir" | "rm") { "/applets" } else { "/bin" };
-            let quoted: Vec<_> = arguments.iter().map(|argument| format!("'{}'", argument.display())).collect();
+            let quoted: Vec<_> = arguments.iter().map(|argument| quote(argument)).collect();
             format!("{directory}/{program} {}", quoted.join(" "))
         }
         Action::SetAttribute { path, value } => format!("echo {value} >{}", path.display()),
@@ -98,11 +106,11 @@ pub(super) struct Guests {
 }
 
 impl Guests {
-    pub(super) fn boot() -> Self {
+    pub(super) fn boot(name: &str) -> Self {
         let built = Command::new(tool("image")).stderr(Stdio::inherit()).output().unwrap();
         assert!(built.status.success(), "failed to build the guests' image");
         let image = String::from_utf8(built.stdout).unwrap().trim().to_owned();
-        let state = std::env::temp_dir().join(format!("quorate-drbd-{}", std::process::id()));
+        let state = std::env::temp_dir().join(format!("quorate-drbd-{name}-{}", std::process::id()));
         fs::create_dir(&state).unwrap();
         let mut pair = [0, 1].map(|at| Guest::start(&image, &state, at));
         for guest in &mut pair {
@@ -111,7 +119,25 @@ impl Guests {
         Self { image, state, pair }
     }
 
-    fn layout(&mut self, at: usize) -> Layout {
+    /// Returns a command's output, as an error if it failed.
+    pub(super) fn shell(&mut self, at: usize, command: &str) -> Result<String, String> {
+        self.pair[at].shell(command)
+    }
+
+    /// Runs actions until one fails, and returns that one's output.
+    pub(super) fn perform(&mut self, at: usize, actions: &[Action]) -> Result<(), String> {
+        for action in actions {
+            let line = shell_line(action);
+            let result = self.shell(at, &line);
+            // Only the last line of a script is followed by arguments.
+            let summary = line.rsplit("$NEWLINE").next().unwrap();
+            println!("{}$ {summary}: {result:?}", super::NAMES[at]);
+            result?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn layout(&mut self, at: usize) -> Layout {
         let address = |index: usize| format!("10.0.0.{}:7800", index + 1).parse().unwrap();
         let mut layout = Layout {
             minor: 0,
@@ -141,11 +167,7 @@ impl Drop for Guests {
 impl Machines for Guests {
     fn run(&mut self, at: usize, operation: &Operation) -> bool {
         let actions = self.layout(at).actions(operation).unwrap();
-        actions.iter().map(shell_line).all(|line| {
-            let result = self.pair[at].shell(&line);
-            println!("{}$ {line}: {result:?}", super::NAMES[at]);
-            result.is_ok()
-        })
+        self.perform(at, &actions).is_ok()
     }
 
     fn set_cut_off(&mut self, at: usize, is_cut_off: bool) {

@@ -67,6 +67,23 @@ fn restarted_daemon_only_reads() {
 }
 
 #[test]
+fn interrupted_extension_is_repeated_before_it_is_recorded() {
+    let simulation = serving();
+    let mut stored = simulation.stored().clone();
+    stored.record.size_bytes *= 2;
+    let bytes = stored.record.size_bytes;
+    let mut seen = simulation.model.observe(1);
+    seen.data_loop_bytes = Some(bytes);
+    let mut planner = Planner::new(NODES[1]);
+    planner.read_succeeded(&stored);
+
+    assert_eq!(planner.next(&seen, Want::Replicate, Duration::ZERO), Step::Run(Operation::Extend { bytes }));
+    planner.run_succeeded(Operation::Extend { bytes });
+    let proposal = Proposal { transition: Transition::Allocated { bytes }, revision: Some(stored.revision) };
+    assert_eq!(planner.next(&seen, Want::Replicate, Duration::ZERO), Step::Commit(proposal));
+}
+
+#[test]
 fn standby_serves_after_the_old_pod_is_killed() {
     let mut simulation = serving();
     let cut_at = simulation.now;
