@@ -63,24 +63,24 @@ class Cluster:
 
         say("preparing the disks")
         run("dpkg-deb", "--extract", deb, self.state / "package")
-        self.on_both(lambda machine: machine.create(deb))
-        say("booting")
-        self.on_both(Machine.power_on)
         archive = self.state / "postgres.tar"
         run(HERE / "postgres-image", archive)
+        self.on_both(lambda machine: machine.create(deb, archive))
+        say("booting")
+        self.on_both(Machine.power_on)
         self.on_both(Machine.wait_for_boot)
-        say("loading the image")
-        self.on_both(lambda machine: machine.pipe(archive, "docker load"))
+        self.form()
 
+    def form(self) -> None:
         say("creating the cluster")
         first, second = self.machines
-        first.shell(f"quorate init --advertise {first.address}")
+        first.shell(f"quorate init --advertise {first.address}:7443")
         config = self.state / "config/quorate/config.toml"
         config.parent.mkdir(parents=True, mode=0o700)
         config.touch(mode=0o600)
         config.write_text(first.shell("cat ~/.config/quorate/config.toml"))
         self.start_witness("join", "--witness", self.create_token())
-        second.shell(f"quorate join --service --advertise {second.address} {self.create_token()}")
+        second.shell(f"quorate join --service --advertise {second.address}:7443 {self.create_token()}")
         # The first power cut must not lose what the test itself has set up.
         self.on_both(lambda machine: machine.shell("sync"))
         self.wait_until_whole()
@@ -90,7 +90,7 @@ class Cluster:
         return run(self.program, "--endpoint", f"{self.machines[0].address}:7443", "token", "create")
 
     def start_witness(self, *command: str) -> None:
-        options = ("--name", "witness", "--data-dir", self.state / "witness", "--advertise", HOST_ADDRESS)
+        options = ("--name", "witness", "--data-dir", self.state / "witness", "--advertise", f"{HOST_ADDRESS}:7443")
         self.witness.start(self.state / "witness.log", self.program, *command, *options)
 
     def replace_program(self, binary: Path) -> None:

@@ -9,6 +9,8 @@ from .process import PATIENCE_SECONDS, Background, Failure, ensure, run, wait_fo
 HERE = Path(__file__).resolve().parent
 # The address of the bridge, which the witness and all clients use.
 HOST_ADDRESS = "10.98.0.1"
+# It has AES instructions, as nearly all real machines do.
+CPU = "Westmere"
 # These save CPU time. Without address randomisation, QEMU reuses the code that it has translated for earlier processes.
 KERNEL_OPTIONS = (
     "console=ttyS0 quiet norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests "
@@ -27,8 +29,8 @@ class Machine:
         self.directory = state / self.name
         self.qemu = Background(self.directory / "qemu.pid")
 
-    def create(self, deb: Path) -> None:
-        run(HERE / "member-disk", self.image, deb, self.directory, self.address, HOST_ADDRESS)
+    def create(self, deb: Path, archive: Path) -> None:
+        run(HERE / "member-disk", self.image, deb, archive, self.directory, self.address, HOST_ADDRESS)
         run("truncate", "--size=2G", self.directory / "transfer")
 
     def is_on(self) -> bool:
@@ -38,7 +40,7 @@ class Machine:
         # The host's page cache outlives QEMU, so a power cut keeps every write that has reached the disk.
         self.qemu.start(
             self.state / f"{self.name}-console.log",
-            *(HERE.parent / "qemu", self.image, "-smp", "1"),
+            *("env", f"CPU={CPU}", HERE.parent / "qemu", self.image, "-smp", "1"),
             *("-initrd", self.directory / "initrd", "-append", KERNEL_OPTIONS),
             *("-drive", f"file={self.directory}/disk,format=raw,if=virtio,cache=unsafe"),
             *("-drive", f"file={self.directory}/transfer,format=raw,if=virtio,readonly=on"),
