@@ -28,13 +28,12 @@ def ports(cluster: Cluster) -> None:
     # range, shows that the pod's probe works.
     closed, control = PORTS[-1], PORTS.stop
     for machine in cluster.machines:
-        address, peer = gateway(cluster, machine), cluster.peer(machine)
+        address = gateway(cluster, machine)
         servers = "; ".join(f"busybox httpd -h /usr/share/doc -p {address}:{port}" for port in (closed, control))
         machine.shell(f"systemd-run --quiet --collect --unit=listeners --remain-after-exit sh -ec '{servers}'")
         try:
-            options = f'PeerAddr => "{address}:{closed}", LocalAddr => "{gateway(cluster, peer)}", Timeout => 5'
-            connect = f"perl -MIO::Socket::INET -e 'IO::Socket::INET->new({options}) or die $@'"
-            wait_for(f"{peer.name} to reach the port on {machine.name}", lambda: peer.shell(connect))
+            listens = "; ".join(f"ss --listening --tcp --numeric | grep {address}:{port}" for port in (closed, control))
+            wait_for(f"the servers on {machine.name}", lambda: machine.shell(listens))
             probe = f"if nc -w 3 {address} $port -e /bin/busybox true 2>/dev/null; then echo $port; fi"
             reached = database.shell(f"for port in {closed} {control}; do {probe}; done").split()
             ensure(

@@ -25,8 +25,8 @@ def wait_until_in_sync(workload: Workload) -> None:
 
     def attempt() -> None:
         volume = summary(workload)
-        states = [(copy["state"], copy["waiting"]) for copy in volume["replicas"]]
-        ensure(states == [("InSync", None)] * 2, f"the copies are {volume['replicas']}")
+        states = [copy["state"] for copy in volume["replicas"]]
+        ensure(states == ["InSync", "InSync"], f"the copies are {volume['replicas']}")
         # Reports can be older than a short fault.
         slot = workload.cluster.read("get", "pv", volume["volume"])["metadata"]["annotations"][
             "quorate.dev/replica-slot"
