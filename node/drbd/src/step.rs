@@ -1,12 +1,8 @@
 //! The inputs and outputs of the planner: observations, wishes, steps and reasons to wait.
 
-use quorate_objects::replicated_volume::{
-    transition::Proposal,
-};
+use quorate_objects::replicated_volume::transition::Proposal;
 
-use crate::{
-    status::{Disk, Status},
-};
+use crate::status::{Disk, Status};
 
 /// One of the two files of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,9 @@ use std::{
     sync::Arc,
 };
 
-use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, ReplicatedMounts, Reporter, TokenSource};
+use quorate_agent::{
+    Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, ReplicatedMounts, Reporter, TokenSource,
+};
 use quorate_apiserver::ObjectStore;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState, task_health::TaskHandle};

@@ -48,6 +48,7 @@ pub async fn probe(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
         builtin: &[],
         policies: &PolicyTable::default(),
         guard: &ruleset::HostGuard::default(),
+        replication_peers: &BTreeSet::new(),
     });
     if network.dual_stack.is_enabled() && !sysctl::has_ipv6() {
         return Err(NetworkError::Ipv6Disabled);

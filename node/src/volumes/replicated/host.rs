@@ -39,7 +39,7 @@ use quorate_objects::{
     persistent_volume,
     replicated_volume::{self, Slot},
 };
-use quorate_volume::{error::VolumeError, files::blocking, program::Program, space};
+use quorate_volume::{error::VolumeError, files::blocking, program::Program, space::Space};
 
 use self::kernel::LoopDevices;
 use super::machine::{FenceRequest, Link, Machine, MachineError};
@@ -150,7 +150,7 @@ impl HostMachine {
                     program.run().await.map_err(VolumeError::from)?;
                 }
                 Action::SetAttribute { path, value } => {
-                    blocking("write", &path, move |path| fs::write(path, value)).await?
+                    blocking("write", &path, move |path| fs::write(path, value)).await?;
                 }
                 Action::WriteFile { path, text } => {
                     blocking("write", &path, move |path| atomic_file::write_durable(path, text.as_bytes())).await?;
@@ -194,12 +194,13 @@ impl HostMachine {
 
     /// A failed `fallocate` keeps what it has allocated, and would leave the node's disk full.
     async fn check_space(&self, layout: &Layout, bytes: u64) -> Result<(), MachineError> {
-        let allocated = blocking("inspect", &layout.image(Image::Data), |image| {
+        let image = layout.image(Image::Data);
+        let allocated = blocking("inspect", &image, |image| {
             Ok(if_exists(fs::metadata(image))?.map_or(0, |found| found.blocks().saturating_mul(512)))
         });
         let needed = bytes.saturating_sub(allocated.await?);
         if needed > 0 {
-            space::check(&self.root(), needed + commands::metadata_bytes(needed)).await?;
+            Space::measure(&self.root()).await?.admit(needed + commands::metadata_bytes(needed))?;
         }
         Ok(())
     }

@@ -76,10 +76,11 @@ pub(super) fn answer(path: &Path, exit_code: u8) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::{
+    use std::time::Duration;
+
+    use tokio::{
         process::{Child, Command},
-        thread,
-        time::{Duration, Instant},
+        time::{sleep, timeout},
     };
 
     use super::*;
@@ -89,23 +90,21 @@ mod tests {
         Command::new("sh").args(["-c", &script, "handler", event, "quorate7"]).spawn().unwrap()
     }
 
-    fn wait_for_request(directory: &Path) -> FenceRequest {
-        let deadline = Instant::now() + Duration::from_secs(60);
+    async fn wait_for_request(directory: &Path) -> FenceRequest {
         loop {
             if let Some(request) = requests(directory).unwrap().pop() {
                 return request;
             }
-            assert!(Instant::now() < deadline, "the handler has made no request");
-            thread::sleep(Duration::from_millis(10));
+            sleep(Duration::from_millis(10)).await;
         }
     }
 
-    #[test]
-    fn only_a_grant_resumes_io() {
+    #[tokio::test]
+    async fn only_a_grant_resumes_io() {
         let directory = tempfile::tempdir().unwrap();
         for (written, expected) in [(Some(4), 4), (Some(1), 1), (Some(7), 1), (None, 1)] {
             let mut handler = call(directory.path(), FENCE_EVENT);
-            let request = wait_for_request(directory.path());
+            let request = timeout(Duration::from_secs(60), wait_for_request(directory.path())).await.unwrap();
             assert_eq!(request.slot, Slot::parse("7").unwrap());
             let path = directory.path().join(request.id);
             match written {
@@ -113,13 +112,13 @@ mod tests {
                 None => fs::remove_file(&path).unwrap(),
             }
             assert_eq!(requests(directory.path()).unwrap(), []);
-            assert_eq!(handler.wait().unwrap().code(), Some(expected), "{written:?}");
+            assert_eq!(handler.wait().await.unwrap().code(), Some(expected), "{written:?}");
         }
     }
 
-    #[test]
-    fn other_events_succeed_at_once() {
+    #[tokio::test]
+    async fn other_events_succeed_at_once() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(call(directory.path(), "before-resync-target").wait().unwrap().success());
+        assert!(call(directory.path(), "before-resync-target").wait().await.unwrap().success());
     }
 }
