@@ -66,6 +66,8 @@ pub(crate) enum ReplicaError {
     NoOtherNode { reasons: String },
     #[error("the node that has the pod's other replicated volumes cannot keep a copy ({reasons})")]
     UnfitPartner { reasons: String },
+    #[error("node {node} has no room for it: {reason}")]
+    NoRoomToGrow { node: String, reason: String },
     #[error(transparent)]
     Request(#[from] RequestError),
 }
@@ -99,6 +101,8 @@ struct Load {
     copies: usize,
     /// The space that the node has yet to allocate for them.
     unallocated_bytes: u64,
+    /// The space of a copy that the node would give up for the new one.
+    reclaimed_bytes: u64,
 }
 
 /// The order of the nodes that can keep a copy. Lower is better, and fields are compared in order.
@@ -253,7 +257,25 @@ impl<'a> ReplicaPlacer<'a> {
         self.place(claim, &persistent_volume::name_for(claim), serving, random).map(Some)
     }
 
-    /// Chooses the node for a copy that replaces the one on `lost`. Unlike for a new volume, any node
+    /// Checks that each node with a present or a requested copy of a volume can allocate `added_bytes` more.
+    ///
+    /// # Errors
+    /// Fails if one cannot, or has been deleted.
+    pub(crate) fn check_growth(&self, record: &Record, added_bytes: u64) -> Result<(), ReplicaError> {
+        let spare = record.replacement.as_ref().map(|replacement| &replacement.spare);
+        for replica in record.replicas.iter().chain(spare) {
+            let reason = match self.objects.find(&NODES, None, &replica.node) {
+                Some(node) => self.lack_of_space(&node.object, added_bytes),
+                None => Some("it has been deleted".to_owned()),
+            };
+            if let Some(reason) = reason {
+                return Err(ReplicaError::NoRoomToGrow { node: replica.node.clone(), reason });
+            }
+        }
+        Ok(())
+    }
+
+    /// Chooses the node for a copy that replaces `lost`. Unlike for a new volume, any node
     /// will do if that of the pods' other volumes does not, because the data has only one copy.
     ///
     /// # Errors
@@ -262,10 +284,15 @@ impl<'a> ReplicaPlacer<'a> {
         &self,
         claim: Option<&Object>,
         survivor: &Object,
-        lost: &str,
+        lost: &Replica,
         bytes: u64,
     ) -> Result<&'a Stored, ReplicaError> {
-        let chosen = self.choose(&self.needs(claim, survivor), bytes, Some(lost), |_| true);
+        // On its own node, the new copy takes the space that the lost one has or is still due.
+        let mut placer = self.clone();
+        let load = placer.loads.entry(lost.node.clone()).or_default();
+        load.unallocated_bytes = load.unallocated_bytes.saturating_sub(bytes.saturating_sub(lost.allocated_bytes));
+        load.reclaimed_bytes = lost.allocated_bytes;
+        let chosen = placer.choose(&self.needs(claim, survivor), bytes, Some(lost.node.as_str()), |_| true);
         chosen.map_err(|reasons| ReplicaError::NoOtherNode { reasons })
     }
 
@@ -355,7 +382,9 @@ impl<'a> ReplicaPlacer<'a> {
     }
 
     fn available_bytes(&self, node: &Object) -> Option<u64> {
-        Some(volume_space::free_bytes(node)?.saturating_sub(self.load(node).unallocated_bytes))
+        let load = self.load(node);
+        let free_bytes = volume_space::free_bytes(node)?.saturating_add(load.reclaimed_bytes);
+        Some(free_bytes.saturating_sub(load.unallocated_bytes))
     }
 
     fn load(&self, node: &Object) -> Load {

@@ -6,7 +6,10 @@
 use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES},
     persistent_volume::{self, DATA_FINALIZER},
-    replicated_volume::{ReplicatedVolume, record::Phase},
+    replicated_volume::{
+        ReplicatedVolume,
+        record::{Phase, Record},
+    },
     snapshot::{Snapshot, Stored},
     volume_space,
 };
@@ -14,6 +17,7 @@ use quorate_proto::kv::txn::Txn;
 
 use super::{Volume, find_node};
 use crate::{
+    controllers::persistent_volume::{ReplicaError, ReplicaPlacer},
     decision::{Decision, ReconcileContext},
     object::edit::update,
     state::ClusterState,
@@ -97,12 +101,25 @@ fn grow(
 ) {
     let Some(claim) = volume.claim else { return };
     let requested = volume_space::requested_bytes(&claim.object);
-    if requested > next.record.size_bytes
-        && let Err(error) = next.record.grow(requested)
-    {
-        let message = format!("failed to expand the volume: {error}; lower the request");
-        volume.warn(objects, "VolumeResizeFailed", &message, context, decision);
+    if requested <= next.record.size_bytes {
+        return;
     }
+    match grown_record(objects, &next.record, requested) {
+        Ok(record) => next.record = record,
+        Err(error) => {
+            let message = format!("failed to expand the volume: {error}; lower the request");
+            volume.warn(objects, "VolumeResizeFailed", &message, context, decision);
+        }
+    }
+}
+
+/// Returns the record with a larger size, if its nodes have the space. Unlike a request, a size can never
+/// be lowered, and counts against both nodes from then on.
+fn grown_record(objects: &Snapshot, record: &Record, requested_bytes: u64) -> Result<Record, ReplicaError> {
+    let mut grown = record.clone();
+    grown.grow(requested_bytes)?;
+    ReplicaPlacer::new(objects).check_growth(record, grown.size_bytes - record.size_bytes)?;
+    Ok(grown)
 }
 
 /// Points the PersistentVolume at the current Node of the name that it has. The record knows nodes by

@@ -186,7 +186,8 @@ impl Pass<'_> {
         let mut next = volume.state.clone();
         let placer = self.placer.get_or_insert_with(|| ReplicaPlacer::new(objects));
         let claim = volume.claim.map(|claim| &claim.object);
-        let node = placer.choose_spare(claim, survivor, lost, next.record.size_bytes)?.object.name();
+        let lost_copy = volume.state.record.replica(lost).ok_or_else(|| RequestError::NoCopy(lost.to_owned()))?;
+        let node = placer.choose_spare(claim, survivor, lost_copy, next.record.size_bytes)?.object.name();
         let spare = Replica::new(node, random.number());
         if next.record.phase == Phase::Unformatted {
             next.record = recreate(&next.record, Replica::new(survivor.name(), random.number()), spare)?;

@@ -144,6 +144,8 @@ impl Sizes {
         let mut sizes = Self { used: 0, wanted: 0 };
         for claim in objects_of(&change.claims()) {
             let volume = create::claim_data(change.objects, claim).ok().and_then(ClaimData::volume);
+            // The space of a replicated volume is allocated in advance, whatever it uses.
+            let volume = volume.filter(|volume| Slot::of(&volume.object).is_none());
             let used = volume.and_then(|volume| volume_space::used_bytes(&volume.object)).unwrap_or_default();
             sizes.used = sizes.used.saturating_add(used);
             sizes.wanted = sizes.wanted.saturating_add(used.max(volume_space::requested_bytes(claim)));

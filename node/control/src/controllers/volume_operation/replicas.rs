@@ -3,7 +3,7 @@
 //! Invariant: an operation advances only while its node serves all of its replicated volumes. A failover
 //! ignores locks, and what a deposed node reports may not be on the copy that is served.
 
-use std::mem;
+use std::{mem, time::Duration};
 
 use quorate_objects::{
     kinds::NODES,
@@ -222,6 +222,39 @@ pub(super) fn check_served(change: &mut Change<'_>) -> Result<(), Obstacle> {
     }
     for stored in served {
         change.edit(stored);
+    }
+    Ok(())
+}
+
+/// Checks the nodes of a migration's volumes that have yet to be mounted. The first mount needs both copies,
+/// and no controller replaces those of a migration.
+///
+/// # Errors
+/// Waits for a node that is not Ready. Fails after `timeout` if one is still not, is gone, or has a failed copy.
+pub(super) fn check_unformatted(change: &mut Change<'_>, timeout: Duration) -> Result<(), Obstacle> {
+    let objects = change.objects;
+    let records: Vec<_> = change.operation.volumes.iter().filter_map(|volume| record_of(objects, volume)).collect();
+    for (_, replicated) in records {
+        if replicated.record.phase != RecordPhase::Unformatted {
+            continue;
+        }
+        for copy in &replicated.record.replicas {
+            let name = copy.node.as_str();
+            let failure = match (objects.find(&NODES, None, name), replicated.reports.get(name)) {
+                (None, _) => format!("node {name} was deleted before it had a copy: try again"),
+                (Some(_), Some(report)) if report.health == Health::Failed => {
+                    let reason = report.waiting.as_deref().unwrap_or("no reason given");
+                    format!("node {name} failed to create its copy: {reason}")
+                }
+                (Some(node), _) => {
+                    change.require_ready(&node.object, Some(timeout))?;
+                    continue;
+                }
+            };
+            if change.has_lasted(timeout) {
+                return Err(Obstacle::Fail(failure));
+            }
+        }
     }
     Ok(())
 }

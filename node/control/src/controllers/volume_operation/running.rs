@@ -90,6 +90,9 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
             }
             change.enter(Phase::Copying);
         }
+        (Phase::Copying, false) if matches!(change.operation.action, Action::Migrate { .. }) => {
+            replicas::check_unformatted(change, NODE_TIMEOUT)?;
+        }
         (Phase::Copying, true) => stopping::begin(change, all)?,
         (Phase::Stopping, true) => stopping::end(change)?,
         (Phase::Stopping, false) => stopping::supervise(change)?,

@@ -95,7 +95,10 @@ fn lacks_usable_copy(snapshot: &Snapshot, volume: &Object) -> bool {
     let is_gone =
         |node: &str| replicated.health(node) == Some(Health::Failed) || snapshot.find(&NODES, None, node).is_none();
     let record = &replicated.record;
-    matches!(record.phase, Phase::Restored | Phase::Deleting) || record.replicas.iter().all(|copy| is_gone(&copy.node))
+    let peer = record.peer(&record.owner).node.as_str();
+    // A copy that is behind can catch up only from the owner's.
+    let can_peer_take_over = !is_gone(peer) && replicated.can_serve(peer);
+    matches!(record.phase, Phase::Restored | Phase::Deleting) || (is_gone(&record.owner) && !can_peer_take_over)
 }
 
 /// Returns the node that has the data of all claims.

@@ -4,11 +4,12 @@ use quorate_objects::{
     kinds::{PERSISTENTVOLUMES, REPLICATEDVOLUMES},
     persistent_volume,
     replicated_volume::{ReplicatedVolume, SLOT, record::Phase},
+    volume_space::FREE_BYTES,
 };
 use quorate_proto::kv::key::Key;
 use serde_json::json;
 
-use super::{Database, assert_event, node_key};
+use super::{Database, annotate_node, assert_event, node_key};
 use crate::testing::{Cluster, node, pod_with_claim, replication::replicated_claim};
 
 const DELETED_AT: &str = "2027-01-01T00:00:00Z";
@@ -111,4 +112,19 @@ fn claim_is_lost_only_while_neither_node_exists() {
     cluster.run();
     assert_eq!(phase(&cluster), "Bound");
     assert!(persistent_volume::is_on(&cluster.bound_volume(&claim).object, &cluster.get(&rejoined).object));
+}
+
+#[test]
+fn expansion_beyond_the_free_space_is_refused_and_can_be_lowered() {
+    let Database { mut cluster, claim, .. } = Database::new();
+    annotate_node(&mut cluster, "n2", FREE_BYTES, &(2_u64 << 30).to_string());
+    cluster.patch(&claim, &json!({"spec": {"resources": {"requests": {"storage": "3Ti"}}}}));
+    cluster.run();
+    assert_eq!(cluster.replicated(&claim).record.size_bytes, 1 << 30);
+    assert_event(&cluster, "VolumeResizeFailed", "node n2 has no room");
+
+    // Only the difference must be free.
+    cluster.patch(&claim, &json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}}));
+    cluster.run();
+    assert_eq!(cluster.replicated(&claim).record.size_bytes, 3 << 30);
 }

@@ -3,11 +3,12 @@
 use quorate_objects::{
     persistent_volume::COPY_FAILED,
     replicated_volume::{Health, record::Phase},
+    volume_space::FREE_BYTES,
 };
 use quorate_proto::kv::key::Key;
 use serde_json::json;
 
-use super::{Database, assert_event, claim_key, copies, cordon, database, node_key};
+use super::{Database, annotate_node, assert_event, claim_key, copies, cordon, database, node_key};
 use crate::testing::Cluster;
 
 /// Returns the lost node and the spare's node of the requested replacement.
@@ -94,4 +95,18 @@ fn unformatted_volume_is_created_again() {
     assert_eq!(new.phase, Phase::Unformatted);
     assert_eq!(new.retired, [old.replicas[0].clone()]);
     assert_ne!(new.replicas[0].generation, old.replicas[0].generation);
+}
+
+#[test]
+fn spare_on_the_same_node_may_use_the_space_of_the_failed_copy() {
+    for (allocated_bytes, expected) in [(1 << 30, Some("n2 -> n2")), (0, None)] {
+        let Database { mut cluster, claim, slot } = Database::new();
+        cordon(&mut cluster, "n3");
+        annotate_node(&mut cluster, "n2", FREE_BYTES, &(100_u64 << 20).to_string());
+        cluster.edit_replicated(slot, |volume| volume.record.replicas[1].allocated_bytes = allocated_bytes);
+        cluster.report_health(slot, "n2", Health::Failed);
+        cluster.advance(599);
+        cluster.advance(3);
+        assert_eq!(request(&cluster, &claim).as_deref(), expected, "{allocated_bytes}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Migrations of local claims to the replicated class.
 
 use quorate_objects::{
-    replicated_volume::{CLASS, ReplicatedVolume, SUPPORT, Slot, record::Phase as RecordPhase},
+    replicated_volume::{CLASS, Health, ReplicatedVolume, SUPPORT, Slot, record::Phase as RecordPhase},
     volume_space::USED_BYTES,
 };
 
@@ -78,4 +78,25 @@ fn migration_that_cannot_work_is_refused() {
     cluster.patch(&volume, &annotation(USED_BYTES, &(3_u64 << 30).to_string()));
     let refusal = plan_migration(&cluster, CLASS).unwrap_err().to_string();
     assert!(refusal.contains("uses 3072 MiB and requests 1024 MiB"), "{refusal}");
+}
+
+#[test]
+fn migration_fails_if_the_second_copy_is_never_created() {
+    for expected in ["was deleted", "has not been Ready", "failed to create its copy"] {
+        let mut cluster = local_database();
+        let id = cluster.start_operation(plan_migration(&cluster, CLASS));
+        cluster.complete_steps_until(&id, Phase::Copying);
+        let slot = cluster.operation(&id).volumes[0].slot.unwrap();
+        let second = ReplicatedVolume::find(&cluster.objects, slot).unwrap().1.record.peer("n1").node.clone();
+        match expected {
+            "was deleted" => cluster.remove(&node_key(&second)),
+            "has not been Ready" => cluster.partitioned.push(second.clone()),
+            _ => cluster.report_health(slot, &second, Health::Failed),
+        }
+        cluster.advance(290);
+        assert_eq!(cluster.operation_phase(&id), Phase::Copying, "{expected}");
+        cluster.advance(60);
+        assert!(cluster.operation_error(&id).starts_with(&format!("node {second} {expected}")), "{expected}");
+        assert_eq!(cluster.show(), ["db n1 Ready"]);
+    }
 }

@@ -4,6 +4,7 @@ use quorate_objects::{
     persistent_volume::STALE_COPIES,
     replicated_volume::{CLASS, Health, ReplicatedVolume, SUPPORT, SUPPORTED, Slot},
     volume_operation::create::Hold,
+    volume_space::{FREE_BYTES, USED_BYTES},
 };
 
 use super::{restores::plan_site_restore, *};
@@ -181,4 +182,31 @@ fn node_with_the_only_current_copy_cannot_leave() {
     cluster.synchronize(slot);
     cluster.patch(&node_key("n2"), &json!({"metadata": {"deletionTimestamp": "2027-01-01T00:00:00Z"}}));
     assert_eq!(must_stay(&cluster), [true, false], "a leaving node does not count as a place for the data");
+}
+
+#[test]
+fn restore_creates_new_copies_if_the_only_current_one_has_failed() {
+    let (mut cluster, slot) = replicated_database();
+    let is_lost = |cluster: &Cluster| create::serving_node(&cluster.objects, cluster.volume_of(DATA)).is_none();
+    cluster.report_health(slot, "n1", Health::Failed);
+    assert!(!is_lost(&cluster), "the other copy can take over");
+
+    cluster.edit_replicated(slot, |replicated| replicated.record.standby = false);
+    cluster.report_health(slot, "n2", Health::Behind);
+    cluster.run();
+    assert!(is_lost(&cluster));
+    let id = cluster.start_operation(cluster.plan_restore(DATA));
+    cluster.complete_steps_until(&id, Phase::Copying);
+    assert_ne!(cluster.replicated(&claim_key(DATA)).slot, slot);
+}
+
+#[test]
+fn nearly_full_volume_switches_to_a_node_without_free_space() {
+    let (mut cluster, _) = replicated_database();
+    let volume = PERSISTENTVOLUMES.key(None, cluster.volume_of(DATA).name()).unwrap();
+    cluster.patch(&volume, &annotation(USED_BYTES, &(900_u64 << 20).to_string()));
+    cluster.patch(&node_key("n2"), &annotation(FREE_BYTES, "0"));
+    let id = cluster.start_operation(cluster.plan_move(DATA, None));
+    cluster.complete_steps_until(&id, Phase::Cleaning);
+    assert_eq!(cluster.volume_node(DATA), "n2");
 }
