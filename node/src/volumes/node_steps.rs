@@ -206,7 +206,7 @@ async fn finish_migration(step: &Step) -> Result<(), StepError> {
 async fn delete_migrated(step: &Step) -> Result<(), StepError> {
     let marker = source_marker(&step.operation.id);
     for name in step.volumes()? {
-        step.layout.withdraw(&step.work, &name, &marker, Fate::Delete).await?;
+        step.layout.withdraw_migrated(&step.work, &name, &marker).await?;
     }
     clean(step).await
 }
@@ -289,10 +289,10 @@ async fn finish_restore(step: &Step) -> Result<(), StepError> {
     let snapshot = step.host.snapshot();
     let mut replicated = Vec::new();
     for volume in &step.operation.volumes {
-        // The user has agreed to replace the data of a claim only if it was known to have any.
         let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), &volume.claim);
-        let fate = if claim.is_some_and(|claim| !Hold::awaits_data(&claim.object)) { Fate::Delete } else { Fate::Keep };
+        let had_data = claim.is_some_and(|claim| !Hold::awaits_data(&claim.object));
         let Place { layout, work } = step.place(volume).await?;
+        let fate = fate_of_replaced_data(volume, had_data);
         layout.install(&work, volume_name(volume)?, &marker, fate).await?;
         if work.is_replicated() {
             replicated.push(work);
@@ -302,6 +302,13 @@ async fn finish_restore(step: &Step) -> Result<(), StepError> {
         work.discard_displaced().await?;
     }
     Ok(())
+}
+
+/// Returns what a restore does with the data that is in its way.
+const fn fate_of_replaced_data(volume: &OperationVolume, had_data: bool) -> Fate {
+    // The user has agreed to replace the data of a claim only if it was known to have any. In a replicated
+    // volume, other data is from an earlier restore, and would take the volume's space for good.
+    if had_data || volume.slot.is_some() { Fate::Delete } else { Fate::Keep }
 }
 
 async fn back_up(step: &Step) -> Result<StepResult, StepError> {
@@ -351,6 +358,14 @@ mod tests {
             slot,
             class: None,
         }
+    }
+
+    #[test]
+    fn restore_keeps_unexpected_data_only_in_a_local_volume() {
+        let (local, replicated) = (volume("local", None), volume("replicated", Slot::parse("1")));
+        assert_eq!(fate_of_replaced_data(&local, false), Fate::Keep);
+        assert_eq!(fate_of_replaced_data(&local, true), Fate::Delete);
+        assert_eq!(fate_of_replaced_data(&replicated, false), Fate::Delete);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `pods/volumes/NAME` | A volume |
 //! | `pods/made/NAME` | Exists once the volume does. It shows that a dedicated disk is missing. |
+//! | `pods/migrated/NAME` | The tombstone of a volume whose data has moved into a replicated one |
 //! | `pods/volumes/.markers/NAME` | The operation that has last touched this copy, and its role in it |
 //! | `pods/volumes/.work/ID` | The work directory of an operation |
 //! | `pods/volumes/.kept/NAME-ID` | Data that was in an operation's way. Nothing deletes it. |
@@ -38,6 +39,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 pub struct Layout {
     volumes: PathBuf,
     made: PathBuf,
+    migrated: PathBuf,
 }
 
 /// The private directory of one operation, on the file system of the volumes.
@@ -64,7 +66,11 @@ impl Layout {
     pub fn new(data_dir: &Path) -> Self {
         // rsync runs in the work directory, where a relative path would mean something else.
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        Self { volumes: data_dir.join("pods/volumes"), made: data_dir.join("pods/made") }
+        Self {
+            volumes: data_dir.join("pods/volumes"),
+            made: data_dir.join("pods/made"),
+            migrated: data_dir.join("pods/migrated"),
+        }
     }
 
     /// Returns the directory that contains the volumes.
@@ -90,7 +96,7 @@ impl Layout {
         if exists(&path).await? {
             return Ok(path);
         }
-        if exists(&self.made.join(name)).await? {
+        if exists(&self.made.join(name)).await? || exists(&self.migrated.join(name)).await? {
             return Err(VolumeError::Missing(path));
         }
         self.check_disk(&[]).await?;
@@ -230,7 +236,8 @@ impl Layout {
         }
         // An earlier attempt may have ended between the rename and its sync.
         files::blocking("sync the directory of", &volume, atomic_file::sync_parent).await?;
-        write(&self.made.join(name), "").await
+        write(&self.made.join(name), "").await?;
+        remove_file(&self.migrated.join(name)).await
     }
 
     /// Takes this node's copy of a volume away if it has this marker.
@@ -248,6 +255,16 @@ impl Layout {
         remove_file(&made).await?;
         self.displace(work, name, fate).await?;
         remove_file(&self.marker_path(name)?).await
+    }
+
+    /// Like [`Self::withdraw`], for the source of a migration, and leaves a tombstone. A recovery of the store
+    /// can lose the migration's commit, and the volume must then be missing instead of empty.
+    ///
+    /// # Errors
+    /// Fails like [`Self::withdraw`], or if the tombstone cannot be written.
+    pub async fn withdraw_migrated(&self, work: &WorkDir, name: &str, marker: &str) -> Result<(), VolumeError> {
+        write(&self.migrated.join(component(name)?), "").await?;
+        self.withdraw(work, name, marker, Fate::Delete).await
     }
 
     /// Sets the staged copy of a volume aside, if there is one.

@@ -38,8 +38,11 @@ impl SyncLoop {
             if !self.removals.contains_key(&uid) {
                 let (runtime, outbox) = (Arc::clone(&self.executor.runtime), Arc::clone(&self.outbox));
                 let (name, removed) = (volume.object.name().to_owned(), uid.clone());
+                let is_replicated = persistent::is_replicated(&volume.object);
                 let removal = self.spawn_background(async move {
                     match runtime.remove_volume(&name).await {
+                        // The daemon removes the copies, and the volume must stay until it has.
+                        Ok(()) if is_replicated => {}
                         Ok(()) => outbox.push_event(StatusUpdate::VolumeRemoved { volume: name, uid: removed }),
                         Err(error) => {
                             tracing::warn!(%error, "failed to remove the data of a deleted persistent volume");

@@ -197,9 +197,10 @@ fn claims(bound: &BoundPod) -> BTreeSet<String> {
     claims.map(|claim| claim.claim_name.clone()).collect()
 }
 
-/// Returns the volumes that this node must remove. The daemon removes the copies of replicated ones.
+/// Returns the volumes whose local data this node must remove. That of a replicated one is what its
+/// migration has left.
 pub(crate) fn volumes_to_remove<'a>(snapshot: &'a Snapshot, node: &str) -> impl Iterator<Item = &'a Stored> {
     let own = snapshot.find(&NODES, None, node);
     let volumes = own.into_iter().flat_map(|own| persistent_volume::on_node(snapshot, &own.object));
-    volumes.filter(|stored| persistent_volume::should_remove_data(&stored.object) && !is_replicated(&stored.object))
+    volumes.filter(|stored| persistent_volume::should_remove_data(&stored.object))
 }

@@ -140,3 +140,23 @@ async fn discarded_data_is_deleted_with_the_work_directory() {
     assert_eq!(rows(&layout.volume("a").unwrap()), "new");
     assert!(!work.path().exists() && !layout.volumes().join(".kept").exists());
 }
+
+#[tokio::test]
+async fn migrated_volume_is_missing_until_it_is_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let work = layout.open_work("op").await.unwrap();
+    fill(&layout.existing("a").await.unwrap(), "old");
+    layout.mark("a", "op-source").await.unwrap();
+    for _ in 0..2 {
+        layout.withdraw_migrated(&work, "a", "op-source").await.unwrap();
+    }
+    assert!(matches!(layout.existing("a").await, Err(VolumeError::Missing(_))));
+    // A tombstone does not look like a missing disk.
+    layout.existing("other").await.unwrap();
+
+    fill(&work.staged("a").unwrap(), "new");
+    layout.install(&work, "a", "op-restored", Fate::Delete).await.unwrap();
+    assert_eq!(rows(&layout.existing("a").await.unwrap()), "new");
+    assert!(!dir.path().join("pods/migrated/a").exists());
+}

@@ -139,6 +139,10 @@ pub fn remove_volumes(dir: &Path, persistent: &[String]) -> Result<(), RuntimeEr
     })?;
     volume::mounted(dir)?.iter().try_for_each(|uid| volume::unmount(dir, uid))?;
     persistent.iter().try_for_each(|name| volume::remove(dir, name))?;
+    volume::if_exists(fs::remove_dir_all(dir.join(volume::TOMBSTONES))).map_err(|error| RuntimeError::Host {
+        what: "failed to remove the tombstones of migrated volumes".to_owned(),
+        because: error.to_string(),
+    })?;
     remove_unfinished_copies(&dir.join("volumes")).map_err(|error| RuntimeError::Host {
         what: "failed to remove the unfinished copies of volumes".to_owned(),
         because: error.to_string(),
@@ -183,7 +187,10 @@ mod tests {
         let (staged, confined) = (volumes.join(".work/a/staged"), volumes.join(".work/a/confined"));
         mount(Some(&staged), &confined, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
 
+        fs::create_dir(dir.path().join("migrated")).unwrap();
+        fs::write(dir.path().join("migrated/old"), "").unwrap();
         remove_volumes(dir.path(), &[]).unwrap();
+        assert!(!dir.path().join("migrated").exists());
         assert!(!volumes.join(".work/a").exists());
         assert!(volumes.join(".markers/db").exists(), "a kept volume may be a stale copy");
         remove_volumes(dir.path(), &["db".to_owned()]).unwrap();

@@ -39,6 +39,8 @@ const DATA: &str = "..data";
 const FS_GROUP_MARKER_PREFIX: &str = ".given-";
 /// The directory among the persistent volumes in which volume operations mark their copies.
 pub(super) const COPY_MARKERS: &str = ".markers";
+/// The directory with an empty file for each volume that a migration has taken away.
+pub(super) const TOMBSTONES: &str = "migrated";
 /// Size of a secret volume's tmpfs. A projected volume may combine many secrets and holds each
 /// twice during an update.
 const SECRET_SIZE: u64 = 64 << 20;
@@ -92,6 +94,7 @@ pub(super) fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
         if_exists(durable::sync_with_parents(dir, &volumes_dir(dir)))?;
         // The marker of the last move or restore goes after the data, which it may keep from being adopted.
         if_exists(fs::remove_file(volumes_dir(dir).join(COPY_MARKERS).join(name)))?;
+        if_exists(fs::remove_file(tombstone(dir, name)))?;
         if_exists(fs::remove_file(created_marker(dir, name))).map(drop)
     };
     clear().map_err(|error: io::Error| RuntimeError::Host {
@@ -129,9 +132,20 @@ fn created_marker(dir: &Path, name: &str) -> PathBuf {
     dir.join("made").join(name)
 }
 
+/// Returns the file which records that a migration has moved a volume's data into a replicated volume.
+fn tombstone(dir: &Path, name: &str) -> PathBuf {
+    dir.join(TOMBSTONES).join(name)
+}
+
 /// Returns a persistent volume's directory, creating it if it never existed.
 fn persistent(dir: &Path, name: &str, root: RemappedRoot) -> io::Result<PathBuf> {
     let path = volumes_dir(dir).join(component(name)?);
+    // The volume is local again if a recovery of the store has lost the migration's commit.
+    if tombstone(dir, name).exists() && !path.is_dir() {
+        let hint = "it was migrated to a replicated volume that the cluster no longer has; restore a backup, or \
+                    create the directory to start without its data";
+        return Err(io::Error::other(format!("{} is missing: {hint}", path.display())));
+    }
     let marker = created_marker(dir, name);
     if marker.exists() {
         if path.is_dir() {
@@ -621,6 +635,18 @@ mod tests {
         mounted().unwrap();
         remove(dir.path(), "kept").unwrap();
         mounted().unwrap();
+    }
+
+    #[test]
+    fn migrated_volume_is_not_recreated_until_it_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("migrated")).unwrap();
+        fs::write(dir.path().join("migrated/kept"), "").unwrap();
+        let error = persistent(dir.path(), "kept", RemappedRoot::default()).unwrap_err().to_string();
+        assert!(error.contains("volumes/kept is missing: it was migrated"), "{error}");
+        assert!(!dir.path().join("volumes/kept").exists());
+        remove(dir.path(), "kept").unwrap();
+        persistent(dir.path(), "kept", RemappedRoot::default()).unwrap();
     }
 
     #[test]
