@@ -1,19 +1,27 @@
-//! The task that reports the free space for this node's volumes, and the volumes that outgrow their request.
+//! The task that reports the free space for this node's volumes, and the volumes that are short of space.
 //!
 //! It compares each measurement with the stored figure, so a restart repeats no report.
 
 mod listing;
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
+use nix::sys::statvfs::statvfs;
 use quorate_agent::Reporter;
+use quorate_fs::submounts::is_mount_point;
 use quorate_objects::{
-    feature_gate, object::Object, persistent_volume, release::Release, replicated_volume::Slot, snapshot::Snapshot,
+    feature_gate,
+    object::Object,
+    persistent_volume,
+    release::Release,
+    replicated_volume::{DIRECTORY, MOUNTS, Slot},
+    snapshot::Snapshot,
     volume_space,
 };
 use quorate_proto::{
@@ -94,7 +102,10 @@ impl SpaceMonitor {
         if feature_gate::member_before(&snapshot, Release::V0_3).is_some() {
             return Ok(());
         }
-        let reports = plan(&snapshot, &node.object, free_bytes, |volume| self.meter.used_bytes(volume));
+        let volumes = persistent_volume::on_node(&snapshot, &node.object);
+        let slots: Vec<Slot> = volumes.filter_map(|volume| Slot::of(&volume.object)).collect();
+        let file_systems = measure_file_systems(&self.data_dir, slots).await?;
+        let reports = plan(&snapshot, &node.object, free_bytes, &file_systems, |volume| self.meter.used_bytes(volume));
         if reports.is_empty() {
             return Ok(());
         }
@@ -111,11 +122,40 @@ async fn free_bytes(data_dir: &Path) -> Result<u64, VolumeError> {
     Ok(space.free_bytes)
 }
 
+/// The space in the file system of a replicated volume.
+#[derive(Debug, Clone, Copy)]
+struct FileSystem {
+    used_bytes: u64,
+    available_bytes: u64,
+}
+
+/// Measures those of the replicated volumes that are mounted. It reads no disk, so a frozen one answers too.
+async fn measure_file_systems(data_dir: &Path, slots: Vec<Slot>) -> Result<BTreeMap<Slot, FileSystem>, VolumeError> {
+    let mounts = data_dir.join(DIRECTORY).join(MOUNTS);
+    files::blocking("measure the volumes in", &mounts, move |mounts| {
+        let mut measured = BTreeMap::new();
+        for slot in slots {
+            let mount_point = mounts.join(slot.to_string());
+            // The bare mount point would give the figures of the node's disk.
+            if !is_mount_point(&mount_point)? {
+                continue;
+            }
+            let found = statvfs(&mount_point)?;
+            let used_bytes = found.blocks().saturating_sub(found.blocks_free()).saturating_mul(found.fragment_size());
+            let available_bytes = found.blocks_available().saturating_mul(found.fragment_size());
+            measured.insert(slot, FileSystem { used_bytes, available_bytes });
+        }
+        Ok(measured)
+    })
+    .await
+}
+
 /// Returns the measurements that differ widely from the stored figures.
 fn plan(
     snapshot: &Snapshot,
     node: &Object,
     free_bytes: u64,
+    file_systems: &BTreeMap<Slot, FileSystem>,
     used_bytes: impl Fn(&str) -> Option<u64>,
 ) -> Vec<SpaceReport> {
     let mut reports = Vec::new();
@@ -123,12 +163,13 @@ fn plan(
         reports.push(SpaceReport::Free { bytes: free_bytes });
     }
     for volume in persistent_volume::on_node(snapshot, node).map(|stored| &stored.object) {
-        let Some(measured) = used_bytes(volume.name()) else { continue };
         let stored = volume_space::used_bytes(volume);
-        let bytes = if Slot::of(volume).is_some() {
-            // It cannot outgrow its file system. A stored figure dates from before its migration.
-            None
+        let bytes = if let Some(slot) = Slot::of(volume) {
+            let Some(measured) = file_systems.get(&slot) else { continue };
+            let total_bytes = measured.used_bytes.saturating_add(measured.available_bytes);
+            volume_space::next_replicated_used_bytes(stored, measured.used_bytes, total_bytes)
         } else {
+            let Some(measured) = used_bytes(volume.name()) else { continue };
             // The capacity follows the claim's request, and a worker does not see a claim without a pod.
             volume_space::next_used_bytes(stored, measured, volume_space::capacity_bytes(volume))
         };

@@ -1,4 +1,4 @@
-//! The free space for volumes on each node, and the usage of the volumes that exceed their request.
+//! The free space for volumes on each node, and the usage of the volumes that are short of space.
 //!
 //! Both are coarse. A node reports a figure only when it differs widely from the stored one, so that
 //! an idle cluster writes nothing.
@@ -7,11 +7,17 @@ use crate::{meta::quantity::Quantity, object::Object};
 
 /// The annotation of a Node with the free bytes of the file system that holds its volumes.
 pub const FREE_BYTES: &str = "quorate.dev/volume-free-bytes";
-/// The annotation of a PersistentVolume with the bytes that it uses, while it exceeds its request.
+/// The annotation of a PersistentVolume with the bytes that it uses, while it exceeds its request or, if it
+/// is replicated, while it is nearly full.
 pub const USED_BYTES: &str = "quorate.dev/used-bytes";
 
 /// The smallest change of the free space that is reported.
 const MIN_FREE_CHANGE: u64 = 128 << 20;
+
+/// The percentage of its file system from which a replicated volume is nearly full.
+const NEARLY_FULL_PERCENT: u64 = 85;
+/// The percentage below which it no longer is. The gap keeps a volume from being reported again and again.
+const RELIEVED_PERCENT: u64 = 80;
 
 /// Returns a node's free space for volumes, within about 10%. A node before release 0.3 reports none.
 #[must_use]
@@ -19,7 +25,7 @@ pub fn free_bytes(node: &Object) -> Option<u64> {
     node.annotation(FREE_BYTES)?.parse().ok()
 }
 
-/// Returns the space that a volume uses, within about 10%, if it has outgrown its request.
+/// Returns the space that a volume uses, within about 10%, if it has outgrown its request or is nearly full.
 #[must_use]
 pub fn used_bytes(volume: &Object) -> Option<u64> {
     volume.annotation(USED_BYTES)?.parse().ok()
@@ -62,6 +68,18 @@ pub fn next_used_bytes(stored: Option<u64>, measured: u64, requested: u64) -> Op
     Some(if has_changed { measured } else { stored })
 }
 
+/// Returns the value that [`USED_BYTES`] should have for a replicated volume, whose file system can hold `total`.
+#[must_use]
+pub fn next_replicated_used_bytes(stored: Option<u64>, measured: u64, total: u64) -> Option<u64> {
+    let percent = measured.saturating_mul(100).checked_div(total)?;
+    match stored {
+        None => (percent >= NEARLY_FULL_PERCENT).then_some(measured),
+        Some(_) if percent < RELIEVED_PERCENT => None,
+        Some(stored) if stored.abs_diff(measured) > total / 20 => Some(measured),
+        Some(stored) => Some(stored),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -80,6 +98,21 @@ mod tests {
             (Some(0), GIB, true),
         ] {
             assert_eq!(is_free_space_stale(stored, measured), is_stale, "{stored:?} {measured}");
+        }
+    }
+
+    #[test]
+    fn usage_of_a_replicated_volume_is_stored_from_85_percent_and_with_hysteresis() {
+        for (stored, measured, next) in [
+            (None, 849, None),
+            (None, 850, Some(850)),
+            (Some(850), 800, Some(850)),
+            (Some(850), 900, Some(850)),
+            (Some(850), 990, Some(990)),
+            (Some(850), 799, None),
+        ] {
+            assert_eq!(next_replicated_used_bytes(stored, measured, 1000), next, "{stored:?} {measured}");
+            assert_eq!(next_replicated_used_bytes(next, measured, 1000), next, "a repetition changes nothing");
         }
     }
 

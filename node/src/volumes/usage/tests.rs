@@ -43,9 +43,10 @@ fn cluster() -> Snapshot {
 fn only_wide_changes_and_outgrown_requests_are_reported() {
     let snapshot = cluster();
     let node = &snapshot.find(&NODES, None, "n1").unwrap().object;
-    assert!(plan(&snapshot, node, 49 * GIB, |_| Some(GIB)).is_empty());
+    assert!(plan(&snapshot, node, 49 * GIB, &BTreeMap::new(), |_| Some(GIB)).is_empty());
     let outgrown = SpaceReport::Used { volume: "data".to_owned(), uid: "data".to_owned(), bytes: Some(2 * GIB) };
-    assert_eq!(plan(&snapshot, node, 9 * GIB, |_| Some(2 * GIB)), [SpaceReport::Free { bytes: 9 * GIB }, outgrown]);
+    let reports = plan(&snapshot, node, 9 * GIB, &BTreeMap::new(), |_| Some(2 * GIB));
+    assert_eq!(reports, [SpaceReport::Free { bytes: 9 * GIB }, outgrown]);
 }
 
 #[test]
@@ -59,7 +60,7 @@ fn list_has_the_local_claims_and_counts_no_lost_copy() {
 }
 
 #[test]
-fn replicated_volume_never_outgrows_its_request() {
+fn replicated_volume_is_reported_only_while_it_is_nearly_full() {
     let mut snapshot = cluster();
     let used = (2 * GIB).to_string();
     let slot = quorate_objects::replicated_volume::SLOT;
@@ -67,8 +68,13 @@ fn replicated_volume_never_outgrows_its_request() {
     let metadata = json!({"name": "data", "uid": "data", "annotations": annotations});
     put(&mut snapshot, "PersistentVolume", json!({"metadata": metadata, "spec": {"capacity": {"storage": "1Gi"}}}));
     let node = &snapshot.find(&NODES, None, "n1").unwrap().object;
-    let cleared = SpaceReport::Used { volume: "data".to_owned(), uid: "data".to_owned(), bytes: None };
-    assert_eq!(plan(&snapshot, node, 50 * GIB, |_| Some(2 * GIB)), [cleared]);
+    for (used_bytes, bytes) in [(GIB / 2, None), (GIB / 10 * 9, Some(GIB / 10 * 9))] {
+        let measured = FileSystem { used_bytes, available_bytes: GIB - used_bytes };
+        let file_systems = BTreeMap::from([(Slot::parse("7").unwrap(), measured)]);
+        let expected = SpaceReport::Used { volume: "data".to_owned(), uid: "data".to_owned(), bytes };
+        assert_eq!(plan(&snapshot, node, 50 * GIB, &file_systems, |_| Some(2 * GIB)), [expected]);
+    }
+    assert!(plan(&snapshot, node, 50 * GIB, &BTreeMap::new(), |_| None).is_empty(), "it is not mounted");
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use crate::{
     compose::{self, FILL_SOURCE},
     kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
+    replicated_volume::Slot,
     volume_backup,
     volume_operation::{Action, Operation, create::held_reason},
     volume_space,
@@ -113,7 +114,8 @@ fn check_import(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
 }
 
 fn check_usage(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
-    let used = volume_space::used_bytes(volume_backup::local_volume(inspector.snapshot, claim)?)?;
+    let volume = volume_backup::local_volume(inspector.snapshot, claim).filter(|volume| Slot::of(volume).is_none())?;
+    let used = volume_space::used_bytes(volume)?;
     // The node learns of a raised request only with its next measurement.
     if used <= volume_space::requested_bytes(claim) {
         return None;

@@ -1,4 +1,4 @@
-//! Checks of replicated claims: nodes that cannot keep copies, and copies that are not current.
+//! Checks of replicated claims: nodes that cannot keep copies, copies that are not current, and full volumes.
 //!
 //! Only a node can run them, because no client can read the state of the copies.
 
@@ -17,7 +17,7 @@ use crate::{
     persistent_volume,
     replicated_volume::{self, ReplicatedVolume, SUPPORT, record::Phase},
     snapshot::{Snapshot, Stored},
-    volume_copies,
+    volume_copies, volume_space,
 };
 
 const UNSUPPORTED: &str = "ReplicationUnsupported";
@@ -26,11 +26,12 @@ const DEGRADED: &str = "VolumeDegraded";
 const NO_SPARE: &str = "NoSpareNode";
 const NOT_EXPANDED: &str = "VolumeNotExpanded";
 const WAITING: &str = "VolumeWaiting";
+const NEARLY_FULL: &str = "VolumeNearlyFull";
 
 /// Returns whether a problem is about the replication of a claim.
 #[must_use]
 pub fn is_about(problem: &Problem, namespace: Option<&str>, claim: &str) -> bool {
-    let reasons = [UNSUPPORTED, UNAVAILABLE, DEGRADED, NO_SPARE, NOT_EXPANDED, WAITING];
+    let reasons = [UNSUPPORTED, UNAVAILABLE, DEGRADED, NO_SPARE, NOT_EXPANDED, WAITING, NEARLY_FULL];
     let is_of_claim = problem.object.namespace.as_deref() == namespace && problem.object.name == claim;
     is_of_claim && reasons.contains(&problem.reason.as_str())
 }
@@ -52,6 +53,7 @@ pub(super) fn report(inspector: Inspector<'_>, report: &mut Report) {
         if !persistent_volume::is_bound_to(volume, &claim) {
             continue;
         }
+        report.add(&claim, check_usage(&claim, volume, &state));
         let findings = check_copies(snapshot, &claim, &state);
         report.add(&claim, findings.into_iter().map(|finding| finding.tolerated(created(volume), START_GRACE)));
     }
@@ -77,6 +79,16 @@ fn check_support(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
     let cause = format!("it needs two nodes that support replication, and the cluster has {supported}{details}");
     let finding = Finding::error(UNSUPPORTED, cause).hint("`quorate doctor` on a node says what to install");
     Some(finding.tolerated(created(claim), SHORT_GRACE))
+}
+
+/// Warns of a volume that is nearly full. Its node reports the usage only then.
+fn check_usage(claim: &Object, volume: &Object, state: &ReplicatedVolume) -> Option<Finding> {
+    let used = volume_space::used_bytes(volume)?.div_ceil(1 << 20);
+    let size = state.record.capacity_bytes >> 20;
+    let cause = format!("its volume of {size}Mi is nearly full: files use about {used}Mi");
+    let command = format!("quorate edit pvc {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+    let hint = format!("grow it by raising the request with `{command}`, or delete data");
+    Some(Finding::warning(NEARLY_FULL, cause).hint(hint))
 }
 
 fn check_copies(snapshot: &Snapshot, claim: &Object, volume: &ReplicatedVolume) -> Vec<Finding> {

@@ -102,3 +102,16 @@ fn pending_claim_names_what_the_nodes_lack() {
     let found = with_second_node("drbdsetup is missing");
     assert!(found[0].cause.ends_with("the cluster has 1 (n2: drbdsetup is missing)"), "{}", found[0].cause);
 }
+
+#[test]
+fn nearly_full_volume_is_reported() {
+    let mut cluster = replicated_cluster(&healthy(), &["True", "True"]);
+    let stored = cluster.find(&crate::kinds::PERSISTENTVOLUMES, None, "v").unwrap();
+    let (key, mut volume) = (stored.key.clone(), stored.object.clone());
+    volume.set(&["metadata", "annotations", crate::volume_space::USED_BYTES], (50_u64 << 20).to_string());
+    cluster.commit(&Txn::new().put(key, volume.to_document())).unwrap();
+    let found = claim_problems(&cluster);
+    assert_eq!(found.len(), 1);
+    assert_eq!(found[0].reason, "VolumeNearlyFull");
+    assert_eq!(found[0].cause, "its volume of 64Mi is nearly full: files use about 50Mi");
+}
