@@ -295,6 +295,9 @@ pub(crate) enum Verb {
         /// The root directory of the volume
         directory: PathBuf,
     },
+    /// Kill the users of this machine's replicated volumes and unmount them, while the daemon is not running
+    #[command(hide = true)]
+    ReleaseVolumes,
     /// Connect rsync to the daemon's socket, as its remote shell
     #[command(hide = true)]
     VolumeRelay {

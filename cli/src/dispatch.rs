@@ -85,6 +85,7 @@ fn execute(arguments: Arguments) -> Result<(), CliError> {
             writeln!(io::stderr(), "{error}")?;
             Err(CliError::Exit(1))
         }
+        Verb::ReleaseVolumes => block_on(reset::release_volumes()),
         Verb::VolumeRelay { socket, .. } => Ok(quorate_volume::rsync::relay(&socket)?),
         verb => block_on(client_verb(arguments.global, verb, console)),
     }
@@ -246,6 +247,7 @@ pub(crate) async fn client_command(
         | Verb::DevInit(_)
         | Verb::IngressProxy(_)
         | Verb::FsGroup { .. }
+        | Verb::ReleaseVolumes
         | Verb::VolumeRelay { .. }
         | Verb::Check(_)
         | Verb::Kinds

@@ -54,6 +54,7 @@ use crate::{
         registration,
     },
     peer::local_addresses,
+    volumes::replicated::{HostMachine, release_all},
 };
 
 pub use quorate_network::Mode as PodNetworkMode;
@@ -380,6 +381,13 @@ impl Daemon {
             quorate_network::local_route::check(ipv6.into()).await.map_err(|error| error.to_api_error())?;
         }
         Ok(())
+    }
+
+    /// Releases the replicated volumes of a node that will not serve them again.
+    async fn release_volumes(&self) {
+        if let Err(error) = release_all(&HostMachine::new(self.data_dir.path())).await {
+            tracing::error!(%error, "failed to release the replicated volumes");
+        }
     }
 
     /// Creates the container runtime. `network` matters only if it starts real pods.

@@ -207,7 +207,7 @@ pub(super) struct Plan {
     file: ConfigFile,
     pub(super) settings: Settings,
     /// The unit to install, if the machine has none.
-    local_unit: Option<String>,
+    local_units: Option<systemd::LocalUnits>,
     /// The node that the machine keeps.
     existing: Option<StoredNode>,
     was_running: bool,
@@ -256,7 +256,7 @@ impl Plan {
                 command again with the unit's flags, which keeps an existing node";
             return Err(conflict(because, hint.to_owned()).into());
         }
-        let local_unit = (!unit.is_installed).then(|| systemd.render_local_unit()).transpose()?;
+        let local_units = (!unit.is_installed).then(|| systemd.render_local_units()).transpose()?;
         let existing = if fresh { None } else { setup::stored_node(&settings.data, what)? };
         let keeps_running = unit.is_running && existing.as_ref().is_some_and(|node| !node.left);
         let changed = current.changed_keys(&explicit);
@@ -269,7 +269,7 @@ impl Plan {
         if !keeps_running {
             settings.passphrase = autolock::daemon_passphrase(&node_flags, fresh)?;
         }
-        Ok(Self { systemd, file, settings, local_unit, existing, was_running: unit.is_running, keeps_running })
+        Ok(Self { systemd, file, settings, local_units, existing, was_running: unit.is_running, keeps_running })
     }
 
     /// Runs a step that needs the data directory's lock. If it fails, a service that was running is
@@ -299,7 +299,7 @@ impl Plan {
     /// Saves the configuration, starts the service and waits until the node is Ready.
     pub(super) async fn start(&self, timeout: Duration, console: &mut Console<'_>) -> Result<(), CliError> {
         self.file.write()?;
-        self.systemd.install(self.local_unit.as_deref(), &[&self.settings.data, &self.settings.kubelet_dir]).await?;
+        self.systemd.install(self.local_units.as_ref(), &[&self.settings.data, &self.settings.kubelet_dir]).await?;
         let progress = Progress::spinner("Starting the node");
         self.systemd.enable_and_start().await?;
         let name = self.wait_until_ready(timeout, &progress).await?;

@@ -11,9 +11,12 @@ mod copies;
 
 use std::{io::BufRead, os::unix::net::UnixStream, path::Path};
 
-use quorate_node::daemon::{
-    maintenance::{self, RESET_FAILED},
-    setup::{self, StoredNode},
+use quorate_node::{
+    daemon::{
+        maintenance::{self, RESET_FAILED},
+        setup::{self, StoredNode},
+    },
+    volumes::replicated::{HostMachine, release_all},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -33,6 +36,19 @@ use crate::{
         systemd::{self, Systemd},
     },
 };
+
+/// Releases the replicated volumes of a machine that shuts down, and keeps their files.
+pub(crate) async fn release_volumes() -> Result<(), CliError> {
+    let settings = up::bootstrap_settings(ConfigFile::read(None)?.resolve(&FlagValues::new())?)?;
+    if UnixStream::connect(&settings.socket).is_ok() {
+        let because = "the daemon is running, and would mount them again";
+        let error = ApiError::new(Reason::Conflict, "failed to release the replicated volumes", because);
+        return Err(error.hint("stop it with `systemctl stop quorate`").into());
+    }
+    release_all(&HostMachine::new(&settings.data)).await.map_err(|error| {
+        ApiError::new(Reason::Internal, "failed to release the replicated volumes", error.to_string()).into()
+    })
+}
 
 pub(crate) async fn run(
     contexts: &Path,

@@ -90,21 +90,22 @@ impl Systemd {
         self.systemctl(&["daemon-reload"]).await.map(drop)
     }
 
-    /// Renders the unit for the running binary, for a machine that has none.
-    pub(crate) fn render_local_unit(&self) -> Result<String, ApiError> {
+    /// Renders the units for the running binary, for a machine that has none.
+    pub(crate) fn render_local_units(&self) -> Result<LocalUnits, ApiError> {
         let binary = env::current_exe().map_err(|error| self.file_error("/proc/self/exe", &error))?;
-        render_unit(&binary).ok_or_else(|| {
+        render_units(&binary).ok_or_else(|| {
             ApiError::new(Reason::Invalid, self.what, format!("systemd cannot run a binary at {binary:?}"))
                 .hint("copy the binary to /usr/local/bin, and run the command from there")
         })
     }
 
-    /// Installs `local_unit` if there is one, and orders the service after the mounts of `directories`.
-    pub(crate) async fn install(&self, local_unit: Option<&str>, directories: &[&Path]) -> Result<(), ApiError> {
+    /// Installs `local` units if there are any, and orders the service after the mounts of `directories`.
+    pub(crate) async fn install(&self, local: Option<&LocalUnits>, directories: &[&Path]) -> Result<(), ApiError> {
         let paths: Vec<String> = directories.iter().copied().filter_map(quote).collect();
         let drop_in = (!paths.is_empty()).then(|| format!("[Unit]\nRequiresMountsFor={}\n", paths.join(" ")));
         // The main unit comes after the shutdown unit, because its presence marks both as installed.
-        let shutdown_unit = local_unit.map(|_| PACKAGED_SHUTDOWN_UNIT);
+        let shutdown_unit = local.map(|units| units.shutdown.as_str());
+        let local_unit = local.map(|units| units.main.as_str());
         for (path, text) in
             [(LOCAL_SHUTDOWN_UNIT, shutdown_unit), (LOCAL_UNIT, local_unit), (MOUNT_DROP_IN, drop_in.as_deref())]
         {
@@ -198,14 +199,21 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
-/// Returns the packaged unit with another path to the binary, if a unit can contain that path.
-fn render_unit(binary: &Path) -> Option<String> {
+/// The texts of the units on a machine without the package.
+pub(crate) struct LocalUnits {
+    main: String,
+    shutdown: String,
+}
+
+/// Returns the packaged units with another path to the binary, if a unit can contain that path.
+fn render_units(binary: &Path) -> Option<LocalUnits> {
     let binary = quote(binary)?;
     let render = |line: &str| match line.starts_with("Exec") {
         true => line.replace(PACKAGED_BINARY, &binary),
         false => line.to_owned(),
     };
-    Some(PACKAGED_UNIT.split_inclusive('\n').map(render).collect())
+    let render_unit = |unit: &str| unit.split_inclusive('\n').map(render).collect();
+    Some(LocalUnits { main: render_unit(PACKAGED_UNIT), shutdown: render_unit(PACKAGED_SHUTDOWN_UNIT) })
 }
 
 /// Quotes a path for a unit file. Returns `None` for characters that systemd rejects or expands.
@@ -221,7 +229,8 @@ mod tests {
 
     #[test]
     fn local_unit_runs_the_given_binary() {
-        let unit = |path: &str| render_unit(Path::new(path));
+        let unit = |path: &str| render_units(Path::new(path)).map(|units| units.main);
+        assert!(!render_units(Path::new("/opt/q/quorate")).unwrap().shutdown.contains(PACKAGED_BINARY));
         assert_eq!(unit(PACKAGED_BINARY).as_deref(), Some(PACKAGED_UNIT));
         assert!(unit("/opt/q/quorate").unwrap().contains("\nExecStart=/opt/q/quorate daemon\n"));
         assert!(unit("/my apps/100%/quorate").unwrap().contains("\nExecStart=\"/my apps/100%%/quorate\" daemon\n"));

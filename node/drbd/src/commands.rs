@@ -16,6 +16,7 @@ pub const PROGRAMS: &[&str] = &[
     "dmsetup",
     "drbdmeta",
     "drbdsetup",
+    "e2fsck",
     "fallocate",
     "grep",
     "losetup",
@@ -90,12 +91,16 @@ pub enum Action {
 pub struct NoLoopDevice(pub Image);
 
 /// A failed disk is detached, and a primary that loses its peer freezes and calls the handler.
-const DISK_OPTIONS: [&str; 5] = [
+/// A resynchronisation keeps at most 1 MiB in flight and yields to the pods, so that it starves neither them nor
+/// the links of other volumes.
+const DISK_OPTIONS: [&str; 7] = [
     "--fencing=resource-and-stonith",
     "--on-io-error=detach",
-    "--resync-rate=50M",
-    "--c-plan-ahead=0",
-    "--c-min-rate=0",
+    "--resync-rate=20M",
+    "--c-plan-ahead=20",
+    "--c-fill-target=1M",
+    "--c-max-rate=50M",
+    "--c-min-rate=4M",
 ];
 
 /// Replication is synchronous, and an idle link is given up after about 3 s of silence. The
@@ -116,6 +121,11 @@ const FORMAT_OPTIONS: &str = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
 
 /// Without `noinit_itable`, the kernel would zero the inode tables in the background.
 const MOUNT_OPTIONS: &str = "nodev,errors=remount-ro,noinit_itable";
+
+/// Replays the journal, and repairs a file system that has recorded errors. Only exit code 4 means that errors
+/// are left. With another one, as for a feature that this node's version lacks, the kernel decides.
+const CHECK_SCRIPT: &str =
+    r#"e2fsck -p "$0" >&2; [ $? != 4 ] || { echo "run \`e2fsck $0\` on this node" >&2; exit 1; }"#;
 
 /// `dmsetup` is not idempotent, so each use depends on the kernel's state at that moment. The script
 /// is constant, and gets names and paths only as arguments.
@@ -231,6 +241,7 @@ impl Layout {
                 )]
             }
             Operation::Mount => vec![
+                run!("sh", "-c", CHECK_SCRIPT, self.device()),
                 run!("mkdir", "-p", &self.mount_point),
                 run!("mount", "-t", "ext4", "-o", MOUNT_OPTIONS, self.device(), &self.mount_point),
             ],

@@ -287,7 +287,11 @@ impl Situation<'_> {
         if is_other_copy || self.just_ran(&Operation::Delete) {
             return self.commit(Transition::Deleted { generation: retired.generation });
         }
-        tear_down(self.seen).unwrap_or(Step::Run(Operation::Delete))
+        // Until the spare is complete, an operator may need this copy. A spare on this node needs its place.
+        let has_data = matches!(self.record.phase, Phase::Formatted | Phase::Restored);
+        let is_needed = has_data && !self.record.standby && self.record.replica(self.node).is_none();
+        let last_step = if is_needed { Step::Wait(Wait::Retired) } else { Step::Run(Operation::Delete) };
+        tear_down(self.seen).unwrap_or(last_step)
     }
 
     fn step_down(&self) -> Option<Step> {
@@ -479,6 +483,9 @@ impl Situation<'_> {
         }
         if self.is_primary() && !self.wants_mount() {
             return Some(Wait::InUse);
+        }
+        if self.seen.has_errors && status.is_in_sync() {
+            return Some(Wait::FilesystemErrors);
         }
         match status.connection {
             Connection::SyncSource | Connection::SyncTarget => {

@@ -28,6 +28,8 @@ pub struct Observation {
     pub device_bytes: u64,
     /// Whether the device is mounted at the volume's mount point.
     pub is_mounted: bool,
+    /// Whether the mounted file system has met an error, which makes it read-only.
+    pub has_errors: bool,
     /// Whether a process that has not been sent `SIGKILL` uses the volume, or is being started.
     pub has_users: bool,
 }
@@ -130,7 +132,7 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
     /// The files of a copy that was created are gone.
-    #[error("the copy's files are missing from this node; mount its disk, or replace the copy")]
+    #[error("the copy's files are missing from this node; mount its disk, or wait for a new copy")]
     CopyMissing,
     /// The node has a copy that the record does not list, as can happen after a restore.
     #[error("this node has a copy that the cluster does not know and that may be newer; save or remove it")]
@@ -185,6 +187,12 @@ pub enum Wait {
     /// The old primary's pods may still run.
     #[error("waiting for node {0} to stop its pods after the loss of the link")]
     TakeoverDelay(String),
+    /// The mounted file system is damaged.
+    #[error("the file system has errors and may be read-only; `quorate volume move` to the other copy repairs it")]
+    FilesystemErrors,
+    /// A replaced copy is the only other one until its successor is complete.
+    #[error("keeping the replaced copy until the new one is in sync")]
+    Retired,
     /// Pods still use the volume.
     #[error("waiting for the pods that use the volume to end")]
     InUse,

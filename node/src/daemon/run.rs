@@ -166,6 +166,7 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
             ExitReason::Stopped => {
                 if record.left {
                     ingress::stop_proxies(daemon.data_dir.path());
+                    daemon.release_volumes().await;
                     clean_up_network(daemon, record).await;
                     daemon
                         .data_dir

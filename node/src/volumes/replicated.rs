@@ -15,6 +15,7 @@ mod release;
 mod report;
 mod supervisor;
 mod support;
+mod watchdog;
 
 pub(crate) use self::supervisor::Replicator;
 pub use self::{

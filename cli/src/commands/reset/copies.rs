@@ -9,7 +9,7 @@ use quorate_node::{
     daemon::maintenance::RESET_FAILED,
     volumes::replicated::{HostMachine, Machine, MachineError, release_all},
 };
-use quorate_objects::replicated_volume::Slot;
+use quorate_objects::replicated_volume::{DIRECTORY, MOUNTS, Slot};
 use quorate_proto::error::{ApiError, Reason};
 
 /// The copies in a data directory.
@@ -30,7 +30,7 @@ impl Copies {
     }
 
     pub(super) fn directory(&self) -> PathBuf {
-        self.data.join("pods/replicas")
+        self.data.join(DIRECTORY)
     }
 
     /// Names the copies by their directories. Only the cluster knows their claims.
@@ -47,7 +47,7 @@ impl Copies {
     /// Removes the handler and the mount points, and the copies if `delete` is set.
     fn remove_files(&self, delete: bool) -> Result<(), ApiError> {
         let directory = self.directory();
-        let mounts = directory.join("mounts");
+        let mounts = directory.join(MOUNTS);
         for slot in &self.slots {
             // A mount point has one file, which keeps pods from using it. It is never removed recursively.
             let mount_point = mounts.join(slot.to_string());

@@ -40,7 +40,12 @@ pub(crate) async fn run_inactive(daemon: &Daemon, record: &NodeRecord, error: Ap
         reject_local_requests(daemon, error).await;
         shutdown.cancelled().await;
     };
-    let inactive = async { tokio::join!(quorate_agent::stop_all_containers(&*runtime, &record.name), reject) };
+    let stop = async {
+        // The volumes have no link any more, and a container cannot stop while it hangs on one.
+        daemon.release_volumes().await;
+        quorate_agent::stop_all_containers(&*runtime, &record.name).await;
+    };
+    let inactive = async { tokio::join!(stop, reject) };
     shutdown.run_until_cancelled(inactive).await;
 }
 

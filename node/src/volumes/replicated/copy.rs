@@ -24,7 +24,8 @@ use super::{
     assignment::{self, Assignment},
     machine::{Link, Machine, MachineError},
     release::{MachineShutdown, release},
-    report,
+    report::{self, DiskHistory},
+    watchdog,
 };
 use crate::{cache::Snapshots, local::network::Enforced, volumes::calls::VolumeCalls};
 
@@ -32,8 +33,10 @@ use crate::{cache::Snapshots, local::network::Enforced, volumes::calls::VolumeCa
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between two looks at a copy that waits, and the first pause after a failure.
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest pause after a failure. A primary's is [`IDLE_INTERVAL`], because it may have pods to kill.
+/// The longest pause after a failure. That of a mounted volume is [`IDLE_INTERVAL`], because it may have pods to kill.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The pause before a disk that fails again and again is attached. Each attempt pauses the primary's writes.
+const FAILING_DISK_DELAY: Duration = Duration::from_secs(30);
 /// A failure is reported for this long, unless its step succeeds or is no longer needed.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(15);
 
@@ -64,6 +67,7 @@ pub(super) async fn run(context: &Context, slot: Slot, assignment: watch::Receiv
         volume: None,
         mount: None,
         is_listed: false,
+        disk: DiskHistory::default(),
         wait: None,
         failure: None,
         retry_delay: WAIT_INTERVAL,
@@ -106,6 +110,7 @@ struct CopyTask<'a> {
     mount: Option<ReplicatedMount>,
     /// Whether this task has an entry in the agent's list of mounts.
     is_listed: bool,
+    disk: DiskHistory,
     wait: Option<Wait>,
     failure: Option<Failure>,
     retry_delay: Duration,
@@ -121,7 +126,7 @@ impl CopyTask<'_> {
                 Next::Continue => {}
                 // The reporting ends the task if the channel has closed.
                 Next::Pause(pause) => drop(timeout(pause, self.assignment.changed()).await),
-                Next::Retry(delay) => sleep(delay).await,
+                Next::Retry(delay) => drop(timeout(delay, self.context.shutdown.begun()).await),
                 Next::End => break,
             }
         }
@@ -156,6 +161,10 @@ impl CopyTask<'_> {
             Ok(seen) => seen,
             Err(error) => return self.report_blindness(&error),
         };
+        if self.disk.observe(&seen) > 1 && seen.status.role == Role::Secondary {
+            self.announce(&seen, false);
+            return Next::Retry(FAILING_DISK_DELAY);
+        }
         let obstacle = self.link().err();
         if obstacle.is_some() {
             self.planner.postpone_connection(&seen, self.began.elapsed());
@@ -193,7 +202,7 @@ impl CopyTask<'_> {
             self.announce(&seen, is_usable);
         }
         match next {
-            Next::Retry(delay) if seen.status.role == Role::Primary => Next::Retry(delay.min(IDLE_INTERVAL)),
+            Next::Retry(delay) if seen.is_mounted => Next::Retry(delay.min(IDLE_INTERVAL)),
             other => other,
         }
     }
@@ -252,9 +261,12 @@ impl CopyTask<'_> {
 
     async fn run(&mut self, operation: Operation) -> Next {
         tracing::info!(?operation, "running");
+        self.disk.will_run(&operation);
         match self.perform(&operation).await {
             Ok(()) => {
                 self.succeed(Some(&operation));
+                // Connecting is part of the wait for a peer. Any other step ends the last wait.
+                self.wait.take_if(|_| !matches!(operation, Operation::Connect { .. }));
                 self.planner.run_succeeded(operation);
                 Next::Continue
             }
@@ -263,40 +275,16 @@ impl CopyTask<'_> {
     }
 
     async fn perform(&self, operation: &Operation) -> Result<(), MachineError> {
-        let machine = &self.context.machine;
-        match operation {
-            Operation::Connect { .. } => {
-                let link = self.link().map_err(|obstacle| MachineError(obstacle.to_string()))?;
-                machine.run(self.slot, operation, Some(link)).await
-            }
-            Operation::Format | Operation::Mount | Operation::ResizeFilesystem { .. } | Operation::Unmount => {
-                self.unless_frozen(machine.run(self.slot, operation, None)).await
-            }
-            _ => machine.run(self.slot, operation, None).await,
-        }
-    }
-
-    /// Gives up `work` on the volume when I/O freezes. It would hang, and the planner must go on.
-    async fn unless_frozen<T>(&self, work: impl Future<Output = Result<T, MachineError>>) -> Result<T, MachineError> {
-        let frozen = async {
-            loop {
-                sleep(IDLE_INTERVAL).await;
-                if self.context.machine.observe(self.slot, false).await?.status.is_suspended {
-                    return Err(MachineError(Wait::Frozen.to_string()));
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            result = work => result,
-            result = frozen => result,
-        }
+        let link = matches!(operation, Operation::Connect { .. }).then(|| self.link()).transpose();
+        let link = link.map_err(|obstacle| MachineError(obstacle.to_string()))?;
+        watchdog::run(&*self.context.machine, self.slot, operation, link).await
     }
 
     /// Creates the directory for pods, and returns whether it exists.
     async fn publish(&mut self) -> bool {
         let Some(volume) = &self.volume else { return false };
-        match self.unless_frozen(self.context.machine.publish(self.slot, volume)).await {
+        let machine = &*self.context.machine;
+        match watchdog::unless_frozen(machine, self.slot, machine.publish(self.slot, volume)).await {
             Ok(mount) => self.mount = Some(mount),
             Err(error) => self.failure = Some(Failure { operation: None, text: error.0, time: Instant::now() }),
         }
@@ -335,8 +323,9 @@ impl CopyTask<'_> {
         let failure = self.failure.as_ref().map(|failure| failure.text.clone());
         let mount = self.mount.clone().filter(|_| is_usable);
         let has_standby = self.planner.record().is_some_and(|record| record.standby);
+        let health = report::health(seen, has_standby, self.wait.as_ref(), failed);
         let report = Report {
-            health: report::health(seen, has_standby, self.wait.as_ref(), failed),
+            health: if self.disk.has_failed() { Health::Failed } else { health },
             is_serving: mount.is_some(),
             waiting: failure.or_else(|| self.wait.as_ref().map(Wait::to_string)),
         };

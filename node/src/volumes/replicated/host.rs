@@ -134,6 +134,7 @@ impl HostMachine {
             seen.device_bytes = kernel::device_bytes(&format!("drbd{}", layout.minor))?;
             seen.is_mounted =
                 mounts.iter().any(|mount| mount.device == device && mount.mount_point == layout.mount_point);
+            seen.has_errors = seen.is_mounted && kernel::has_file_system_errors(layout.minor)?;
             seen.has_users =
                 if find_users || status.is_suspended { !users::find(&device)?.is_empty() } else { seen.is_mounted };
         }
@@ -173,7 +174,11 @@ impl HostMachine {
             // The agent's bind mounts would keep the device open.
             Operation::Unmount | Operation::Demote => {
                 let device = kernel::device_number(layout.minor);
-                Ok(blocking("detach the mounts of", &layout.mount_point, move |own| detach_binds(&device, own)).await?)
+                Ok(blocking("detach the mounts of", &layout.mount_point, move |own| {
+                    detach_binds(&device, own)?;
+                    renew_mount_point(own)
+                })
+                .await?)
             }
             // So would those of a backup that was interrupted.
             Operation::Down => Ok(blocking("detach", &snapshot::mount_point(layout), detach_snapshot_binds).await?),
@@ -210,6 +215,22 @@ impl HostMachine {
 fn create_mount_point(mount_point: &Path) -> io::Result<()> {
     fs::create_dir_all(mount_point)?;
     fs::write(mount_point.join("pods"), "The replicated volume is not mounted.\n")
+}
+
+/// Replaces a mount point that this namespace no longer uses. That ends its mounts in all other namespaces,
+/// such as that of a container with a private copy of the host's mounts.
+fn renew_mount_point(mount_point: &Path) -> io::Result<()> {
+    if submounts::is_mount_point(mount_point)? {
+        return Ok(());
+    }
+    if_exists(fs::remove_file(mount_point.join("pods")))?;
+    let removed = if_exists(fs::remove_dir(mount_point));
+    create_mount_point(mount_point)?;
+    match removed {
+        // An operator's files stay, and matter only if another namespace has the mount.
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+        other => other.map(drop),
+    }
 }
 
 fn detach_binds(device: &str, own: &Path) -> io::Result<()> {
@@ -283,7 +304,14 @@ impl Machine for HostMachine {
             layout.remote = link.remote;
         }
         self.prepare(&layout, operation).await?;
-        self.perform(layout.actions(operation).map_err(|error| MachineError(error.to_string()))?).await
+        let result = self.perform(layout.actions(operation).map_err(|error| MachineError(error.to_string()))?).await;
+        result.map_err(|error| match operation {
+            Operation::Unmount | Operation::Demote => MachineError(format!(
+                "{error}; if this lasts, end what `fuser -vm {}` lists on the node",
+                layout.device()
+            )),
+            _ => error,
+        })
     }
 
     async fn publish(&self, slot: Slot, volume: &str) -> Result<ReplicatedMount, MachineError> {

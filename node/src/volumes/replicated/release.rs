@@ -13,7 +13,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::machine::{Machine, MachineError};
+use super::{
+    machine::{Machine, MachineError},
+    watchdog,
+};
 
 /// The time for which a step is repeated, as while killed processes still hold the volume.
 const RELEASE_LIMIT: Duration = Duration::from_secs(30);
@@ -33,6 +36,11 @@ impl MachineShutdown {
         self.begun.cancel();
         // The sender is in `self`, so the channel cannot close.
         let _ = self.has_copies.subscribe().wait_for(|has_copies| !has_copies).await;
+    }
+
+    /// Waits for the start of the shutdown.
+    pub(super) async fn begun(&self) {
+        self.begun.cancelled().await;
     }
 
     pub(super) fn has_begun(&self) -> bool {
@@ -67,7 +75,7 @@ pub(super) async fn release(machine: &dyn Machine, slot: Slot) -> Result<(), Mac
     while began.elapsed() < RELEASE_LIMIT {
         let seen = machine.observe(slot, true).await?;
         let result = match planner.next(&seen, Want::Shutdown, began.elapsed()) {
-            Step::Run(operation) => machine.run(slot, &operation, None).await,
+            Step::Run(operation) => watchdog::run(machine, slot, &operation, None).await,
             Step::Wait(reason) => Err(MachineError(reason.to_string())),
             Step::Idle | Step::Read | Step::Commit(_) => return Ok(()),
         };

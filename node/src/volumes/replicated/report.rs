@@ -36,6 +36,43 @@ pub(super) fn health(seen: &Observation, has_standby: bool, wait: Option<&Wait>,
     if has_lost_disk || is_missing || is_unusable { Health::Failed } else { Health::Behind }
 }
 
+/// Notices a disk that DRBD detaches by itself. Attaching it again succeeds as long as its metadata is readable.
+#[derive(Debug, Default)]
+pub(super) struct DiskHistory {
+    is_attached: bool,
+    /// The failures since the copy was last current.
+    failures: u32,
+}
+
+impl DiskHistory {
+    /// Returns the number of failures in a row if the disk has just failed, and otherwise 0.
+    pub(super) fn observe(&mut self, seen: &Observation) -> u32 {
+        match seen.status.disk {
+            Disk::Diskless if std::mem::take(&mut self.is_attached) => {
+                self.failures = self.failures.saturating_add(1);
+                return self.failures;
+            }
+            Disk::Diskless | Disk::Changing => {}
+            Disk::UpToDate => *self = Self { is_attached: true, failures: 0 },
+            Disk::Inconsistent | Disk::Outdated | Disk::Unknown | Disk::Consistent => self.is_attached = true,
+        }
+        0
+    }
+
+    pub(super) fn will_run(&mut self, operation: &Operation) {
+        match operation {
+            Operation::Detach | Operation::Down => self.is_attached = false,
+            Operation::Create { .. } => *self = Self::default(),
+            _ => {}
+        }
+    }
+
+    /// Returns whether the disk has failed again before the copy had caught up.
+    pub(super) const fn has_failed(&self) -> bool {
+        self.failures > 1
+    }
+}
+
 /// Sends `latest` whenever the snapshot shows another report, until one of the channels closes.
 pub(super) async fn keep_current(
     calls: &VolumeCalls,
@@ -97,6 +134,21 @@ mod tests {
         }
         let unarmed = seen(Role::Primary, Disk::UpToDate, Connection::Connected);
         assert_eq!(health(&unarmed, false, None, None), Health::Current);
+    }
+
+    #[test]
+    fn disk_that_fails_during_its_resynchronisation_counts_as_failed_until_it_is_current() {
+        let mut history = DiskHistory::default();
+        let mut pass = |disk| {
+            history.observe(&seen(Role::Secondary, disk, Connection::Connected));
+            history.has_failed()
+        };
+        let disks =
+            [Disk::UpToDate, Disk::Diskless, Disk::Diskless, Disk::Inconsistent, Disk::Diskless, Disk::Inconsistent];
+        assert_eq!(disks.map(&mut pass), [false, false, false, false, true, true]);
+        assert!(!pass(Disk::UpToDate));
+        history.will_run(&Operation::Down);
+        assert_eq!(history.observe(&Observation::default()), 0);
     }
 
     #[test]

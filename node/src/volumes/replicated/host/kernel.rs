@@ -33,6 +33,12 @@ pub(super) fn device_bytes(name: &str) -> io::Result<u64> {
     Ok(sectors.saturating_mul(SECTOR_BYTES))
 }
 
+/// Returns whether the file system on a DRBD device is mounted and has recorded an error.
+pub(super) fn has_file_system_errors(minor: u32) -> io::Result<bool> {
+    let count = if_exists(fs::read_to_string(format!("/sys/fs/ext4/drbd{minor}/errors_count")))?;
+    Ok(count.is_some_and(|count| count.trim() != "0"))
+}
+
 /// Returns the state of a device. One that another program has configured is an error, so that no step touches it.
 pub(super) fn own_status(minor: u32, handler: &Path) -> io::Result<Status> {
     let Some(text) = if_exists(fs::read_to_string(STATUS_FILE))? else { return Ok(Status::default()) };

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use nix::sys::statvfs::{FsFlags, statvfs};
 use quorate_drbd::{
     commands::{MODULES, PROGRAMS},
     status::{self, StatusError},
@@ -36,13 +37,15 @@ pub(super) enum Lack {
     ForeignHandler(PathBuf),
     #[error("the path {} is longer than DRBD's limit of {MAX_HANDLER_LENGTH} bytes; use a shorter data directory", .0.display())]
     LongPath(PathBuf),
+    #[error("the kernel cannot run {}, because its file system is mounted with noexec", .0.display())]
+    NoExec(PathBuf),
 }
 
 fn package_of(program: &str) -> &'static str {
     match program {
         "drbdsetup" | "drbdmeta" => "drbd-utils",
         "dmsetup" => "dmsetup",
-        "mke2fs" | "resize2fs" => "e2fsprogs",
+        "e2fsck" | "mke2fs" | "resize2fs" => "e2fsprogs",
         "modprobe" => "kmod",
         "mount" | "umount" | "losetup" => "mount",
         "fallocate" | "mountpoint" | "setsid" | "flock" => "util-linux",
@@ -66,6 +69,11 @@ pub(super) fn lack(handler: &Path) -> io::Result<Option<Lack>> {
     }
     if handler.as_os_str().len() > MAX_HANDLER_LENGTH {
         return Ok(Some(Lack::LongPath(handler.to_owned())));
+    }
+    if let Some(existing) = handler.ancestors().find(|path| path.exists())
+        && statvfs(existing)?.flags().contains(FsFlags::ST_NOEXEC)
+    {
+        return Ok(Some(Lack::NoExec(handler.to_owned())));
     }
     let Some(text) = if_exists(fs::read_to_string(kernel::STATUS_FILE))? else { return Ok(None) };
     Ok(match status::parse(&text) {

@@ -62,7 +62,7 @@ fn is_user(
     namespaces: &mut BTreeMap<PathBuf, bool>,
 ) -> io::Result<bool> {
     let directory = Path::new("/proc").join(pid.to_string());
-    if !is_container(&fs::read_to_string(directory.join("cgroup"))?) {
+    if !is_container(&read_text(&directory.join("cgroup"))?) {
         return Ok(false);
     }
     let namespace = fs::read_link(directory.join("ns/mnt"))?;
@@ -76,7 +76,12 @@ fn is_user(
         }
         has_mount
     };
-    Ok(has_mount && !is_killed(&fs::read_to_string(directory.join("status"))?))
+    Ok(has_mount && !is_killed(&read_text(&directory.join("status"))?))
+}
+
+/// The kernel cuts the name of a process at 15 bytes, even within a character.
+fn read_text(path: &Path) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
 }
 
 fn is_container(cgroups: &str) -> bool {
@@ -160,6 +165,13 @@ mod tests {
         assert!(is_container(&format!("0::/system.slice/docker-{id}.scope\n")));
         assert!(is_container(&format!("4:memory:/docker/{id}\n")));
         assert!(!is_container("0::/user.slice/user-0.slice/session-3.scope\n"));
+    }
+
+    #[test]
+    fn name_that_is_not_utf8_does_not_hide_a_status() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), b"Name:\t\xd0\xbe\xd0\nShdPnd:\t0000000000000100\n").unwrap();
+        assert!(is_killed(&read_text(file.path()).unwrap()));
     }
 
     #[test]
