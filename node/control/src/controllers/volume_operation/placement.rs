@@ -10,6 +10,7 @@ use quorate_objects::{
     kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, STATEFULSETS},
     object::Object,
     persistent_volume,
+    replicated_volume::Slot,
     snapshot::{Snapshot, Stored},
     volume_operation::{
         Action, NodeRef, Operation,
