@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from . import benchmark, faults, network, operations
+from . import benchmark, faults, network, operations, repairs
 from .cluster import Cluster
 from .ledger import Ledger
 from .process import say
@@ -25,6 +25,9 @@ CHECKS: dict[str, Callable[[Cluster], None]] = {
     "faults": faults.faults,
     "backup": operations.backup,
     "migrate": operations.migrate,
+    "compose": operations.compose,
+    "repair": repairs.repair,
+    "reinstall": repairs.reinstall,
     "promote": faults.promote,
     "reboot": faults.reboot,
     "benchmark": benchmark.benchmark,

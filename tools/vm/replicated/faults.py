@@ -89,19 +89,25 @@ def restart(cluster: Cluster) -> None:
 
 
 def reboot(cluster: Cluster) -> None:
-    """The primary's machine shuts down without a timeout, and its copy returns."""
+    """The primary's machine shuts down without a timeout, also if its daemon was stopped, and its copy returns."""
     database = replicated_database(cluster)
     with Ledger(database) as ledger:
-        machine = ledger.verify()
-        boot = machine.wait_for_boot()
-        machine.shell("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
-        machine.close_ssh()
-        wait_for(f"{machine.name} to reboot", lambda: ensure(machine.wait_for_boot() != boot, "it is still up"))
-        pattern = "/timed out|Failed unmounting/p"
-        trouble = machine.shell(f"journalctl --boot={boot.replace('-', '')} --output=cat _PID=1 | sed -En '{pattern}'")
-        ensure(not trouble, f"the shutdown was not clean: {trouble}")
-        wait_until_in_sync(database)
+        for preparation in ("true", "systemctl stop quorate"):
+            machine = ledger.verify()
+            machine.shell(preparation)
+            reboot_cleanly(machine)
+            wait_until_in_sync(database)
         database.check_integrity(ledger.verify())
+
+
+def reboot_cleanly(machine: Machine) -> None:
+    boot = machine.wait_for_boot()
+    machine.shell("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
+    machine.close_ssh()
+    wait_for(f"{machine.name} to reboot", lambda: ensure(machine.wait_for_boot() != boot, "it is still up"))
+    pattern = "/timed out|Failed unmounting/p"
+    trouble = machine.shell(f"journalctl --boot={boot.replace('-', '')} --output=cat _PID=1 | sed -En '{pattern}'")
+    ensure(not trouble, f"the shutdown was not clean: {trouble}")
 
 
 def promote(cluster: Cluster) -> None:

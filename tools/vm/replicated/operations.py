@@ -1,9 +1,10 @@
-"""Checks of a volume's life: growth, drains, backups, migration and deletion."""
+"""Checks of a volume's life: growth, drains, backups, migration, Compose and deletion."""
 
+import json
 import secrets
 
-from .cluster import Cluster
-from .database import Database, Workload
+from .cluster import Cluster, Json
+from .database import IMAGE, Database, Workload
 from .ledger import Ledger
 from .machine import Machine
 from .process import ensure, wait_for
@@ -123,3 +124,35 @@ def deletion(cluster: Cluster) -> None:
         ensure(not cluster.read("get", "pv")["items"], "a PersistentVolume remains")
 
     wait_for("the copies to be deleted", is_freed, interval=2)
+
+
+def compose(cluster: Cluster) -> None:
+    """A Compose volume can choose the class, takes an import, and follows a drain."""
+    directory = cluster.state / "compose"
+    (directory / "seed").mkdir(parents=True, exist_ok=True)
+    (directory / "seed/imported").write_text("imported")
+    service = {"image": IMAGE, "command": ["sleep", "86400"], "stop_grace_period": "1s", "volumes": ["data:/data"]}
+    volume = {"driver": CLASS, "driver_opts": {"size": "32m"}}
+    file = directory / "compose.yaml"
+    file.write_text(json.dumps({"name": "notes", "services": {"app": service}, "volumes": {"data": volume}}))
+    cluster.quorate("compose", "-f", file, "up", "--detach")
+    cluster.quorate("compose", "-f", file, "exec", "-T", "app", "sh", "-c", "echo written >/data/written; sync")
+
+    def listed() -> Json:
+        return dict(cluster.read("volume", "list", "-n", "notes")["items"][0])
+
+    def is_in_sync() -> None:
+        ensure([copy["state"] for copy in listed()["replicas"]] == ["InSync", "InSync"], f"it is {listed()}")
+
+    wait_for("both copies", is_in_sync)
+    claim, drained = listed()["claim"], listed()["node"]
+    cluster.quorate("volume", "import", "-n", "notes", "--force", claim, directory / "seed")
+    try:
+        cluster.quorate("drain", drained)
+        wait_for("the switch", lambda: ensure(listed()["node"] != drained, f"the volume is still on {drained}"))
+    finally:
+        cluster.quorate("uncordon", drained)
+    cluster.quorate("volume", "export", "-n", "notes", "--force", claim, directory / "export")
+    found = {path.name: path.read_text().strip() for path in (directory / "export").iterdir()}
+    ensure(found == {"imported": "imported", "written": "written"}, f"the volume has {found}")
+    cluster.quorate("compose", "-f", file, "down", "--volumes")

@@ -42,7 +42,7 @@ def run(*command: str | Path, stdin: str = "", timeout: float = PATIENCE_SECONDS
     return result.stdout.strip()
 
 
-def wait_for(what: str, attempt: Callable[[], T], interval: float = 1.0) -> T:
+def wait_for(what: str, attempt: Callable[[], T], interval: float = 1.0, patience: float = PATIENCE_SECONDS) -> T:
     """Repeats `attempt` until it raises no `Failure`. A long wait says what it waits for."""
     started = reported = time.monotonic()
     while True:
@@ -50,7 +50,7 @@ def wait_for(what: str, attempt: Callable[[], T], interval: float = 1.0) -> T:
             return attempt()
         except Failure as failure:
             now = time.monotonic()
-            if now - started > PATIENCE_SECONDS:
+            if now - started > patience:
                 raise Failure(f"waited {now - started:.0f} s for {what}: {failure}") from failure
             if now - reported > 30:
                 reported = now

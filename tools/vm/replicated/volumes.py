@@ -4,7 +4,7 @@ import re
 
 from .cluster import Cluster, Json
 from .database import Database, Workload
-from .process import Failure, ensure, wait_for
+from .process import PATIENCE_SECONDS, Failure, ensure, wait_for
 
 CLASS = "replicated"
 # A volume's slot is its DRBD minor, and its port is the first one plus the slot.
@@ -19,7 +19,12 @@ def summary(workload: Workload) -> Json:
     raise Failure(f"the claim {workload.claim} is not listed")
 
 
-def wait_until_in_sync(workload: Workload) -> None:
+def slot(workload: Workload) -> str:
+    volume = workload.cluster.read("get", "pv", summary(workload)["volume"])
+    return str(volume["metadata"]["annotations"]["quorate.dev/replica-slot"])
+
+
+def wait_until_in_sync(workload: Workload, patience: float = PATIENCE_SECONDS) -> None:
     """Waits until the workload can lose either machine."""
     workload.cluster.wait_until_whole()
 
@@ -28,13 +33,11 @@ def wait_until_in_sync(workload: Workload) -> None:
         states = [copy["state"] for copy in volume["replicas"]]
         ensure(states == ["InSync", "InSync"], f"the copies are {volume['replicas']}")
         # Reports can be older than a short fault.
-        slot = workload.cluster.read("get", "pv", volume["volume"])["metadata"]["annotations"][
-            "quorate.dev/replica-slot"
-        ]
+        minor = slot(workload)
         for status in workload.cluster.on_both(lambda machine: machine.shell("cat /proc/drbd")):
-            ensure(re.search(rf"^ *{slot}: cs:Connected \S+ ds:UpToDate/UpToDate", status, re.MULTILINE), status)
+            ensure(re.search(rf"^ *{minor}: cs:Connected \S+ ds:UpToDate/UpToDate", status, re.MULTILINE), status)
 
-    wait_for(f"both copies of {workload.claim}", attempt, interval=2)
+    wait_for(f"both copies of {workload.claim}", attempt, interval=2, patience=patience)
 
 
 def replicated_database(cluster: Cluster) -> Database:
