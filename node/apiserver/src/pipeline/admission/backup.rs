@@ -85,7 +85,7 @@ mod tests {
     fn ineffective_annotation_is_reported_once() {
         for (kind, class, key, value, expected) in [
             ("PersistentVolumeClaim", "local", EVERY, "24h", Some("no backup target")),
-            ("PersistentVolumeClaim", "nas", EVERY, "24h", Some("only the volumes of the provisioner")),
+            ("PersistentVolumeClaim", "nas", EVERY, "24h", Some("only the volumes of the built-in provisioners")),
             ("PersistentVolumeClaim", "nas", EVERY, "never", None),
             ("PersistentVolumeClaim", "local", COMMAND, r#"["sync"]"#, Some("set it on a pod")),
             ("Namespace", "", EVERY, "24h", Some("no backup target")),

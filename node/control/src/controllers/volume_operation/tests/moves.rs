@@ -108,8 +108,11 @@ fn dead_target_keeps_the_pod_stopped_for_a_limited_time() {
 #[test]
 fn unconfirmed_stop_is_given_up() {
     let (mut cluster, id) = moving(Phase::Stopping);
+    // The limit includes the default grace period of the pod, which has long gone.
     cluster.advance(STOP_TIMEOUT.as_secs() + 1);
-    assert!(cluster.operation_error(&id).contains("did not confirm"));
+    assert_eq!(cluster.operation_phase(&id), Phase::Stopping);
+    cluster.advance(30);
+    assert!(cluster.operation_error(&id).contains("did not confirm within 330 s"));
     assert_eq!(cluster.show(), ["db n1 Ready"]);
 }
 
