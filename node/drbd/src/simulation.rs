@@ -222,7 +222,7 @@ impl Simulation {
             if node.planner.may_start_pods(&seen, node.want) {
                 self.model.start_user(at);
             }
-            return Ok(());
+            return self.check_kill(at, &seen);
         };
         match step {
             Step::Read if self.nodes[at].reaches_store => {
@@ -415,6 +415,17 @@ impl Simulation {
             if is_entitled && seen.status.disk == Disk::UpToDate && required & !self.model.contents(at) != 0 {
                 return Err(format!("{name} lacks an acknowledged write: {seen:?} {record:?}"));
             }
+        }
+        Ok(())
+    }
+
+    /// Checks that a node does not plan to kill pods that may continue, as after a restart of its daemon.
+    fn check_kill(&self, at: usize, seen: &Observation) -> Result<(), String> {
+        let record = &self.stored().record;
+        let is_entitled = record.owner == NODES[at] && record.phase == Phase::Formatted;
+        let is_working = !seen.status.is_suspended && seen.status.disk == Disk::UpToDate;
+        if is_entitled && is_working && self.nodes[at].planned == Some(Step::Run(Operation::KillUsers)) {
+            return Err(format!("{} kills pods that may continue: {seen:?} {record:?}", NODES[at]));
         }
         Ok(())
     }

@@ -71,6 +71,8 @@ impl Placement {
 async fn start_members(sim: &mut Sim, with_drbd: &[&str], mutant: Option<Mutant>) {
     sim.install_drbd(with_drbd, mutant);
     sim.bootstrap(MEMBERS.len()).await;
+    // Only a cluster with keys creates its built-in objects, and keys would make the runs differ.
+    sim.apply(persistent_volume::replicated_class()).await.unwrap();
 }
 
 /// Starts three members that can all keep copies, and the database.

@@ -33,7 +33,7 @@ fn every_mutant_is_detected() {
     for (mutant, first) in [
         (Mutant::PromoteConsistent, 5),
         (Mutant::AttachKeepsStandby, 1_327),
-        (Mutant::ArmIgnoresRevision, 40),
+        (Mutant::ArmIgnoresRevision, 489),
         (Mutant::FenceSkipsUnchangedWrite, 1_608),
         (Mutant::FenceIgnoresOwner, 28_144),
         (Mutant::ReleaseWithoutKill, 574),
@@ -41,7 +41,7 @@ fn every_mutant_is_detected() {
         (Mutant::PromoteWithoutFlush, 2_338),
         (Mutant::NeverDiscard, 64),
         (Mutant::RestoreTrustsRecord, 211),
-        (Mutant::FirstReadIsStale, 15_006),
+        (Mutant::FirstReadIsStale, 4_626),
     ] {
         let fails = |seed: u64, mutant| Simulation::new(seed, mutant).run().is_err();
         match (first..first + MUTANT_SEEDS).find(|seed| fails(*seed, Some(mutant))) {

@@ -139,7 +139,7 @@ impl<'a> Failover<'a> {
     fn is_silent(&mut self, node: &Object, peer_health: Option<Health>) -> bool {
         let silence = self.liveness.silence(node.name());
         let mut limit = if peer_health == Some(Health::Current) {
-            // The peer has lost its link too, so there is no need to wait until a worker times out.
+            // The peer has lost its link too, so there is no need to wait until the node times out.
             self.overdue_after(node)
         } else {
             self.liveness.timeout(node.name())
@@ -168,7 +168,8 @@ impl<'a> Failover<'a> {
         if node_role::worker_lost_after(node).is_some() {
             node_role::heartbeat_interval(node) * OVERDUE_HEARTBEATS
         } else {
-            self.liveness.timeout(node.name())
+            // A lost leader can slow the elections down, which also lengthens the timeout of members.
+            self.liveness.timeout(node.name()).min(MIN_SILENCE)
         }
     }
 

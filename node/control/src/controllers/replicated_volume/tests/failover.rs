@@ -45,6 +45,19 @@ fn worker_fails_over_before_its_timeout_only_if_its_link_is_down() {
 }
 
 #[test]
+fn slow_elections_delay_no_failover_once_the_link_is_down() {
+    for (health, expected) in [(Health::InSync, "n1"), (Health::Current, "n2")] {
+        let Database { mut cluster, claim, slot } = Database::new();
+        cluster.settings.unknown_after = std::time::Duration::from_secs(20);
+        cluster.partitioned.push("n1".to_owned());
+        cluster.report_health(slot, "n2", health);
+        cluster.advance(12);
+        assert_eq!(cluster.serving_node(&claim), expected);
+        assert_eq!(cluster.show(), [format!("db {expected} Ready")]);
+    }
+}
+
+#[test]
 fn restart_of_the_daemon_is_no_failure() {
     let Database { mut cluster, .. } = Database::new();
     let uid = cluster.get(&pod_key("db-0")).object.uid().to_owned();
