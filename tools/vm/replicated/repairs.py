@@ -41,7 +41,8 @@ def reinstall(cluster: Cluster) -> None:
         first.shell(f"quorate delete node {erased.name} --force")
         erased.shell(f"quorate join --service --advertise {erased.address}:7443 {cluster.create_token()}; sync")
         # The cluster cannot tell this from a disk that is not mounted yet, and waits 10 minutes for the old copy.
-        wait_until_in_sync(database, patience=600 + PATIENCE_SECONDS)
+        # An emulated guest then copies about 1 MiB/s.
+        wait_until_in_sync(database, patience=900 + PATIENCE_SECONDS)
         cluster.quorate("volume", "move", database.claim, erased.name)
         ensure(ledger.verify() is erased, f"the database did not move to {erased.name}")
         database.check_integrity(erased)
