@@ -8,6 +8,7 @@ use std::{
 };
 
 use quorate_objects::node_role::{ISSUER, PUBLIC_KEY};
+use quorate_objects::replicated_volume::{self, SUPPORT};
 use quorate_objects::volume_space::FREE_BYTES;
 use quorate_tests::{
     e2e::{
@@ -209,7 +210,8 @@ fn assert_pods_start_on_every_host(cluster: &DevCluster) {
 /// follows, so the resource version of DaemonSets is left out too. So is that of Secrets, which the
 /// leader rewrites to encrypt them. Nodes from release 0.1.0 gain the kubelet's beta platform labels
 /// and the record of their certificate, and their cluster gains the objects of [`is_built_in`].
-/// Before release 0.3, Nodes lack `podCIDRs` and their free space, and bound claims the annotation that says so.
+/// Before release 0.3, Nodes lack `podCIDRs`, their free space and their support for replication, and bound
+/// claims the annotation that says so.
 fn objects(cluster: &DevCluster) -> String {
     let state = cluster.dump_state();
     let mut documents = serde_json::Deserializer::from_str(&state).into_iter::<Value>();
@@ -229,7 +231,7 @@ fn objects(cluster: &DevCluster) -> String {
         let labels = node["metadata"]["labels"].as_object_mut().unwrap();
         labels.retain(|label, _| !["beta.kubernetes.io/arch", "beta.kubernetes.io/os"].contains(&label.as_str()));
         let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
-        annotations.retain(|annotation, _| ![ISSUER, PUBLIC_KEY, FREE_BYTES].contains(&annotation.as_str()));
+        annotations.retain(|annotation, _| ![ISSUER, PUBLIC_KEY, FREE_BYTES, SUPPORT].contains(&annotation.as_str()));
         node["metadata"]["annotations"] = annotations.into();
         if let Some(ranges) = node["spec"].as_object_mut().unwrap().remove("podCIDRs") {
             assert_eq!(ranges[0], node["spec"]["podCIDR"]);
@@ -242,12 +244,13 @@ fn objects(cluster: &DevCluster) -> String {
     format!("{}\n{:?}\n", serde_json::to_string_pretty(&by_uid).unwrap(), tokens.collect::<Vec<_>>())
 }
 
-/// Returns whether an object is one that the cluster creates for RBAC and in-cluster clients.
+/// Returns whether an object is one that the cluster creates for RBAC, in-cluster clients and replicated volumes.
 fn is_built_in(object: &Value) -> bool {
     let (name, labels) = (&object["metadata"]["name"], &object["metadata"]["labels"]);
     labels["kubernetes.io/bootstrapping"] == "rbac-defaults"
         || object["kind"] == "ServiceAccount" && name == "default"
         || object["kind"] == "Namespace" && (name == "kube-public" || name == "kube-node-lease")
+        || object["kind"] == "StorageClass" && name == replicated_volume::CLASS
         || name == "kube-root-ca.crt"
         || name == "extension-apiserver-authentication"
         || name == "kubernetes"
