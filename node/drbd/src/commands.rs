@@ -81,8 +81,11 @@ pub enum Action {
         /// Its contents.
         text: String,
     },
-    /// Sends `SIGKILL` to every process that uses the volume, and lets no other start.
-    KillUsers,
+    /// Sends `SIGKILL` to every process that uses the volume.
+    KillUsers {
+        /// The minor number of the volume's device.
+        minor: u32,
+    },
 }
 
 /// An operation needs a loop device that the layout lacks.
@@ -248,7 +251,7 @@ impl Layout {
             // New space is zero on both nodes, so it needs no resynchronisation.
             Operation::ResizeDevice => vec![run!("drbdsetup", "resize", minor, "--assume-clean")],
             Operation::ResizeFilesystem { .. } => vec![run!("resize2fs", self.device())],
-            Operation::KillUsers => vec![Action::KillUsers],
+            Operation::KillUsers => vec![Action::KillUsers { minor: self.minor }],
             Operation::Detach => vec![run!("drbdsetup", "detach", minor, "--force")],
             Operation::ResumeIo => vec![run!("drbdsetup", "resume-io", minor)],
             Operation::Unmount => vec![run!("umount", &self.mount_point)],

@@ -3,8 +3,8 @@
 //! One task per copy runs the steps that `quorate_drbd` plans, and another one answers DRBD's handler.
 //! `docs/decisions/0043-replicated-volumes.md` explains the protocol.
 //!
-//! Invariant: stopping these tasks changes no device, so a restart of the daemon fails no I/O. Only a
-//! shutdown of the machine releases the volumes.
+//! Invariant: stopping these tasks changes no device, so a restart of the daemon fails no I/O. A
+//! volume is released only when the machine shuts down, or the cluster has dropped the copy or the node.
 
 mod assignment;
 mod copy;

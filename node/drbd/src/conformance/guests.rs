@@ -95,7 +95,7 @@ fn shell_line(action: &Action) -> String {
         }
         Action::SetAttribute { path, value } => format!("echo {value} >{}", path.display()),
         Action::WriteFile { path, text } => format!("echo {text} >{0} && /bin/sync {0}", path.display()),
-        Action::KillUsers => "for pid in $WRITERS; do kill -9 $pid 2>/dev/null; done; WRITERS=".to_owned(),
+        Action::KillUsers { .. } => "for pid in $WRITERS; do kill -9 $pid 2>/dev/null; done; WRITERS=".to_owned(),
     }
 }
 

@@ -141,9 +141,7 @@ impl CopyTask<'_> {
     }
 
     async fn pass(&mut self) -> Next {
-        let assignment = self.assignment.borrow_and_update().clone();
-        let assignment = assignment.filter(|assignment| Some(&assignment.record.volume) == self.volume.as_ref());
-        let want = match &assignment {
+        let want = match self.take_assignment() {
             Some(assignment) => {
                 self.planner.offer_record(&assignment.record.stored);
                 assignment.want
@@ -151,17 +149,20 @@ impl CopyTask<'_> {
             // Only a linearizable read can tell a dropped copy from a stale snapshot.
             None => match self.read().await {
                 Next::End => return Next::End,
-                Next::Continue if self.is_assigned() => return Next::Continue,
+                Next::Continue if self.take_assignment().is_some() => return Next::Continue,
                 Next::Continue | Next::Pause(_) | Next::Retry(_) => Want::Replicate,
             },
         };
 
         let was_serving = self.reports.borrow().as_ref().is_some_and(|report| report.is_serving);
-        let seen = match self.context.machine.observe(self.slot, !was_serving).await {
+        // The search is expensive, and a serving volume counts as used until the next pass.
+        let find_users = !was_serving;
+        let seen = match self.context.machine.observe(self.slot, find_users).await {
             Ok(seen) => seen,
-            Err(error) => return self.report_blindness(&error),
+            Err(error) => return self.report_unobservable(&error),
         };
-        if self.disk.observe(&seen) > 1 && seen.status.role == Role::Secondary {
+        let has_disk_failed_again = self.disk.observe(&seen) > 1;
+        if has_disk_failed_again && seen.status.role == Role::Secondary {
             self.announce(&seen, false);
             return Next::Retry(FAILING_DISK_DELAY);
         }
@@ -207,9 +208,10 @@ impl CopyTask<'_> {
         }
     }
 
-    fn is_assigned(&self) -> bool {
-        let assignment = self.assignment.borrow();
-        assignment.as_ref().is_some_and(|assignment| Some(&assignment.record.volume) == self.volume.as_ref())
+    /// Returns the latest assignment, unless it is about another volume than the planner's record.
+    fn take_assignment(&mut self) -> Option<Assignment> {
+        let assignment = self.assignment.borrow_and_update().clone();
+        assignment.filter(|assignment| Some(&assignment.record.volume) == self.volume.as_ref())
     }
 
     /// Returns the addresses of a new connection, or what it waits for.
@@ -333,7 +335,7 @@ impl CopyTask<'_> {
     }
 
     /// Reports a copy that cannot be observed, as without the kernel module.
-    fn report_blindness(&mut self, error: &MachineError) -> Next {
+    fn report_unobservable(&mut self, error: &MachineError) -> Next {
         self.send(Report { health: Health::Failed, is_serving: false, waiting: Some(error.0.clone()) }, None);
         self.fail(None, error.0.clone())
     }

@@ -156,7 +156,10 @@ impl HostMachine {
                 Action::WriteFile { path, text } => {
                     blocking("write", &path, move |path| atomic_file::write_durable(path, text.as_bytes())).await?;
                 }
-                Action::KillUsers => return Err(MachineError("users can be killed only for a slot".to_owned())),
+                Action::KillUsers { minor } => {
+                    let device = PathBuf::from(format!("/dev/drbd{minor}"));
+                    blocking("kill the users of", &device, move |_| users::kill(&kernel::device_number(minor))).await?;
+                }
             }
         }
         Ok(())
@@ -201,7 +204,7 @@ impl HostMachine {
     async fn check_space(&self, layout: &Layout, bytes: u64) -> Result<(), MachineError> {
         let image = layout.image(Image::Data);
         let allocated = blocking("inspect", &image, |image| {
-            Ok(if_exists(fs::metadata(image))?.map_or(0, |found| found.blocks().saturating_mul(512)))
+            Ok(if_exists(fs::metadata(image))?.map_or(0, |found| found.blocks().saturating_mul(kernel::SECTOR_BYTES)))
         });
         let needed = bytes.saturating_sub(allocated.await?);
         if needed > 0 {
@@ -290,11 +293,6 @@ impl Machine for HostMachine {
     }
 
     async fn run(&self, slot: Slot, operation: &Operation, link: Option<Link>) -> Result<(), MachineError> {
-        if *operation == Operation::KillUsers {
-            let device = kernel::device_number(slot.minor());
-            let directory = self.root().join(slot.to_string());
-            return Ok(blocking("kill the users of", &directory, move |_| users::kill(&device)).await?);
-        }
         let mut layout = self.layout(slot).await?;
         if let Some(link) = link.filter(|link| (link.local, link.remote) != (layout.local, layout.remote)) {
             // DRBD finds a link by its addresses, which the next daemon needs when the peer has changed.

@@ -14,8 +14,8 @@ use quorate_fs::if_exists;
 pub(super) const STATUS_FILE: &str = "/proc/drbd";
 const HANDLER_PARAMETER: &str = "/sys/module/drbd/parameters/usermode_helper";
 const DRBD_MAJOR: u32 = 147;
-/// sysfs counts in these, whatever the device's own sectors are.
-const SECTOR_BYTES: u64 = 512;
+/// sysfs and `stat` count in these, whatever the device's own sectors are.
+pub(super) const SECTOR_BYTES: u64 = 512;
 
 pub(super) fn is_drbd_loaded() -> bool {
     Path::new(STATUS_FILE).exists()
