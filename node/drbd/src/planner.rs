@@ -5,7 +5,7 @@
 //! states that its observation is newer than its revision. Steps never overlap, also across a
 //! restart of the daemon. The planner keeps nothing on disk: a new one adopts what it observes.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use quorate_objects::replicated_volume::{
     record::{Phase, Record, Replica, Stored},
@@ -17,8 +17,12 @@ use crate::{
     step::{Image, Observation, Operation, Step, Wait, Want},
 };
 
-/// A primary kills its pods when I/O has been frozen for this long.
+/// A primary kills its pods when I/O has been frozen for this long, unless it has fenced its peer.
 pub const FREEZE_LIMIT: Duration = Duration::from_secs(8);
+/// The part of a freeze in which a primary fences its peer without a call of the handler. That call is usually
+/// immediate, but comes only after DRBD's sends to a dead peer have timed out, which can exceed [`FREEZE_LIMIT`].
+/// The range ends early, so that a commit without an answer does not delay the kill.
+const UNPROMPTED_FENCE: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
 /// A standby takes over this long after losing the link. The margin over [`FREEZE_LIMIT`] only
 /// limits the overlap of two pods. The data does not depend on clocks.
 pub const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
@@ -41,6 +45,8 @@ pub struct Planner {
     stored: Option<Stored>,
     previous: Option<Completed>,
     frozen_since: Option<Duration>,
+    /// Whether this planner has cleared `standby` in the current freeze, so that no second pod can start.
+    has_fenced: bool,
     disconnected_since: Option<Duration>,
     /// Whether the peer was secondary when it was last connected, and so runs no pod.
     was_peer_secondary: bool,
@@ -58,6 +64,7 @@ impl Planner {
             stored: None,
             previous: None,
             frozen_since: None,
+            has_fenced: false,
             disconnected_since: None,
             was_peer_secondary: false,
             next_join_at: Duration::ZERO,
@@ -88,6 +95,7 @@ impl Planner {
     /// Takes the record that [`Step::Commit`] wrote. A failed step needs no report.
     pub fn commit_succeeded(&mut self, transition: Transition, written: &Stored) {
         self.read_succeeded(written);
+        self.has_fenced |= transition == Transition::Fence;
         self.previous = Some(Completed::Commit { transition, term: written.record.term });
     }
 
@@ -119,6 +127,8 @@ impl Planner {
     pub fn next(&mut self, seen: &Observation, want: Want, now: Duration) -> Step {
         let status = &seen.status;
         self.frozen_since = status.is_suspended.then(|| self.frozen_since.unwrap_or(now));
+        // Only a node with a link sets `standby` again.
+        self.has_fenced &= status.is_suspended && !status.connection.is_established();
         if status.connection.is_established() {
             self.disconnected_since = None;
             self.was_peer_secondary = status.peer_role == Role::Secondary;
@@ -131,8 +141,9 @@ impl Planner {
         if want == Want::Shutdown {
             return tear_down(seen).unwrap_or(Step::Idle);
         }
+        let unfenced_for = self.frozen_since.filter(|_| !self.has_fenced).map(|since| now.saturating_sub(since));
         // The device stays frozen and attached, so that a late grant can still resume it.
-        if seen.has_users && self.frozen_since.is_some_and(|since| now >= since + FREEZE_LIMIT) {
+        if seen.has_users && unfenced_for.is_some_and(|time| time >= FREEZE_LIMIT) {
             return Step::Run(Operation::KillUsers);
         }
 
@@ -148,6 +159,7 @@ impl Planner {
             previous,
             token: self.token.as_deref(),
             may_join: now >= self.next_join_at,
+            is_handler_late: unfenced_for.is_some_and(|time| UNPROMPTED_FENCE.contains(&time)),
             has_peer_stopped: self.was_peer_secondary
                 || self.disconnected_since.is_some_and(|since| now >= since + TAKEOVER_DELAY),
         };
@@ -209,6 +221,7 @@ struct Situation<'a> {
     previous: Option<Completed>,
     token: Option<&'a str>,
     may_join: bool,
+    is_handler_late: bool,
     has_peer_stopped: bool,
 }
 
@@ -225,6 +238,7 @@ impl Situation<'_> {
             return Step::Idle;
         };
         self.step_down()
+            .or_else(|| self.fence())
             .or_else(|| self.prepare(replica))
             .or_else(|| self.promote())
             .or_else(|| self.replace())
@@ -309,6 +323,14 @@ impl Situation<'_> {
         }
         let is_unused = !self.wants_mount() && !self.seen.has_users;
         if is_unused && !status.is_suspended { release(self.seen) } else { None }
+    }
+
+    /// Keeps the peer from taking over, which saves the pods. I/O still resumes only through the handler.
+    fn fence(&self) -> Option<Step> {
+        let status = &self.seen.status;
+        let can_continue_alone = status.disk == Disk::UpToDate && !status.connection.is_established();
+        let is_due = self.is_handler_late && self.is_primary() && self.seen.has_users;
+        (is_due && can_continue_alone).then(|| self.commit(Transition::Fence))
     }
 
     /// Creates the copy and attaches it.

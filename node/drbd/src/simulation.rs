@@ -401,7 +401,8 @@ impl Simulation {
         self.check()
     }
 
-    /// Checks that every copy that may serve without force has every acknowledged write.
+    /// Checks that every copy that may serve without force has every acknowledged write, and that only the owner
+    /// can acknowledge one alone.
     fn check(&mut self) -> Result<(), String> {
         if self.is_forfeiting {
             self.forfeited = self.model.acknowledged();
@@ -414,6 +415,13 @@ impl Simulation {
             let is_entitled = is_listed && record.phase == Phase::Formatted && (record.owner == name || record.standby);
             if is_entitled && seen.status.disk == Disk::UpToDate && required & !self.model.contents(at) != 0 {
                 return Err(format!("{name} lacks an acknowledged write: {seen:?} {record:?}"));
+            }
+            let status = &seen.status;
+            let is_writable = status.role == Role::Primary && !status.is_suspended && status.disk == Disk::UpToDate;
+            // A forced promotion does not wait for the old primary, and a restored record may name either node.
+            let is_deposed = record.owner != name && record.phase == Phase::Formatted && self.counts.forced == 0;
+            if is_deposed && is_writable && !status.connection.is_established() {
+                return Err(format!("{name} is deposed, and can write alone: {seen:?} {record:?}"));
             }
         }
         Ok(())

@@ -161,6 +161,9 @@ pub enum Wait {
     /// The primary works through its peer.
     #[error("this node's disk has failed, and the peer serves all I/O; move the pod to the other node")]
     DiskFailed,
+    /// The disk of a secondary has failed again before its copy had caught up.
+    #[error("this node's disk keeps failing; see `dmesg` there, and repair or replace the disk")]
+    DiskFaulty,
     /// I/O is frozen.
     #[error("I/O is frozen until the peer returns or the store lets this node continue alone")]
     Frozen,

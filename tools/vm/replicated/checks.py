@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from . import benchmark, faults, network, operations, repairs
+from . import benchmark, faults, network, operations, repairs, restores
 from .cluster import Cluster
 from .ledger import Ledger
 from .process import say
@@ -24,12 +24,15 @@ CHECKS: dict[str, Callable[[Cluster], None]] = {
     "drain": operations.drain,
     "faults": faults.faults,
     "backup": operations.backup,
+    "lost": restores.lost,
     "migrate": operations.migrate,
     "compose": operations.compose,
     "repair": repairs.repair,
+    "disk": repairs.disk,
     "reinstall": repairs.reinstall,
     "promote": faults.promote,
     "reboot": faults.reboot,
+    "restore": restores.restore,
     "benchmark": benchmark.benchmark,
     "deletion": operations.deletion,
 }

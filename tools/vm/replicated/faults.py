@@ -34,6 +34,7 @@ def survive(ledger: Ledger, primary: Machine, fault: str, role: str) -> str:
     cluster = ledger.database.cluster
     victim = primary if role == "primary" else cluster.peer(primary)
     survivor = cluster.peer(victim)
+    container = ledger.database.container_id()
     if fault == "power cut":
         victim.cut_power()
     else:
@@ -44,6 +45,8 @@ def survive(ledger: Ledger, primary: Machine, fault: str, role: str) -> str:
         wait_for_pod(ledger.database, survivor)
         pod = f"ran after {time.monotonic() - injected:.1f} s"
     first = ledger.wait_for_commits(survivor, since=injected)
+    if victim is not primary:
+        ensure(ledger.database.container_id() == container, "the container restarted on the surviving machine")
     stray = [commit.id for commit in ledger.commits_since(injected) if commit.machine == victim.name]
     ensure(not stray, f"{victim.name} acknowledged {len(stray)} commits while it was cut off")
     return f"the pod {pod}, first commit after {first.acknowledged - injected:.1f} s"

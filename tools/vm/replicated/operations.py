@@ -11,13 +11,20 @@ from .process import ensure, wait_for
 from .volumes import CLASS, replicated_database, summary, wait_until_in_sync
 
 
-def growth(cluster: Cluster) -> None:
-    """A volume's size is enforced, and a larger request grows it under a running container."""
-    scratch = Workload(cluster, "scratch")
+def deploy_scratch(cluster: Cluster, name: str) -> Workload:
+    """Returns a running, idle workload with a replicated volume of 32 MiB."""
+    scratch = Workload(cluster, name)
     manifest = scratch.manifest(CLASS, "32Mi")
     manifest["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 1
     manifest["spec"]["template"]["spec"]["containers"][0]["command"] = ["sleep", "86400"]
     cluster.apply(manifest)
+    wait_for(scratch.pod_name, scratch.running_pod)
+    return scratch
+
+
+def growth(cluster: Cluster) -> None:
+    """A volume's size is enforced, and a larger request grows it under a running container."""
+    scratch = deploy_scratch(cluster, "scratch")
     container = scratch.container_id()
     write = "dd if=/dev/zero of=/data/file bs=1M count=36 conv=fsync 2>&1"
     output = scratch.shell(f"{write} || true")
@@ -114,7 +121,7 @@ def deletion(cluster: Cluster) -> None:
         find /var/lib/quorate/pods/replicas -type f -size +1023k"""
     ensure(all(cluster.on_both(lambda machine: machine.shell(listing))), "a machine has no copy to delete")
     # A check that has failed leaves its workload behind.
-    for name in (database.name, "scratch", "migrated"):
+    for name in (database.name, "scratch", "migrated", "lost"):
         Workload(cluster, name).delete()
         (cluster.state / "ledgers" / name).unlink(missing_ok=True)
 

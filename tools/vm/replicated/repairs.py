@@ -1,8 +1,9 @@
-"""Checks in which a file system or a whole machine is damaged."""
+"""Checks in which a file system, a disk or a whole machine is damaged."""
 
 from .cluster import Cluster
 from .ledger import Ledger
-from .process import PATIENCE_SECONDS, ensure, wait_for
+from .machine import Machine
+from .process import PATIENCE_SECONDS, ensure, say, wait_for
 from .volumes import replicated_database, slot, summary, wait_until_in_sync
 
 
@@ -26,6 +27,49 @@ def repair(cluster: Cluster) -> None:
         ensure(errors == "0", f"the file system still has {errors} errors")
         wait_until_in_sync(database)
         database.check_integrity(target)
+
+
+def survive_disk_failure(ledger: Ledger, victim: Machine) -> None:
+    """Fails the writes to one copy until that is reported and the other copy commits alone. Then lets it catch up."""
+    database = ledger.database
+    survivor = database.cluster.peer(victim)
+    image = f"/var/lib/quorate/pods/replicas/{slot(database)}/data"
+
+    def is_reported() -> None:
+        copies = {copy["node"]: copy for copy in summary(database)["replicas"]}
+        states = {node: copy["state"] for node, copy in copies.items()}
+        ensure(states == {victim.name: "Failed", survivor.name: "Current"}, f"the copies are {states}")
+        ensure("this node's disk" in (copies[victim.name]["waiting"] or ""), f"no reason names the disk: {copies}")
+
+    # ext4 refuses writes to an immutable file even if it is open, so the loop device fails them. An `error` table in
+    # the device-mapper layer would not last, because the daemon loads its own table before each attach.
+    victim.shell(f"chattr +i {image}")
+    try:
+        ledger.wait_for_commits(survivor)
+        wait_for(f"the copy on {victim.name} to be reported as faulty", is_reported)
+        ensure(ledger.verify() is survivor, f"the database is not on {survivor.name}")
+    finally:
+        victim.shell(f"chattr -i {image}")
+    wait_until_in_sync(database)
+
+
+def disk(cluster: Cluster) -> None:
+    """The database survives a failed disk under either copy. The copy is reported, and catches up after a repair."""
+    database = replicated_database(cluster)
+    with Ledger(database) as ledger:
+        primary = ledger.verify()
+        container = database.container_id()
+        say("  the secondary's disk fails")
+        survive_disk_failure(ledger, cluster.peer(primary))
+        ensure(database.container_id() == container, "the container restarted when the secondary's disk failed")
+
+        # The failover also shows that the secondary has received the commits that it missed.
+        say("  the primary's disk fails")
+        survive_disk_failure(ledger, primary)
+        cluster.quorate("volume", "move", database.claim, primary.name)
+        ensure(ledger.verify() is primary, f"the database did not move back to {primary.name}")
+        database.check_integrity(primary)
+        wait_until_in_sync(database)
 
 
 def reinstall(cluster: Cluster) -> None:

@@ -103,6 +103,26 @@ fn standby_serves_after_the_old_pod_is_killed() {
 }
 
 #[test]
+fn late_call_of_the_handler_kills_no_pod_unless_the_peer_may_take_over() {
+    for reaches_store in [true, false] {
+        let mut simulation = serving();
+        simulation.model.set_cut_off(1, true);
+        simulation.model.detect_link_loss(0);
+        simulation.nodes[0].reaches_store = reaches_store;
+        let end = simulation.now + 2 * crate::planner::TAKEOVER_DELAY;
+        while simulation.now < end {
+            for event in [Event::Task, Event::Task, Event::Deliver, Event::Tick] {
+                simulation.apply(event, 0).unwrap();
+            }
+        }
+        let seen = simulation.model.observe(0);
+        assert!(seen.status.is_suspended);
+        assert_eq!(seen.has_users, reaches_store);
+        assert_eq!(simulation.stored().record.standby, !reaches_store);
+    }
+}
+
+#[test]
 fn switchover_waits_for_the_pod_and_kills_nothing() {
     let mut simulation = serving();
     simulation.nodes[0].want = Want::Replicate;

@@ -163,6 +163,7 @@ impl CopyTask<'_> {
         };
         let has_disk_failed_again = self.disk.observe(&seen) > 1;
         if has_disk_failed_again && seen.status.role == Role::Secondary {
+            self.wait = Some(Wait::DiskFaulty);
             self.announce(&seen, false);
             return Next::Retry(FAILING_DISK_DELAY);
         }
@@ -326,10 +327,12 @@ impl CopyTask<'_> {
         let mount = self.mount.clone().filter(|_| is_usable);
         let has_standby = self.planner.record().is_some_and(|record| record.standby);
         let health = report::health(seen, has_standby, self.wait.as_ref(), failed);
+        // Between two attempts to attach a faulty disk, the planner waits for nothing.
+        let wait = self.wait.clone().or_else(|| self.disk.has_failed().then_some(Wait::DiskFaulty));
         let report = Report {
             health: if self.disk.has_failed() { Health::Failed } else { health },
             is_serving: mount.is_some(),
-            waiting: failure.or_else(|| self.wait.as_ref().map(Wait::to_string)),
+            waiting: failure.or_else(|| wait.as_ref().map(Wait::to_string)),
         };
         self.send(report, mount);
     }
