@@ -24,7 +24,6 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
     let (phase, now) = (change.operation.phase, change.now());
     let is_cancelled = change.operation.is_cancelled;
-    let has_replicated = change.operation.volumes.iter().any(|volume| volume.slot.is_some());
     locks::release(change);
     match change.operation.action {
         // Without a recorded failure, a schedule would repeat a cancelled backup at once.
@@ -46,8 +45,9 @@ pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
             }
         }
         Action::Migrate { .. } => replicas::delete_records(change),
-        // The other copy has every swap that the node has made, so pods could start on a mix of old and new data.
-        Action::Restore { .. } if phase == Phase::Finishing && has_replicated => {
+        // The swaps that the node has made reach the other copy, or return with a deleted machine that joins
+        // again. Pods could then start on a mix of old and new data.
+        Action::Restore { .. } if phase == Phase::Finishing => {
             for claim in change.claims() {
                 Hold::Unrestored.set(change.edit(claim));
             }

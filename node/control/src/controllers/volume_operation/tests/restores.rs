@@ -73,6 +73,23 @@ fn failed_restore_leaves_a_lost_claim_adoptable() {
 }
 
 #[test]
+fn claim_stays_held_if_its_node_is_deleted_while_its_data_is_replaced() {
+    for phase in [Phase::Copying, Phase::Stopping, Phase::Finishing] {
+        let mut cluster = database();
+        let id = cluster.start_operation(cluster.plan_restore(DATA));
+        cluster.complete_steps_until(&id, phase);
+        cluster.remove(&node_key("n1"));
+        cluster.run();
+        assert_eq!(cluster.operation_phase(&id), Phase::Failed, "{phase:?}");
+        assert_eq!(Hold::of(cluster.stored_claim(DATA)), (phase == Phase::Finishing).then_some(Hold::Unrestored));
+
+        let again = cluster.start_operation(cluster.plan_restore(DATA));
+        cluster.complete_steps_until(&again, Phase::Succeeded);
+        assert_eq!(cluster.show(), ["db n2 Ready"]);
+    }
+}
+
+#[test]
 fn restore_of_a_lost_claim_outdates_the_old_copy() {
     let mut cluster = database();
     let moved = cluster.start_operation(cluster.plan_move(DATA, Some("n3")));
