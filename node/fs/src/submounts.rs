@@ -11,7 +11,7 @@ use nix::{
     mount::{MntFlags, MsFlags},
 };
 
-use crate::{mount_table, not_found::if_exists};
+use crate::{mount_table, not_found::if_exists, tree};
 
 /// Removes a directory recursively, detaching nested mounts instead of deleting their contents.
 ///
@@ -20,7 +20,7 @@ use crate::{mount_table, not_found::if_exists};
 pub fn unmount_and_remove(dir: &Path) -> io::Result<()> {
     let Some(real) = if_exists(fs::canonicalize(dir))? else { return Ok(()) };
     detach(|mount_point| mount_point != real && mount_point.starts_with(&real))?;
-    if_exists(fs::remove_dir_all(dir)).map(drop)
+    tree::remove(dir)
 }
 
 /// Detaches the selected mounts, and all that are nested in them. `is_selected` gets each mount point

@@ -1,13 +1,11 @@
-//! Operations on whole directory trees, which child processes carry out.
+//! Operations on whole directory trees. Each has a deadline, and ends when its future is dropped.
 
-use std::{io, path::Path, time::Duration};
+use std::{io, path::Path};
 
-use quorate_fs::{if_exists, submounts};
+pub use quorate_fs::tree::WALK_LIMIT;
+use quorate_fs::{if_exists, submounts, tree::Removal};
 
 use crate::{error::VolumeError, program::Program};
-
-/// The deadline of a program that visits every file and shows no progress.
-pub const WALK_LIMIT: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// Writes all data of the file system that has `path` to its disk.
 ///
@@ -24,9 +22,18 @@ pub async fn sync(path: &Path) -> Result<(), VolumeError> {
 /// Fails if a mount cannot be detached or a file cannot be removed.
 pub async fn remove(path: &Path) -> Result<(), VolumeError> {
     detach_mounts(path).await?;
-    let program = Program::new("rm", &["--recursive", "--force", "--one-file-system", "--"]).arg(path);
-    Program { limit: WALK_LIMIT, is_background: true, ..program }.run().await?;
-    Ok(())
+    let removal = Removal::default();
+    let _guard = StopOnDrop(removal.clone());
+    blocking("remove", path, move |path| removal.run(path)).await
+}
+
+/// Stops a removal whose caller was cancelled, because the next operation may create the directory again.
+struct StopOnDrop(Removal);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
 }
 
 /// Detaches the mounts at and below `path`.

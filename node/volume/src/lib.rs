@@ -5,6 +5,8 @@
 pub mod capture;
 pub mod error;
 pub mod files;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod layout;
 pub mod manifest;
 pub mod mirror;

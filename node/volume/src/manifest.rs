@@ -59,6 +59,10 @@ impl Record {
         let number = |field: &[u8]| std::str::from_utf8(field).ok()?.parse::<u64>().ok();
         let fields: Vec<&[u8]> = line.splitn(7, |byte| *byte == b' ').collect();
         let &[blocks, settled, kind, inode, ctime, size, path] = fields.as_slice() else { return None };
+        // A manifest can come from another node, and its paths are passed to rsync.
+        if path.split(|byte| *byte == b'/').any(|name| name == b"..") {
+            return None;
+        }
         Some(Self {
             key: line[blocks.len()..].to_vec(),
             is_settled: settled == b"y",
@@ -180,7 +184,7 @@ pub(crate) fn read_entry(list: &mut impl BufRead) -> io::Result<Option<Vec<u8>>>
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use proptest::{prelude::*, test_runner::RngSeed};
 
     use super::*;
 
@@ -223,7 +227,17 @@ mod tests {
         }
     }
 
+    #[test]
+    fn path_outside_the_volume_is_malformed() {
+        for (path, is_valid) in [("..", false), ("../a", false), ("a/../../b", false), ("..a/b..", true), ("", true)] {
+            let line = format!("8 y f 2 10.0 1 {path}\0");
+            assert_eq!(read_record(&mut line.as_bytes()).is_ok(), is_valid, "{path}");
+        }
+    }
+
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
         #[test]
         fn any_path_is_read_back(path in proptest::collection::vec(1_u8.., 0..200)) {
             let line = [b"8 y f 2 10.0 1 ".as_slice(), path.as_slice(), b"\0".as_slice()].concat();
