@@ -1,0 +1,212 @@
+//! Extraction into a container, whose processes may change its files at any time.
+//!
+//! Invariant: each parent is resolved by [`Root`], and each change is made to one name in it or
+//! through a handle, so that a link which appears meanwhile is never followed.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read},
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::fs::MetadataExt as _,
+    },
+};
+
+use rustix::{
+    fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Uid, XattrFlags},
+    io::Errno,
+};
+
+use super::{
+    error::{EntryError, Failure, UnpackError, failed_to, quote},
+    extract,
+    metadata::{self, Metadata},
+    path::LayerPath,
+    reader::{Entry, Kind, Reader},
+};
+use crate::root::{self, IdMap, IdRange, Root, handle_path};
+
+/// Extracts the uncompressed archive `tar` into `directory`, an absolute path in `root`.
+///
+/// An entry replaces whatever has its name, except that directories are merged and one with
+/// contents is never removed. `directory` itself keeps its metadata. With `owner`, entries get that
+/// user and group and no extended attributes. They get none in a user namespace either, because
+/// capabilities and ACLs contain IDs. The input is read to its end, and nothing is synced.
+///
+/// # Errors
+/// If the archive is invalid, or cannot be read or stored. Earlier entries remain.
+pub fn extract_into(
+    root: &Root,
+    directory: &str,
+    tar: impl Read,
+    owner: Option<(u32, u32)>,
+) -> Result<(), UnpackError> {
+    let mut reader = Reader::new(tar, u64::MAX);
+    let mut target = Target { root, directory, times: BTreeMap::new() };
+    while let Some(mut entry) = reader.next_entry()? {
+        if let Some((uid, gid)) = owner {
+            entry.metadata = Metadata { uid, gid, attributes: Vec::new(), ..entry.metadata };
+        }
+        if let Some(map) = root.id_map {
+            translate(&mut entry.metadata, map).map_err(|error| Failure::Entry(error).at(&entry.path))?;
+        }
+        target.add(&entry, &mut reader).map_err(|failure| failure.at(&entry.path))?;
+    }
+    reader.drain()
+}
+
+/// Replaces the container's IDs by the host's.
+fn translate(metadata: &mut Metadata, map: IdMap) -> Result<(), EntryError> {
+    let to_host = |range: IdRange, id: u32| {
+        range.to_host(id).ok_or_else(|| {
+            let message = format!("the pod's user namespace has only IDs below {}, and not {id}", range.count);
+            EntryError::Io { operation: "set the owner", source: io::Error::other(message) }
+        })
+    };
+    metadata.uid = to_host(map.users, metadata.uid)?;
+    metadata.gid = to_host(map.groups, metadata.gid)?;
+    metadata.attributes.clear();
+    Ok(())
+}
+
+struct Target<'a> {
+    root: &'a Root,
+    directory: &'a str,
+    /// The modification time of each directory that the archive lists, by device and inode.
+    times: BTreeMap<(u64, u64), Timespec>,
+}
+
+impl Target<'_> {
+    fn add(&mut self, entry: &Entry, reader: &mut Reader<impl Read>) -> Result<(), Failure> {
+        let mut path = LayerPath::parse(&entry.path)?;
+        let Some(name) = path.pop() else {
+            return if entry.kind == Kind::Directory { Ok(()) } else { Err(EntryError::RootNotDirectory.into()) };
+        };
+        let parent = self.root.ensure_directory(&self.absolute(&path)).map_err(failed_to("open a parent"))?;
+        check_ordinary(&parent)?;
+        self.create(&parent, &name, entry, reader)?;
+        // Adding a name has changed the parent's time.
+        if let Some(modified) = self.times.get(&identity(&parent)?) {
+            metadata::set_time(&parent, b".", *modified)?;
+        }
+        Ok(())
+    }
+
+    fn absolute(&self, path: &LayerPath) -> Vec<u8> {
+        [self.directory.as_bytes(), b"/", path.as_bytes()].concat()
+    }
+
+    fn create(
+        &mut self,
+        parent: &OwnedFd,
+        name: &[u8],
+        entry: &Entry,
+        reader: &mut Reader<impl Read>,
+    ) -> Result<(), Failure> {
+        let (handle, file_type) = match &entry.kind {
+            Kind::Directory => {
+                let handle = ensure_directory(parent, name)?;
+                check_ordinary(&handle)?;
+                self.times.insert(identity(&handle)?, entry.metadata.modified);
+                (handle, FileType::Directory)
+            }
+            Kind::File(contents) => {
+                remove(parent, name)?;
+                let file = extract::create_file(parent, name)?;
+                extract::write_contents(&file, contents, reader)?;
+                (file.into(), FileType::RegularFile)
+            }
+            Kind::Symlink { target } => {
+                remove(parent, name)?;
+                fs::symlinkat(target.as_slice(), parent, name).map_err(failed_to("create a symbolic link"))?;
+                (find_created(parent, name, FileType::Symlink)?, FileType::Symlink)
+            }
+            Kind::Special { file_type, device } => {
+                remove(parent, name)?;
+                fs::mknodat(parent, name, *file_type, Mode::empty(), *device)
+                    .map_err(failed_to("create a device or FIFO"))?;
+                (find_created(parent, name, *file_type)?, *file_type)
+            }
+            // The inode has its metadata from the first entry.
+            Kind::HardLink { target } => return Ok(self.link(parent, name, target)?),
+        };
+        apply(&entry.metadata, &handle, file_type)?;
+        Ok(metadata::set_time(parent, name, entry.metadata.modified)?)
+    }
+
+    fn link(&self, parent: &OwnedFd, name: &[u8], target: &[u8]) -> Result<(), EntryError> {
+        let path = self.absolute(&LayerPath::parse(target)?);
+        let linked = self.root.locate(&path, OFlags::NOFOLLOW).map_err(failed_to("find a hard link's target"))?;
+        // A file that is archived twice becomes a link to itself, and removing it would lose the contents.
+        if let Ok(existing) = root::child(parent, name, OFlags::empty())
+            && identity(&existing)? == identity(&linked)?
+        {
+            return Ok(());
+        }
+        remove(parent, name)?;
+        // Only the link in `/proc` is followed. If the handle is a symbolic link, that is what is linked.
+        fs::linkat(fs::CWD, handle_path(linked.as_fd()), parent, name, AtFlags::SYMLINK_FOLLOW)
+            .map_err(failed_to("create a hard link"))
+    }
+}
+
+fn check_ordinary(directory: &OwnedFd) -> Result<(), EntryError> {
+    let is_refused = root::belongs_to_kernel(directory).map_err(failed_to("inspect a directory"))?;
+    if is_refused { Err(EntryError::KernelDirectory) } else { Ok(()) }
+}
+
+fn identity(handle: &OwnedFd) -> Result<(u64, u64), EntryError> {
+    let metadata = handle.try_clone().and_then(|handle| File::from(handle).metadata());
+    let metadata = metadata.map_err(|source| EntryError::Io { operation: "inspect a file", source })?;
+    Ok((metadata.dev(), metadata.ino()))
+}
+
+fn ensure_directory(parent: &OwnedFd, name: &[u8]) -> Result<OwnedFd, EntryError> {
+    match root::child(parent, name, OFlags::DIRECTORY) {
+        Err(Errno::NOENT | Errno::NOTDIR) => remove(parent, name)?,
+        existing => return existing.map_err(failed_to("open a directory")),
+    }
+    fs::mkdirat(parent, name, Mode::RWXU).map_err(failed_to("create a directory"))?;
+    find_created(parent, name, FileType::Directory)
+}
+
+/// Removes a file or an empty directory, if it exists.
+fn remove(parent: &OwnedFd, name: &[u8]) -> Result<(), EntryError> {
+    match fs::unlinkat(parent, name, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(Errno::ISDIR) => fs::unlinkat(parent, name, AtFlags::REMOVEDIR).map_err(failed_to("replace a directory")),
+        Err(errno) => Err(failed_to("replace a file")(errno)),
+    }
+}
+
+/// Returns a handle of what was just created, unless the container has replaced it by another type.
+fn find_created(parent: &OwnedFd, name: &[u8], file_type: FileType) -> Result<OwnedFd, EntryError> {
+    let found = root::child(parent, name, OFlags::empty()).and_then(|handle| {
+        let is_same = FileType::from_raw_mode(fs::fstat(&handle)?.st_mode) == file_type;
+        if is_same { Ok(handle) } else { Err(Errno::NOENT) }
+    });
+    found.map_err(failed_to("find the new file"))
+}
+
+/// Sets the owner first, because that clears capabilities and the setuid bit.
+fn apply(metadata: &Metadata, handle: &OwnedFd, file_type: FileType) -> Result<(), EntryError> {
+    let owner = Some(Uid::from_raw(metadata.uid));
+    let group = Some(Gid::from_raw(metadata.gid));
+    fs::chownat(handle, "", owner, group, AtFlags::EMPTY_PATH).map_err(failed_to("set the owner"))?;
+    if file_type == FileType::Symlink {
+        return Ok(());
+    }
+    let path = handle_path(handle.as_fd());
+    for attribute in metadata.attributes.iter().filter(|attribute| metadata::is_stored(&attribute.name, file_type)) {
+        match fs::setxattr(&path, attribute.name.as_slice(), &attribute.value, XattrFlags::empty()) {
+            // As with Docker, a volume without extended attributes still receives the files.
+            Ok(()) | Err(Errno::NOTSUP) => {}
+            Err(errno) => return Err(EntryError::Attribute { name: quote(&attribute.name), source: errno.into() }),
+        }
+    }
+    fs::chmod(&path, metadata.mode).map_err(failed_to("set the mode"))
+}
+
+#[cfg(test)]
+mod tests;

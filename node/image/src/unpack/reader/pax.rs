@@ -1,0 +1,131 @@
+//! The records of a PAX extended header.
+
+use rustix::fs::Timespec;
+
+use crate::unpack::{error::FormatError, metadata::Attribute};
+
+const ATTRIBUTE_PREFIX: &[u8] = b"SCHILY.xattr.";
+
+const NANOSECOND_DIGITS: usize = 9;
+
+/// The records that affect unpacking. Names are empty if they are absent.
+#[derive(Default)]
+pub(super) struct Records {
+    pub(super) path: Vec<u8>,
+    pub(super) link_path: Vec<u8>,
+    pub(super) size: Option<u64>,
+    pub(super) uid: Option<u64>,
+    pub(super) gid: Option<u64>,
+    pub(super) modified: Option<Timespec>,
+    pub(super) attributes: Vec<Attribute>,
+    pub(super) sparse: SparseRecords,
+}
+
+/// The records of GNU's sparse formats 0.0, 0.1 and 1.0.
+#[derive(Default)]
+pub(super) struct SparseRecords {
+    pub(super) major_version: Option<u64>,
+    pub(super) name: Vec<u8>,
+    /// The size with holes.
+    pub(super) size: Option<u64>,
+    /// Offsets and lengths in turn.
+    pub(super) map: Vec<u64>,
+}
+
+impl Records {
+    /// Parses records of the form `LENGTH KEY=VALUE` and a line feed. The length counts all of that.
+    pub(super) fn parse(mut data: &[u8]) -> Result<Self, FormatError> {
+        const INVALID: FormatError = FormatError::Field("PAX record");
+        let mut records = Self::default();
+        while !data.is_empty() {
+            let (digits, _) = split_once(data, b' ').ok_or(INVALID)?;
+            let length = usize::try_from(decimal(digits, "PAX record")?).map_err(|_| INVALID)?;
+            let (record, rest) = data.split_at_checked(length).ok_or(INVALID)?;
+            let pair = record.get(digits.len() + 1..).and_then(|pair| pair.strip_suffix(b"\n")).ok_or(INVALID)?;
+            let (key, value) = split_once(pair, b'=').ok_or(INVALID)?;
+            records.set(key, value)?;
+            data = rest;
+        }
+        Ok(records)
+    }
+
+    fn set(&mut self, key: &[u8], value: &[u8]) -> Result<(), FormatError> {
+        if value.is_empty() {
+            return Ok(()); // An empty value means that the record is unset.
+        }
+        match key {
+            b"path" => self.path = name(value)?,
+            b"linkpath" => self.link_path = name(value)?,
+            b"size" => self.size = Some(decimal(value, "size")?),
+            b"uid" => self.uid = Some(decimal(value, "user ID")?),
+            b"gid" => self.gid = Some(decimal(value, "group ID")?),
+            b"mtime" => self.modified = Some(time(value)?),
+            b"GNU.sparse.major" => self.sparse.major_version = Some(decimal(value, "sparse format version")?),
+            b"GNU.sparse.name" => self.sparse.name = name(value)?,
+            b"GNU.sparse.size" | b"GNU.sparse.realsize" => self.sparse.size = Some(decimal(value, "sparse size")?),
+            b"GNU.sparse.offset" | b"GNU.sparse.numbytes" | b"GNU.sparse.map" => {
+                for number in value.split(|byte| *byte == b',') {
+                    self.sparse.map.push(decimal(number, "sparse map")?);
+                }
+            }
+            _ => {
+                if let Some(attribute) = key.strip_prefix(ATTRIBUTE_PREFIX) {
+                    self.attributes.push(Attribute { name: name(attribute)?, value: value.to_vec() });
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn decimal(digits: &[u8], field: &'static str) -> Result<u64, FormatError> {
+    str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(FormatError::Field(field))
+}
+
+fn name(value: &[u8]) -> Result<Vec<u8>, FormatError> {
+    if value.contains(&0) { Err(FormatError::Field("name")) } else { Ok(value.to_vec()) }
+}
+
+/// Parses seconds with an optional fraction.
+fn time(value: &[u8]) -> Result<Timespec, FormatError> {
+    const INVALID: FormatError = FormatError::Field("time");
+    let magnitude = value.strip_prefix(b"-");
+    let unsigned = magnitude.unwrap_or(value);
+    let (seconds, fraction) = split_once(unsigned, b'.').unwrap_or((unsigned, b""));
+    let seconds = i64::try_from(decimal(seconds, "time")?).map_err(|_| INVALID)?;
+    if !fraction.iter().all(u8::is_ascii_digit) {
+        return Err(INVALID);
+    }
+    if magnitude.is_some() {
+        return Ok(Timespec::default()); // Docker moves earlier times to the epoch.
+    }
+    let mut nanoseconds = fraction.to_vec();
+    nanoseconds.resize(NANOSECOND_DIGITS, b'0');
+    Ok(Timespec { tv_sec: seconds, tv_nsec: decimal(&nanoseconds, "time")?.try_into().map_err(|_| INVALID)? })
+}
+
+fn split_once(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
+    let position = bytes.iter().position(|byte| *byte == separator)?;
+    Some((&bytes[..position], &bytes[position + 1..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_records_are_refused() {
+        let cases = ["0 a=b\n", "1 a=b\n", "7 a=b\n", "6 a=bc", "6 abc\n", "a=b\n", "9 uid=-1\n", "12 path=a\0b\n"];
+        for data in cases {
+            assert!(Records::parse(data.as_bytes()).is_err(), "{data:?}");
+        }
+    }
+
+    #[test]
+    fn times_keep_nanoseconds_and_start_at_the_epoch() {
+        for (text, tv_sec, tv_nsec) in [("5", 5, 0), ("5.25", 5, 250_000_000), ("5.0000000019", 5, 1), ("-5.5", 0, 0)] {
+            assert_eq!(time(text.as_bytes()), Ok(Timespec { tv_sec, tv_nsec }));
+        }
+        assert!(time(b"5.x").is_err());
+    }
+}

@@ -1,0 +1,156 @@
+//! The download of one blob, as a reader that resumes where a connection failed.
+//!
+//! It does not verify the content. Its consumer checks the size and the digest.
+
+use std::io::{self, Read};
+
+use bytes::{Buf as _, Bytes};
+use futures_util::StreamExt as _;
+use oci_client::client::{BlobResponse, SizedStream};
+use quorate_image::manifest::Descriptor;
+
+use crate::{
+    error::{PullError, RequestError},
+    registry::Session,
+};
+
+/// Number of retries in a row that bring no new bytes, after which a download fails.
+const MAX_RETRIES: u32 = 3;
+
+/// A response whose body is being read.
+struct Body {
+    stream: SizedStream,
+    /// The offset in the blob of the body's next byte.
+    position: u64,
+}
+
+pub(crate) struct Download<'a> {
+    session: &'a Session,
+    blob: &'a Descriptor,
+    on_bytes: &'a dyn Fn(u64),
+    body: Option<Body>,
+    /// The bytes that have been received but not yet read.
+    chunk: Bytes,
+    /// Number of bytes received, each counted once.
+    received: u64,
+    retries: u32,
+    /// Whether to ask for only the rest. Some storage services reject a range.
+    uses_ranges: bool,
+    needs_token: bool,
+    failure: Option<RequestError>,
+}
+
+impl<'a> Download<'a> {
+    /// Prepares a download, which starts at the first read. `on_bytes` gets the length of each chunk.
+    pub(crate) fn new(session: &'a Session, blob: &'a Descriptor, on_bytes: &'a dyn Fn(u64)) -> Self {
+        Self {
+            session,
+            blob,
+            on_bytes,
+            body: None,
+            chunk: Bytes::new(),
+            received: 0,
+            retries: 0,
+            uses_ranges: true,
+            needs_token: false,
+            failure: None,
+        }
+    }
+
+    /// Returns the error with which a read failed, if any did.
+    pub(crate) fn finish(self) -> Result<(), PullError> {
+        self.failure.map_or(Ok(()), |source| Err(PullError::Blob { digest: self.blob.digest.to_string(), source }))
+    }
+
+    /// Returns the next bytes of the blob, and retries if that can help.
+    fn next_chunk(&mut self) -> Result<Bytes, RequestError> {
+        loop {
+            match self.receive() {
+                Ok(chunk) if chunk.is_empty() => {}
+                Ok(chunk) => {
+                    self.received += chunk.len() as u64;
+                    self.retries = 0;
+                    (self.on_bytes)(chunk.len() as u64);
+                    return Ok(chunk);
+                }
+                Err(error) => {
+                    if self.retries == MAX_RETRIES || !self.prepare_retry(&error) {
+                        return Err(error);
+                    }
+                    let delay = self.session.timeouts.retry * (1 << self.retries);
+                    self.retries += 1;
+                    // A timer can be created only within the runtime.
+                    self.session.wait(async { tokio::time::sleep(delay).await })?;
+                }
+            }
+        }
+    }
+
+    /// Returns whether another request can succeed, and changes what it should do differently.
+    fn prepare_retry(&mut self, error: &RequestError) -> bool {
+        match error {
+            // The token can expire while earlier layers are downloaded.
+            _ if error.is_refusal() => self.needs_token = true,
+            RequestError::Unexpected(_) if self.uses_ranges && self.received > 0 => self.uses_ranges = false,
+            RequestError::Connect { .. }
+            | RequestError::Interrupted(_)
+            | RequestError::Server { .. }
+            | RequestError::RateLimited(_) => {}
+            // The memory may have gone to a layer that is being unpacked.
+            RequestError::Oversized => {}
+            _ => return false,
+        }
+        true
+    }
+
+    /// Returns the new part of the next chunk. It is empty while a server repeats what it has sent.
+    fn receive(&mut self) -> Result<Bytes, RequestError> {
+        let mut body = match self.body.take() {
+            Some(body) => body,
+            None => self.open()?,
+        };
+        let ended = || RequestError::Interrupted(format!("the blob ended before its size of {} bytes", self.blob.size));
+        let next = self.session.wait(body.stream.next())?.ok_or_else(ended)?;
+        let mut chunk = next.map_err(|error| RequestError::from_body(&error))?;
+        let repeated = (self.received - body.position).min(chunk.len() as u64);
+        body.position += chunk.len() as u64;
+        chunk.advance(repeated as usize);
+        self.body = Some(body);
+        Ok(chunk)
+    }
+
+    fn open(&mut self) -> Result<Body, RequestError> {
+        if std::mem::take(&mut self.needs_token) {
+            self.session.authenticate()?;
+        }
+        let offset = if self.uses_ranges { self.received } else { 0 };
+        let body = match self.session.blob(self.blob.digest, offset)? {
+            BlobResponse::Full(stream) => Body { stream, position: 0 },
+            BlobResponse::Partial(stream) => Body { stream, position: offset },
+        };
+        let expected = self.blob.size - body.position;
+        match body.stream.content_length {
+            Some(length) if length != expected => {
+                Err(RequestError::Unexpected(format!("{length} bytes, but the manifest implies {expected}")))
+            }
+            _ => Ok(body),
+        }
+    }
+}
+
+impl Read for Download<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.is_empty() && self.received < self.blob.size {
+            match self.next_chunk() {
+                Ok(chunk) => self.chunk = chunk,
+                Err(error) => {
+                    self.failure = Some(error);
+                    return Err(io::Error::other("the download failed"));
+                }
+            }
+        }
+        let count = self.chunk.len().min(buffer.len());
+        self.chunk.copy_to_slice(&mut buffer[..count]);
+        Ok(count)
+    }
+}

@@ -1,0 +1,30 @@
+//! Pulls from registries into the image store of the native runtime.
+//!
+//! Each pull runs in a short-lived process, so that the daemon neither parses what a registry sends
+//! nor keeps the memory of a pull. The daemon calls [`run`], and that process calls [`serve`].
+
+mod child;
+mod download;
+mod error;
+mod excerpt;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+mod layers;
+mod memory;
+mod parent;
+mod protocol;
+mod proxy;
+mod pull;
+mod registry;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+pub use self::{
+    child::serve,
+    parent::run,
+    protocol::{Cause, Failure, Login, Progress, Request, Timeouts},
+    settings::{REGISTRIES_FILE, SettingsError, check_settings},
+    tls::CertificateError,
+};
