@@ -27,6 +27,7 @@ pub(crate) mod job_status;
 pub(crate) mod names;
 pub(crate) mod pod;
 mod pod_failure_policy;
+mod pod_features;
 pub(crate) mod pod_status;
 mod pod_storage;
 pub(crate) mod pod_update;

@@ -34,8 +34,8 @@ pub use self::{
     field::Items,
     node::{ContainerImage, EXTENDED_RESOURCES, Node, NodeAddress, NodeSpec, NodeStatus, POD_CIDR_PREFIX_LEN, Taint},
     pod::{
-        HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, Pod, PodSpec, PodStatus, SYSCTL_FORBIDDEN, Toleration, Volume,
-        ephemeral_claim_name,
+        FEATURE_UNSUPPORTED, HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, Pod, PodSpec, PodStatus, SYSCTL_FORBIDDEN,
+        Toleration, Volume, ephemeral_claim_name,
     },
 };
 

@@ -20,6 +20,7 @@ use crate::{
     csi,
     kinds::{Kind, LIMITRANGES, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS, RESOURCEQUOTAS},
     object::Object,
+    pod::pod_level_resources::{self, Conflict},
     pod_security::Violations,
     resource_claim::ADMIN_ACCESS_LABEL,
     security_settings::SecuritySettings,
@@ -49,6 +50,9 @@ pub enum AdmissionError {
     /// The object violates a LimitRange.
     #[error(transparent)]
     LimitRange(#[from] LimitRangeError),
+    /// With the defaults of a LimitRange, the containers exceed the pod-level resources.
+    #[error("with the defaults of the namespace's LimitRange, `spec.{field}` {0}", field = .0.field)]
+    PodLevelResources(Box<Conflict>),
     /// A ResourceQuota does not allow the object.
     #[error(transparent)]
     Quota(#[from] QuotaError),
@@ -105,7 +109,7 @@ impl<'a> Admission<'a> {
     /// See [`AdmissionError`]. Nothing is charged on error.
     pub fn admit_create(&mut self, kind: &Kind, object: &mut Object) -> Result<(), AdmissionError> {
         if kind == &PODS {
-            limit_range::set_defaults(&self.ranges, object);
+            self.set_resource_defaults(object)?;
             admit_service_account(object, self.snapshot)?;
             mountable_secrets::check(object, self.snapshot)?;
             runtime_class::admit(object, self.snapshot).map_err(AdmissionError::RuntimeClass)?;
@@ -145,6 +149,21 @@ impl<'a> Admission<'a> {
         }
         limit_range::check(&self.ranges, kind, after)?;
         resource_quota::charge(&mut self.quotas, kind, Some(before), after).map_err(AdmissionError::Quota)
+    }
+
+    /// Sets the defaults of the containers' resources, and then those of the pod, which depend on them.
+    fn set_resource_defaults(&self, pod: &mut Object) -> Result<(), AdmissionError> {
+        let was_consistent = pod_level_resources::conflicts(pod.as_pod().spec()).is_empty();
+        limit_range::set_defaults(&self.ranges, pod);
+        if !was_consistent {
+            return Ok(()); // Validation reports the fields as their author wrote them.
+        }
+        // A controller's pod is not validated, and its template did not have these defaults.
+        if let Some(conflict) = pod_level_resources::conflicts(pod.as_pod().spec()).into_iter().next() {
+            return Err(AdmissionError::PodLevelResources(Box::new(conflict)));
+        }
+        pod_level_resources::set_default_requests(pod);
+        Ok(())
     }
 
     /// Checks a pod against the namespace's enforced pod security level.

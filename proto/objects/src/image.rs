@@ -14,8 +14,10 @@ pub use self::{
     pin::{
         all_pinned, annotated_pin, holds_pins, is_pin_annotation, is_pin_record, pin_annotation, pin_record_key, pinned,
     },
+    pod_images::{PodImage, pod_images, volume_images, volume_pin_name},
 };
 use crate::{
+    accessors::PodSpec,
     kinds::{CONTROLLERREVISIONS, IMAGES, JOBS, NODES, PODS, REPLICASETS},
     node_role::{self, NodeRole},
     object::Object,
@@ -25,6 +27,7 @@ use crate::{
 mod architecture_pin;
 mod loaded;
 mod pin;
+mod pod_images;
 
 /// Returns the store key of the record for a loaded image.
 ///
@@ -47,15 +50,14 @@ pub fn template_owner<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a St
     revisions.find(|revision| revision.object.name() == label || revision.object.label(REVISION) == Some(label))
 }
 
-/// Returns whether a pod's image for `container` differs from the template's, which means that the
-/// pod was edited.
+/// Returns whether a pod's image with a [`PodImage::pin_name`] differs from the template's, which means
+/// that the pod was edited.
 #[must_use]
-pub fn differs_from_template(template: &Object, container: &str, image: &str) -> bool {
-    let mut containers = ["containers", "initContainers"].into_iter().flat_map(|list| {
-        let kept = template.items(&["data", "spec", "template", "spec", list]);
-        template.items(&["spec", "template", "spec", list]).iter().chain(kept)
-    });
-    containers.any(|of| of["name"] == container && of["image"] != image)
+pub fn differs_from_template(template: &Object, pin_name: &str, image: &str) -> bool {
+    // A ControllerRevision keeps its template under `data`.
+    let specs = [template.at(&["spec", "template", "spec"]), template.at(&["data", "spec", "template", "spec"])];
+    let mut images = specs.into_iter().flatten().map(PodSpec::new).flat_map(pod_images);
+    images.any(|of| of.pin_name == pin_name && of.reference != image)
 }
 
 /// The pod label that identifies its ControllerRevision. For a StatefulSet it holds the revision's

@@ -1,20 +1,22 @@
 //! Rules that apply to pods: priority, resources, host ports, node capacity, the default container,
-//! container options, sysctls and huge pages.
+//! container options, sysctls, huge pages and the features that only some nodes support.
 
 pub mod apparmor;
 pub mod container_options;
 pub mod default_container;
 pub mod dns_client;
+pub mod features;
 pub mod host_port;
 pub mod huge_pages;
 pub mod node_capacity;
+pub mod pod_level_resources;
 pub mod priority;
 pub mod release_0_3;
 pub mod resources;
 pub mod sysctl;
 
 pub use crate::{
-    accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN},
+    accessors::{FEATURE_UNSUPPORTED, HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN},
     object::field_cache::{DISPLACED_UNTIL, LOST},
 };
 

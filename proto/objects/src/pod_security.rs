@@ -2,8 +2,8 @@
 //! cluster's defaults select.
 //!
 //! Levels, controls and messages match Kubernetes 1.37 (`k8s.io/pod-security-admission/policy`), so
-//! its documentation applies. Fields that Quorate allows in no namespace, such as `hostUsers: false`,
-//! are rejected by schema validation and need no control here.
+//! its documentation applies. Fields that Quorate allows in no namespace are rejected by schema
+//! validation and need no control here. Unlike in Kubernetes, `hostUsers: false` relaxes no control.
 //!
 //! Invariant: each level forbids everything that the previous level forbids, and an invalid
 //! `enforce` label means the strictest level.

@@ -22,7 +22,7 @@
 use std::{fmt::Write as _, time::Duration};
 
 use quorate_agent::runtime::{
-    AvailableResources, DiskSpace,
+    AvailableResources, DiskSpace, RuntimeFeatures,
     simulated::{self, Behaviour},
 };
 use quorate_objects::{node_role::NodeRole, object::Object};
@@ -156,6 +156,10 @@ pub(super) async fn execute(sim: &mut Sim, command: &str, last_target: &mut Stri
         ["registry", "moves", image, "to", version] => sim.move_image(image, version),
         ["machine", name, "is", architecture] => {
             sim.host(name).runtime().set_architecture(architecture);
+            sim.restart(name).await;
+        }
+        ["machine", name, "supports", "all", "features"] => {
+            sim.host(name).runtime().set_features(RuntimeFeatures::ALL);
             sim.restart(name).await;
         }
         ["gpus", name, count] => {

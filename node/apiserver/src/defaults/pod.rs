@@ -83,6 +83,12 @@ fn volume(volume: &mut Map<String, Value>) {
     if let Some(host) = inner(volume, "hostPath") {
         set_if_missing(host, "type", "");
     }
+    if let Some(image) = inner(volume, "image") {
+        remove_empty(image, &["pullPolicy"]);
+        if let Some(policy) = image.get("reference").and_then(Value::as_str).map(pull_policy) {
+            set_if_missing(image, "pullPolicy", policy);
+        }
+    }
     if let Some(iscsi) = inner(volume, "iscsi") {
         set_if_missing(iscsi, "iscsiInterface", "default");
     }

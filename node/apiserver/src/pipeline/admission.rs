@@ -13,6 +13,7 @@ pub(crate) mod isolation;
 pub(crate) mod networking;
 pub(crate) mod node_capacity;
 pub(crate) mod older_members;
+mod pod_features;
 mod pod_security;
 pub(crate) mod storage;
 
@@ -96,7 +97,7 @@ pub(crate) fn update(
 
 fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError, snapshot: &Snapshot) -> ApiError {
     let hint = match because {
-        AdmissionError::LimitRange(_) | AdmissionError::Quota(_) => {
+        AdmissionError::LimitRange(_) | AdmissionError::PodLevelResources(_) | AdmissionError::Quota(_) => {
             format!("see `quorate get quota,limits -n {}`", truncate(namespace))
         }
         AdmissionError::PodSecurity(_) => pod_security::hint(namespace, snapshot),
@@ -161,7 +162,8 @@ fn kind_warnings(
     }
     let insecure = pod_security::workload_warning(after, snapshot);
     let of_claims = storage::warnings(before, after, snapshot);
-    insecure.into_iter().chain(strategy.warning(after)).chain(of_service).chain(of_claims).collect()
+    let unsupported = pod_features::warning(after, snapshot);
+    insecure.into_iter().chain(unsupported).chain(strategy.warning(after)).chain(of_service).chain(of_claims).collect()
 }
 
 /// Sets a new pod's priority from its priority class.

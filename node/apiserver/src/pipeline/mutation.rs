@@ -10,7 +10,9 @@ use quorate_objects::{
     admission::Admission,
     inventory,
     kinds::{Kind, PODS},
+    meta::resource_list::ResourceList,
     object::Object,
+    pod::pod_level_resources,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -76,6 +78,7 @@ pub(crate) fn readmit_pod(
     }
     strategy.set_defaults(&mut pod);
     defaults::canonicalize_quantities(&PODS, &mut pod, Some(original));
+    unset_default_pod_requests(original, &mut pod);
     quota.admit_create(&PODS, &mut pod).map_err(|denied| subject.error(Reason::Forbidden, denied.to_string()))?;
     if pod.at(&["spec", "priorityClassName"]) != original.at(&["spec", "priorityClassName"]) {
         admission::resolve_priority(&PODS, subject, &mut pod, snapshot)?;
@@ -85,6 +88,30 @@ pub(crate) fn readmit_pod(
     let mut problems = strategy.create_errors(&pod);
     problems.retain(|problem| !known.contains(problem));
     if problems.is_empty() { Ok(pod) } else { Err(subject.invalid(&problems)) }
+}
+
+/// Removes the pod-level requests that admission derived from the containers of `original`, so that it
+/// derives them again. They would otherwise leave no room for a sidecar that a webhook has added.
+///
+/// A request that the template states with the same amount looks alike, so none is ever lowered.
+fn unset_default_pod_requests(original: &Object, mutated: &mut Object) {
+    let (before, after) = (original.as_pod().spec(), mutated.as_pod().spec());
+    // Only a pod with pod-level limits gets defaults.
+    if after.limits().and_then(Value::as_object).is_none_or(serde_json::Map::is_empty) {
+        return;
+    }
+    let requested_before = ResourceList::from_quantities(before.requests());
+    let requested_after = ResourceList::from_quantities(after.requests());
+    let needed_before = ResourceList::from_containers(before, "requests");
+    let needed_after = ResourceList::from_containers(after, "requests");
+    for resource in pod_level_resources::RESOURCES {
+        let Some(default) = needed_before.get(resource) else { continue };
+        let is_default = requested_before.get(resource) == Some(default);
+        let is_unchanged = requested_after.get(resource) == Some(default);
+        if is_default && is_unchanged && needed_after.get(resource).is_some_and(|needed| needed >= default) {
+            mutated.unset(&["spec", "resources", "requests", resource]);
+        }
+    }
 }
 
 /// Decodes the webhooks' result. Unknown fields are dropped, as in Kubernetes.

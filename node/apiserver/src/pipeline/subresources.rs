@@ -84,7 +84,13 @@ pub(super) fn restrict_update(
         Part::Binding => bind(&sent, next, context).map_err(|because| subject.error(Reason::Conflict, because))?,
         Part::EphemeralContainers => copy_field(&sent, next, &EPHEMERAL_CONTAINERS),
         Part::Finalize => copy_field(&sent, next, &FINALIZERS),
-        Part::Resize => ["containers", "initContainers"].into_iter().for_each(|list| resize(&sent, next, list)),
+        Part::Resize => {
+            ["containers", "initContainers"].into_iter().for_each(|list| resize(&sent, next, list));
+            // Validation refuses a change, which would otherwise be dropped in silence.
+            if let Some(resources) = sent.at(&["spec", "resources"]) {
+                next.set(&["spec", "resources"], resources.clone());
+            }
+        }
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ mod defaults;
 mod file_modes;
 mod ineffective_fields;
 mod managed_fields;
+mod pod_features;
 mod protected_metadata;
 mod quantities;
 mod quota;

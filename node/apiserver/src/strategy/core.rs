@@ -109,6 +109,7 @@ impl Strategy for PodStrategy {
 
     fn prepare_for_update(&self, stored: &Object, next: &mut Object) {
         quorate_objects::admission::preserve_service_account(stored, next);
+        quorate_objects::pod::pod_level_resources::preserve_requests(stored, next);
         // Admission sets these fields at creation, from the pod's classes and its service account.
         for field in ["priority", "priorityClassName", "preemptionPolicy", "imagePullSecrets", "overhead"] {
             if let Some(value) = stored.at(&["spec", field]).filter(|_| next.at(&["spec", field]).is_none()) {

@@ -31,19 +31,12 @@ pub(super) fn container(
     if let Err(error) = names::label(&container.name) {
         errors.push(error.at(&format!("{path}.name")));
     }
-    match container.image.as_deref() {
-        None | Some("") => errors.push(FieldError::required(&format!("{path}.image"), "is missing")),
-        Some(image) if image.trim() != image => {
-            errors.push(FieldError::invalid(&format!("{path}.image"), "must not begin or end with a space"));
-        }
-        Some(_) => {}
-    }
+    image(&format!("{path}.image"), container.image.as_deref(), errors);
     if container.restart_policy.is_some() && !init {
         let problem = FieldError::forbidden(&format!("{path}.restartPolicy"), "is only allowed for init containers");
         errors.push(problem.hint("set the `restartPolicy` of the pod"));
     }
-    let policies = ["Always", "IfNotPresent", "Never"];
-    one_of(&format!("{path}.imagePullPolicy"), container.image_pull_policy.as_deref(), &policies, errors);
+    pull_policy(&format!("{path}.imagePullPolicy"), container.image_pull_policy.as_deref(), errors);
     let policies = ["File", "FallbackToLogsOnError"];
     let policy = container.termination_message_policy.as_deref();
     one_of(&format!("{path}.terminationMessagePolicy"), policy, &policies, errors);
@@ -137,6 +130,21 @@ pub(super) fn container(
     }
 }
 
+/// Validates the image of a container or a volume. As in Kubernetes, the node checks its syntax.
+pub(super) fn image(path: &str, reference: Option<&str>, errors: &mut Vec<FieldError>) {
+    match reference {
+        None | Some("") => errors.push(FieldError::required(path, "is missing")),
+        Some(image) if image.trim() != image => {
+            errors.push(FieldError::invalid(path, "must not begin or end with a space"));
+        }
+        Some(_) => {}
+    }
+}
+
+pub(super) fn pull_policy(path: &str, policy: Option<&str>, errors: &mut Vec<FieldError>) {
+    one_of(path, policy, &["Always", "IfNotPresent", "Never"], errors);
+}
+
 /// Validates `recursiveReadOnly` and `mountPropagation`, which control submounts.
 fn submount_options(path: &str, mount: &VolumeMount, is_privileged: bool, errors: &mut Vec<FieldError>) {
     let (field, mode) = (format!("{path}.recursiveReadOnly"), mount.recursive_read_only.as_deref());
@@ -181,7 +189,8 @@ fn variable(path: &str, variable: &EnvVar, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn resources(path: &str, resources: &ResourceRequirements, errors: &mut Vec<FieldError>) {
+/// Validates the amounts of a container or a pod.
+pub(super) fn resources(path: &str, resources: &ResourceRequirements, errors: &mut Vec<FieldError>) {
     let mut amounts = [("requests", &resources.requests), ("limits", &resources.limits)].map(|(field, amounts)| {
         let mut read = BTreeMap::new();
         for (resource, amount) in amounts.iter().flatten() {

@@ -11,7 +11,7 @@ use quorate_objects::meta::quantity::Quantity;
 use super::{
     UnionReasons, affinity, container,
     field::Field,
-    labels, names, pod_storage, resource_claim,
+    labels, names, pod_features, pod_storage, resource_claim,
     rules::{exactly_one, not_negative, one_of, pod_field, profiles, relative_path, required_or_invalid},
 };
 use crate::errors::{FieldError, FieldReason, truncate};
@@ -107,6 +107,7 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     affinity::affinity(path, spec, errors);
     affinity::spread(path, spec, errors);
     pod_storage::spec(path, spec, errors);
+    pod_features::spec(path, spec, errors);
     if let Some(selector) = &spec.node_selector {
         labels(
             &format!("{path}.nodeSelector"),
@@ -201,6 +202,7 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
             volume.projected.is_some(),
             volume.empty_dir.is_some(),
             volume.host_path.is_some(),
+            volume.image.is_some(),
             volume.csi.is_some(),
             volume.ephemeral.is_some(),
             volume.persistent_volume_claim.is_some(),

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use quorate_objects::{
     k8s::api::core::v1::{Container, Pod, PodSpec},
     object::Object,
-    pod::resources::{QosClass, limit, request},
+    pod::resources::{QosClass, has_pod_level_resources, is_pod_level_set, limit, request},
 };
 use serde_json::Value;
 
@@ -48,6 +48,13 @@ fn with_allowed_changes(stored: &Object, next: &Object) -> Object {
     let mut allowed = stored.clone();
     for list in ["containers", "initContainers"] {
         copy_container_changes(list, next, &mut allowed);
+    }
+
+    // `resize` has a more specific error for a change of these.
+    if is_pod_level_set(stored.as_pod().spec())
+        && let Some(resources) = next.at(&["spec", "resources"])
+    {
+        allowed.set(&["spec", "resources"], resources.clone());
     }
 
     let keeps_tolerations = stored.items(&TOLERATIONS).iter().all(|entry| next.items(&TOLERATIONS).contains(entry));
@@ -120,7 +127,13 @@ fn resize(before: &PodSpec, after: &PodSpec, errors: &mut Vec<FieldError>) {
     let regular = before.containers.iter().zip(&after.containers);
     let init = before.init_containers.iter().flatten().zip(after.init_containers.iter().flatten());
     let changes: Vec<_> = regular.chain(init).map(|(before, after)| ContainerChange { before, after }).collect();
-    if changes.iter().all(|change| change.before.resources == change.after.resources) {
+    let has_same_containers = changes.iter().all(|change| change.before.resources == change.after.resources);
+    if has_pod_level_resources(before) && (!has_same_containers || before.resources != after.resources) {
+        let error = FieldError::forbidden("spec", "is immutable: pods with pod-level resources cannot be resized");
+        errors.push(error.hint("delete and recreate the pod, or use a Deployment"));
+        return;
+    }
+    if has_same_containers {
         return;
     }
     for change in &changes {

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN},
+    accessors::{FEATURE_UNSUPPORTED, HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN},
     kinds::{CONTROLLERREVISIONS, PODS},
     object::Object,
     persistent_volume::MAX_CLAIMS,
@@ -209,8 +209,9 @@ impl SetReconciler<'_> {
 fn rejection_backoff(pod: &Object, wall: Timestamp) -> Option<Duration> {
     let created = time(pod, &["metadata", "creationTimestamp"]);
     let reason = pod.as_pod().status().reason();
-    let created =
-        created.filter(|_| matches!(reason, Some(HOST_PORT_CONFLICT | OS_NOT_SUPPORTED | SYSCTL_FORBIDDEN)))?;
+    let created = created.filter(|_| {
+        matches!(reason, Some(FEATURE_UNSUPPORTED | HOST_PORT_CONFLICT | OS_NOT_SUPPORTED | SYSCTL_FORBIDDEN))
+    })?;
     REJECTION_BACKOFF.checked_sub(wall.duration_since(created).try_into().ok()?).filter(|wait| !wait.is_zero())
 }
 

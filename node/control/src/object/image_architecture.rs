@@ -3,7 +3,7 @@
 //! Only loaded images restrict a pod. The cluster does not know which architectures a registry offers.
 
 use quorate_objects::{
-    image::{ANY_ARCHITECTURE, Variants, can_run, pinned_architectures, template_owner},
+    image::{ANY_ARCHITECTURE, PodImage, Variants, can_run, pinned_architectures, pod_images, template_owner},
     kinds::IMAGES,
     object::Object,
     snapshot::Snapshot,
@@ -25,15 +25,13 @@ impl ImageArchitectures {
         if objects.list(&IMAGES).next().is_none() {
             return restrictions;
         }
-        for container in pod.as_pod().spec().all_containers() {
-            let Some(image) = container.image() else { continue };
+        for PodImage { pin_name, reference: image } in pod_images(pod.as_pod().spec()) {
             let loaded = image.parse::<ImageName>().ok().and_then(|name| Variants::find(&name, objects));
             let Some(loaded) = loaded.filter(|loaded| !loaded.ids.contains_key(ANY_ARCHITECTURE)) else { continue };
             let mut architectures: Vec<String> = loaded.ids.into_keys().collect();
             // A template keeps the images that it pinned before the name was loaded.
             if let Some(template) = template_owner(pod, objects) {
-                let name = container.name().unwrap_or_default();
-                architectures.extend(pinned_architectures(&template.object, name, image, objects));
+                architectures.extend(pinned_architectures(&template.object, &pin_name, image, objects));
             }
             architectures.sort();
             architectures.dedup();

@@ -1,11 +1,12 @@
 //! A check of whether a pod could run on a node, for controllers that plan ahead of the scheduler.
 //!
-//! It covers what lasts: selectors, affinity, taints and architectures. It ignores free resources and
-//! other pods, which preemption and time can change.
+//! It covers what lasts: selectors, affinity, taints, architectures and features. It ignores free
+//! resources and other pods, which preemption and time can change.
 
 use quorate_objects::{
     k8s::api::core::v1::{Taint, Toleration},
     object::Object,
+    pod::features::PodFeatures,
     snapshot::Snapshot,
 };
 
@@ -22,6 +23,7 @@ pub(crate) struct PodFit {
     affinity: Option<NodeAffinity>,
     tolerations: Vec<Toleration>,
     images: Vec<ImageArchitectures>,
+    features: PodFeatures,
 }
 
 impl PodFit {
@@ -31,6 +33,7 @@ impl PodFit {
             affinity: NodeAffinity::from_pod(pod).ok(),
             tolerations: taint::tolerations(pod),
             images: ImageArchitectures::from_pod(pod, objects),
+            features: PodFeatures::required_by(pod.as_pod().spec()),
         }
     }
 
@@ -41,6 +44,9 @@ impl PodFit {
         }
         if let Some(unfit) = self.images.iter().find(|image| !image.allows(node)) {
             return Some(format!("image {} is not loaded for the node's architecture", unfit.image));
+        }
+        if let Some(feature) = self.features.first_missing(&PodFeatures::supported_by(node)) {
+            return Some(feature.refusal("the node"));
         }
         let cordon = Taint { key: UNSCHEDULABLE.to_owned(), effect: NO_SCHEDULE.to_owned(), ..Taint::default() };
         if node.as_node().spec().unschedulable() && !self.tolerates(&cordon) {

@@ -22,7 +22,7 @@ use quorate_objects::{
     },
     node_role,
     object::ControllerId,
-    pod::resources::is_best_effort,
+    pod::{features::PodFeatures, resources::is_best_effort},
     snapshot::{Difference, Snapshot, Stored},
 };
 use quorate_proto::kv::key::Key;
@@ -176,6 +176,7 @@ impl SchedulerCache {
         if node_constraints::needs_release_0_3(pod) {
             constraints_key.push_str("\ncontainer options");
         }
+        constraints_key.extend(["\n", PodFeatures::required_by(pod.as_pod().spec()).encode().as_str()]);
         let images = ImageArchitectures::from_pod(pod, &self.objects);
         for ImageArchitectures { image, architectures } in &images {
             constraints_key.extend(["\n", image.as_str(), " ", architectures.join(" ").as_str()]);

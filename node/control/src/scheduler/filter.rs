@@ -16,6 +16,8 @@ mod topology_spread;
 
 use std::{collections::BTreeMap, fmt};
 
+use quorate_objects::pod::features::PodFeature;
+
 use self::pod_affinity::AffinityState;
 use super::{node_info::NodeInfo, pod_info::PodInfo, resources::ResourceName};
 
@@ -26,6 +28,7 @@ pub(super) enum FitError {
     NodeSelector,
     ImageArchitecture { image: String, architectures: String },
     OldRelease,
+    MissingFeature(PodFeature),
     NotReady,
     Cordoned,
     DiskPressure,
@@ -78,6 +81,9 @@ impl fmt::Display for FitError {
             }
             Self::OldRelease => {
                 formatter.write_str("node(s) run a release before 0.3, which ignores settings of the pod")
+            }
+            Self::MissingFeature(feature) => {
+                write!(formatter, "node(s) don't support {} (needs {})", feature.setting(), feature.requirement())
             }
             Self::NotReady => formatter.write_str("node(s) were not ready"),
             Self::Cordoned => formatter.write_str("node(s) were unschedulable"),

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use quorate_objects::{accessors::Container, image::Variants, object::Object};
+use quorate_objects::{image::Variants, image::pod_images, object::Object};
 use quorate_proto::rpc::image::ImageName;
 use serde_json::Value;
 
@@ -119,7 +119,7 @@ impl Locality<'_> {
 
 /// Returns a pod's image names as written in its spec.
 pub(super) fn image_names(pod: &Object) -> impl Iterator<Item = &str> {
-    pod.as_pod().spec().all_containers().filter_map(Container::image)
+    pod_images(pod.as_pod().spec()).map(|image| image.reference)
 }
 
 /// Returns the fully qualified names of a pod's images.

@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use quorate_objects::{k8s::api::core::v1::Taint, node_role, object::Object, release::Release, snapshot::Stored};
+use quorate_objects::{
+    k8s::api::core::v1::Taint, node_role, object::Object, pod::features::PodFeatures, release::Release,
+    snapshot::Stored,
+};
 
 use super::{
     pod_info::{PodInfo, QueueKey},
@@ -40,6 +43,7 @@ pub(super) struct RegisteredNode {
     pub(super) ready: bool,
     pub(super) cordoned: bool,
     pub(super) runs_before_0_3: bool,
+    pub(super) features: PodFeatures,
     pub(super) taints: Vec<Taint>,
     pub(super) allocatable: Resources,
 }
@@ -54,6 +58,7 @@ impl RegisteredNode {
             ready: node.as_node().is_ready() && !node.is_terminating(),
             cordoned: node.as_node().spec().unschedulable(),
             runs_before_0_3: node_role::runs_before(node, Release::V0_3),
+            features: PodFeatures::supported_by(node),
             taints: taints(node),
             allocatable: Resources::from_node(node),
         }
@@ -65,11 +70,12 @@ impl RegisteredNode {
     }
 
     /// Returns whether both versions have the same readiness, cordon, support for container options,
-    /// taints, labels and architecture.
+    /// features, taints, labels and architecture.
     pub(super) fn filters_like(&self, other: &Self) -> bool {
         let is = |registered: &Self| (registered.ready, registered.cordoned, registered.runs_before_0_3);
         let has_same_architecture = self.object().as_node().architecture() == other.object().as_node().architecture();
-        has_same_architecture && is(self) == is(other) && self.taints == other.taints && self.has_same_labels(other)
+        let runs_the_same_pods = has_same_architecture && self.features == other.features;
+        runs_the_same_pods && is(self) == is(other) && self.taints == other.taints && self.has_same_labels(other)
     }
 
     /// Returns whether both versions have the same labels.

@@ -53,7 +53,7 @@ impl Resources {
     ///
     /// The request is the sum of the containers and sidecars, or the largest init container plus
     /// the sidecars before it if that is more, plus the overhead. A limit without a request counts
-    /// as the request. Every pod uses one unit of `pods`.
+    /// as the request. A pod-level request replaces that of the containers. Every pod uses one unit of `pods`.
     ///
     /// # Errors
     /// Fails if a quantity is invalid.
@@ -76,6 +76,7 @@ impl Resources {
         }
         total.add(&sidecars);
         total.raise_to(&largest);
+        total.set_quantities(spec.requests())?;
         if let Some(overhead) = spec.overhead() {
             total.add(&parse_quantities(Some(overhead), None)?);
         }
@@ -141,6 +142,20 @@ impl Resources {
         }
     }
 
+    /// Replaces the amounts that a map of quantities names.
+    fn set_quantities(&mut self, quantities: Option<&Value>) -> Result<(), AmountError> {
+        for (name, quantity) in quantities.and_then(Value::as_object).into_iter().flatten() {
+            let amount = match quantity {
+                Value::String(text) => amount(name, text),
+                // A manifest may contain an unquoted integer.
+                other => amount(name, &other.to_string()),
+            };
+            let amount = amount.map_err(|source| AmountError::Request { resource: name.clone(), source })?;
+            self.change(name, |_| amount);
+        }
+        Ok(())
+    }
+
     fn raise_to(&mut self, other: &Self) {
         self.merge(other, i64::max);
     }
@@ -156,15 +171,8 @@ fn container_request(container: Container<'_>) -> Result<Resources, AmountError>
 /// Parses two maps of quantities. Entries in the second override the first.
 fn parse_quantities(first: Option<&Value>, second: Option<&Value>) -> Result<Resources, AmountError> {
     let mut read = Resources::default();
-    for (name, quantity) in [first, second].into_iter().flatten().filter_map(Value::as_object).flatten() {
-        let amount = match quantity {
-            Value::String(text) => amount(name, text),
-            // A manifest may contain an unquoted integer.
-            other => amount(name, &other.to_string()),
-        };
-        let amount = amount.map_err(|source| AmountError::Request { resource: name.clone(), source })?;
-        read.change(name, |_| amount);
-    }
+    read.set_quantities(first)?;
+    read.set_quantities(second)?;
     Ok(read)
 }
 
@@ -189,7 +197,12 @@ mod tests {
             "containers": [container("500m", "64Mi"), {"resources": {"limits": {"cpu": 1, "memory": "1Mi"}, "requests": {"cpu": "0.25"}}}],
             "overhead": {"cpu": "1m"},
         }});
-        let request = Resources::from_pod(&Object::from_value(pod).unwrap()).unwrap();
+        let mut pod = Object::from_value(pod).unwrap();
+        let request = Resources::from_pod(&pod).unwrap();
         assert_eq!((request.cpu, request.memory, request.pods), (2101, 75 << 20, 1));
+
+        pod.set(&["spec", "resources"], json!({"requests": {"cpu": "3"}}));
+        let request = Resources::from_pod(&pod).unwrap();
+        assert_eq!((request.cpu, request.memory), (3001, 75 << 20));
     }
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use quorate_objects::{
-    image::{PinSlot, REVISION, Variants, template_owner},
+    image::{PinSlot, PodImage, REVISION, Variants, template_owner, volume_images},
     kinds::{IMAGES, NODES, PODS},
     node_role::{self, NodeRole},
     object::Object,
@@ -146,14 +146,25 @@ fn images_in_use(pod: &Object, architecture: &str, objects: &Snapshot) -> Vec<St
         let id = match (pins.own, pins.first) {
             (Some(own), _) => Some(own.id),
             (None, Some(first)) if first.id == running => Some(first.id),
-            (None, _) => {
-                let variants = image.parse::<ImageName>().ok().and_then(|name| Variants::find(&name, objects));
-                variants.and_then(|variants| variants.id_for(architecture).map(str::to_owned))
-            }
+            (None, _) => loaded_id(image, architecture, objects),
         };
         ids.extend(id);
     }
+    // The status has no ID for a volume's image, but a ready pod has obtained it.
+    if pod.as_pod().is_ready() {
+        for PodImage { pin_name, reference } in volume_images(pod.as_pod().spec()) {
+            let slot = PinSlot { container: &pin_name, image: reference, architecture };
+            let pinned = template.and_then(|template| slot.find(&template.object, objects).own);
+            ids.extend(pinned.map(|pin| pin.id).or_else(|| loaded_id(reference, architecture, objects)));
+        }
+    }
     ids
+}
+
+/// Returns the ID of the image that is loaded under a name for an architecture.
+fn loaded_id(image: &str, architecture: &str, objects: &Snapshot) -> Option<String> {
+    let name: ImageName = image.parse().ok()?;
+    Variants::find(&name, objects)?.id_for(architecture).map(str::to_owned)
 }
 
 /// Orders the nodes for an image: members first, and then by the distance between the two IDs, which

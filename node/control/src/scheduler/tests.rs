@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::testing::{Cluster, daemonset, deployment, large_pod, node, pod, replicaset};
 
 mod devices;
+mod features;
 mod image_locality;
 mod image_placement;
 mod pod_affinity;

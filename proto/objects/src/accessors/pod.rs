@@ -19,6 +19,9 @@ pub const SYSCTL_FORBIDDEN: &str = "SysctlForbidden";
 /// The `status.reason` of a pod that its node rejected because it is for another operating system.
 pub const OS_NOT_SUPPORTED: &str = "PodOSNotSupported";
 
+/// The `status.reason` of a pod that its node rejected because its runtime lacks a feature.
+pub const FEATURE_UNSUPPORTED: &str = "PodFeatureUnsupported";
+
 /// Returns the name of the claim of a pod's generic ephemeral volume.
 #[must_use]
 pub fn ephemeral_claim_name(pod: &str, volume: &str) -> String {
@@ -187,6 +190,10 @@ views! {
         priority_class_name: Option<&'a str> = ["priorityClassName"];
         preemption_policy: Option<&'a str> = ["preemptionPolicy"];
         overhead: Option<&'a Value> = ["overhead"];
+        /// The pod-level requests.
+        requests: Option<&'a Value> = ["resources", "requests"];
+        /// The pod-level limits.
+        limits: Option<&'a Value> = ["resources", "limits"];
         tolerations: Items<'a, Toleration<'a>> = ["tolerations"];
         node_selector: BTreeMap<&'a str, &'a str> = ["nodeSelector"];
         node_selector_json: Option<&'a Value> = ["nodeSelector"];
@@ -207,6 +214,7 @@ views! {
         claim_name: Option<&'a str> = ["persistentVolumeClaim", "claimName"];
         empty_dir: Option<&'a Value> = ["emptyDir"];
         host_path: Option<&'a Value> = ["hostPath"];
+        image_reference: Option<&'a str> = ["image", "reference"];
     }
 
     /// A toleration of a pod.

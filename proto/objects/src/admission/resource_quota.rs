@@ -281,10 +281,13 @@ pub fn is_valid_for_scope(scope: &str, name: &str) -> bool {
     of_pods && !(scope == "BestEffort" && ["cpu", "memory"].contains(&base_resource(name)))
 }
 
-/// Finds a CPU or memory resource that the quota limits but some container does not specify.
+/// Finds a CPU or memory resource that the quota limits, but neither the pod nor all its containers specify.
 /// Kubernetes rejects such pods too.
 fn unspecified_resource(hard: &ResourceList, kind: &Kind, pod: &Object) -> Option<String> {
     let named = |field: &str, name: &str| {
+        if pod.at(&["spec", "resources", field, name]).is_some() {
+            return true;
+        }
         let mut all = pod.as_pod().spec().all_containers();
         all.all(|container| container.resources().is_some_and(|resources| resources[field].get(name).is_some()))
     };

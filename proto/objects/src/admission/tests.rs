@@ -56,6 +56,37 @@ fn pod_request_sums_concurrent_containers() {
 }
 
 #[test]
+fn quota_counts_pod_level_resources_and_requires_the_others_of_containers() {
+    let state = snapshot(&[quota(&json!({"requests.cpu": "1", "limits.memory": "1Gi"}))]);
+    let limited = |limits: Value| {
+        let mut pod = pod("a", &json!({}));
+        pod["spec"]["resources"] = json!({"limits": limits});
+        admit(&state, &pod)
+    };
+    assert!(limited(json!({"cpu": "1", "memory": "1Gi"})).is_ok());
+    assert!(limited(json!({"cpu": "2", "memory": "1Gi"})).unwrap_err().contains("requested: requests.cpu=2"));
+    assert!(limited(json!({"cpu": "1"})).unwrap_err().contains("must specify limits.memory"));
+}
+
+#[test]
+fn pod_level_resources_account_for_the_defaults_of_a_limit_range() {
+    let defaults = json!({"type": "Container", "default": {"memory": "512Mi"}, "defaultRequest": {"memory": "64Mi"}});
+    let state = snapshot(&[range(&json!([defaults, {"type": "Pod", "max": {"memory": "1Gi"}}]))]);
+    let limited = |memory: &str| {
+        let mut pod = pod("a", &json!({}));
+        pod["spec"]["resources"] = json!({"limits": {"memory": memory}});
+        admit(&state, &pod)
+    };
+    assert_eq!(limited("1Gi").unwrap().as_pod().spec().requests(), Some(&json!({"memory": "64Mi"})));
+    assert!(limited("2Gi").is_err(), "the maximum applies to the pod-level limit");
+    assert_eq!(
+        limited("256Mi").unwrap_err(),
+        "with the defaults of the namespace's LimitRange, `spec.containers[0].resources.limits[memory]` is 512Mi, but \
+         must be less than or equal to pod limits of 256Mi"
+    );
+}
+
+#[test]
 fn quota_admits_up_to_remaining_capacity() {
     let mut done = pod("done", &json!({"requests": {"cpu": "1"}}));
     done["status"] = json!({"phase": "Succeeded"});

@@ -45,7 +45,7 @@ pub(super) fn listed_pins(holder: &Object) -> Vec<ArchitecturePin> {
 /// Identifies the pin that a container follows on one machine.
 #[derive(Debug, Clone, Copy)]
 pub struct PinSlot<'a> {
-    /// The container's name.
+    /// The container's name, or the pin name of an image volume.
     pub container: &'a str,
     /// The image's name in the container.
     pub image: &'a str,

@@ -81,6 +81,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The port that peers and clients dial while `status.daemonEndpoints` has that of the kubelet API.",
     },
     Entry {
+        key: "PodFeatures",
+        kinds: &[&NODES],
+        location: Location::Condition,
+        writer: Writer::Cluster,
+        effect: "Whether the node gets pods with a user namespace, image volumes or pod-level resources.",
+    },
+    Entry {
         key: "status.conditions",
         kinds: &[&NODES],
         location: Location::Field,

@@ -7,7 +7,11 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::{accessors::Container, meta::quantity::Quantity, object::Object};
+use crate::{
+    accessors::{Container, PodSpec},
+    meta::quantity::Quantity,
+    object::Object,
+};
 
 /// Amounts keyed by resource name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -51,14 +55,30 @@ impl ResourceList {
         self.0.iter().map(|(name, amount)| (name.clone(), format_amount(name, *amount).into())).collect()
     }
 
-    /// Computes a pod's effective `requests` or `limits`: the sum over the containers that run
-    /// concurrently, or the peak during initialisation if that is larger, plus the overhead.
+    /// Computes a pod's effective `requests` or `limits`: the pod-level amount of a resource, or else
+    /// that of its containers, plus the overhead.
     #[must_use]
     pub fn from_pod(pod: &Object, field: &str) -> Self {
+        let spec = pod.as_pod().spec();
+        let mut total = Self::from_containers(spec, field);
+        let of_pod = if field == "requests" { spec.requests() } else { spec.limits() };
+        total.0.extend(Self::from_quantities(of_pod).0);
+        for (name, amount) in Self::from_quantities(spec.overhead()).0 {
+            // A resource without a limit stays unlimited.
+            if field == "requests" || total.get(&name).is_some() {
+                total.add(&name, amount);
+            }
+        }
+        total
+    }
+
+    /// Computes the `requests` or `limits` of a pod's containers: the sum over those that run
+    /// concurrently, or the peak during initialisation if that is larger.
+    #[must_use]
+    pub fn from_containers(spec: PodSpec<'_>, field: &str) -> Self {
         let resources_of = |container: Container<'_>| {
             Self::from_quantities(container.resources().and_then(|resources| resources.get(field)))
         };
-        let spec = pod.as_pod().spec();
         let mut total = Self::default();
         spec.containers().for_each(|container| total.add_all(&resources_of(container)));
         let (mut sidecars, mut largest) = (Self::default(), Self::default());
@@ -74,12 +94,6 @@ impl ResourceList {
         }
         total.add_all(&sidecars);
         total.raise_to(&largest);
-        for (name, amount) in Self::from_quantities(spec.overhead()).0 {
-            // A resource without a limit stays unlimited.
-            if field == "requests" || total.get(&name).is_some() {
-                total.add(&name, amount);
-            }
-        }
         total
     }
 }

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::validate::{
-    MAX_DNS_SERVERS, OptionsError, check_account_name, check_device_cgroup_rule, check_dns_server, check_host_name,
-    check_sysctl, check_user,
+    IPC_SYSCTLS, MAX_DNS_SERVERS, OptionsError, ULIMITS, check_account_name, check_device_cgroup_rule,
+    check_dns_server, check_host_name, check_sysctl, check_user,
 };
 use crate::{
     kinds::{CRONJOBS, PODS, PODTEMPLATES},

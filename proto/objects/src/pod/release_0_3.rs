@@ -6,9 +6,10 @@
 use super::{
     apparmor::{self, Profile},
     container_options::{self, PodDefinition, SAFE_SYSCTLS},
+    features::PodFeature,
     huge_pages,
 };
-use crate::json_list::items;
+use crate::{accessors::PodSpec, json_list::items};
 
 /// A field or a value that release 0.3 introduced.
 struct Feature {
@@ -65,7 +66,9 @@ const FEATURES: &[Feature] = &[
 
 /// Names the fields of a pod that an earlier release would ignore, apart from its container options.
 pub fn new_fields(pod: PodDefinition<'_>) -> impl Iterator<Item = &'static str> {
-    FEATURES.iter().filter(move |feature| (feature.is_used)(pod)).map(|feature| feature.name)
+    let of_all_nodes = FEATURES.iter().filter(move |feature| (feature.is_used)(pod)).map(|feature| feature.name);
+    let of_some_nodes = PodFeature::ALL.into_iter().filter(move |feature| feature.is_used_by(PodSpec::new(pod.spec)));
+    of_all_nodes.chain(of_some_nodes.map(PodFeature::setting))
 }
 
 /// Returns whether a pod must not run on a node before release 0.3.
@@ -116,6 +119,10 @@ mod tests {
             (proc_mount("Default"), "", ""),
             (proc_mount("Unmasked"), "", "`procMount`"),
             (huge, "", "huge pages"),
+            (json!({"hostUsers": true, "resources": {}}), "", ""),
+            (json!({"hostUsers": false}), "", "`hostUsers: false`"),
+            (json!({"volumes": [{"image": {"reference": "data:1"}}]}), "", "image volumes"),
+            (json!({"resources": {"limits": {"cpu": "1"}}}), "", "pod-level `resources`"),
             (json!({"volumes": [{"flexVolume": {}}]}), "", "`flexVolume` volumes"),
             (json!({"volumes": [{"fc": {}}]}), "", "`iscsi` and `fc` volumes"),
             (json!({"containers": [{"volumeDevices": [{"name": "disk"}]}]}), "", "`volumeDevices`"),

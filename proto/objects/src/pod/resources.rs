@@ -1,4 +1,4 @@
-//! Container requests and limits, and pod QoS classes.
+//! Requests and limits of containers and pods, and QoS classes.
 //!
 //! Source: `GetPodQOS` in kubernetes `pkg/apis/core/v1`.
 //!
@@ -6,12 +6,12 @@
 //! unset.
 
 use k8s_openapi::{
-    api::core::v1::{Container, PodSpec},
+    api::core::v1::{Container, PodSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity as Written,
 };
 use serde_json::{Map, Value};
 
-use crate::{meta::quantity::Quantity, object::Object};
+use crate::{accessors, meta::quantity::Quantity, object::Object};
 
 /// A pod's Kubernetes quality of service class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,26 +25,31 @@ pub enum QosClass {
 }
 
 impl QosClass {
-    /// Computes the QoS class of a pod.
+    /// Computes the QoS class of a pod. Pod-level resources take the place of those of all containers.
     #[must_use]
     pub fn from_pod_spec(pod: &PodSpec) -> Self {
-        let containers = || pod.init_containers.iter().flatten().chain(&pod.containers);
-        let some = |container: &Container, resource: &str| {
-            let amounts = [limit(container, resource), request(container, resource)];
-            amounts.into_iter().flatten().any(|amount| amount > Quantity::ZERO)
-        };
-        if !containers().any(|container| some(container, "cpu") || some(container, "memory")) {
+        if has_pod_level_resources(pod) {
+            return Self::from_requirements([pod.resources.as_ref()].into_iter());
+        }
+        let containers = pod.init_containers.iter().flatten().chain(&pod.containers);
+        Self::from_requirements(containers.map(|container| container.resources.as_ref()))
+    }
+
+    fn from_requirements<'a>(all: impl Iterator<Item = Option<&'a ResourceRequirements>>) -> Self {
+        let mut has_amount = false;
+        let mut is_guaranteed = true;
+        for requirements in all {
+            for resource in ["cpu", "memory"] {
+                let limit = limit_in(requirements, resource).filter(|limit| *limit > Quantity::ZERO);
+                let request = request_in(requirements, resource);
+                has_amount |= limit.is_some() || request.is_some_and(|request| request > Quantity::ZERO);
+                is_guaranteed &= limit.is_some() && (request.is_none() || request == limit);
+            }
+        }
+        if !has_amount {
             return Self::BestEffort;
         }
-        let guaranteed = containers().all(|container| {
-            ["cpu", "memory"].into_iter().all(|resource| match limit(container, resource) {
-                Some(limit) => {
-                    limit > Quantity::ZERO && request(container, resource).is_none_or(|requested| requested == limit)
-                }
-                None => false,
-            })
-        });
-        if guaranteed { Self::Guaranteed } else { Self::Burstable }
+        if is_guaranteed { Self::Guaranteed } else { Self::Burstable }
     }
 
     /// As in `status.qosClass`.
@@ -68,9 +73,12 @@ pub fn is_best_effort(pod: &Object) -> bool {
         let quantity = amount.as_str().map_or_else(|| amount.to_string().parse(), str::parse::<Quantity>);
         quantity.ok().filter(|quantity| *quantity > Quantity::ZERO)
     };
-    let mut lists =
-        pod.as_pod().spec().all_containers().flat_map(|container| [container.requests(), container.limits()]);
-    !lists.any(|list| ["cpu", "memory"].into_iter().any(|name| amount(list, name).is_some()))
+    let has_amount = |list: Option<&Value>| ["cpu", "memory"].into_iter().any(|name| amount(list, name).is_some());
+    let spec = pod.as_pod().spec();
+    if is_pod_level_set(spec) {
+        return !has_amount(spec.requests()) && !has_amount(spec.limits());
+    }
+    !spec.all_containers().flat_map(|container| [container.requests(), container.limits()]).any(has_amount)
 }
 
 /// Defaults a container's missing requests to its limits (`SetDefaults_Pod`).
@@ -87,13 +95,54 @@ pub fn default_requests_to_limits(container: &mut Map<String, Value>) {
 /// A limit of a container.
 #[must_use]
 pub fn limit(container: &Container, resource: &str) -> Option<Quantity> {
-    amount(container.resources.as_ref()?.limits.as_ref()?.get(resource))
+    limit_in(container.resources.as_ref(), resource)
 }
 
 /// A request of a container, as it was written.
 #[must_use]
 pub fn request(container: &Container, resource: &str) -> Option<Quantity> {
-    amount(container.resources.as_ref()?.requests.as_ref()?.get(resource))
+    request_in(container.resources.as_ref(), resource)
+}
+
+/// A pod-level limit. As for a container, zero means that there is none.
+#[must_use]
+pub fn pod_limit(pod: &PodSpec, resource: &str) -> Option<Quantity> {
+    limit_in(pod.resources.as_ref(), resource).filter(|limit| *limit > Quantity::ZERO)
+}
+
+/// The limit that applies to a container: the lower of its own and the pod-level one.
+#[must_use]
+pub fn effective_limit(pod: &PodSpec, container: &Container, resource: &str) -> Option<Quantity> {
+    let own = limit(container, resource).filter(|limit| *limit > Quantity::ZERO);
+    own.into_iter().chain(pod_limit(pod, resource)).min()
+}
+
+/// A pod-level request.
+#[must_use]
+pub fn pod_request(pod: &PodSpec, resource: &str) -> Option<Quantity> {
+    request_in(pod.resources.as_ref(), resource)
+}
+
+/// Returns whether a pod has a pod-level request or limit.
+#[must_use]
+pub fn has_pod_level_resources(pod: &PodSpec) -> bool {
+    let mut lists = pod.resources.iter().flat_map(|resources| [&resources.requests, &resources.limits]).flatten();
+    lists.any(|amounts| !amounts.is_empty())
+}
+
+/// Like [`has_pod_level_resources`], without a typed view.
+#[must_use]
+pub fn is_pod_level_set(spec: accessors::PodSpec<'_>) -> bool {
+    let mut lists = [spec.requests(), spec.limits()].into_iter().flatten().filter_map(Value::as_object);
+    lists.any(|amounts| !amounts.is_empty())
+}
+
+fn limit_in(requirements: Option<&ResourceRequirements>, resource: &str) -> Option<Quantity> {
+    amount(requirements?.limits.as_ref()?.get(resource))
+}
+
+fn request_in(requirements: Option<&ResourceRequirements>, resource: &str) -> Option<Quantity> {
+    amount(requirements?.requests.as_ref()?.get(resource))
 }
 
 fn amount(written: Option<&Written>) -> Option<Quantity> {

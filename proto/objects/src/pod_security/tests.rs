@@ -250,7 +250,6 @@ fn fields_without_control_are_rejected_by_schema() {
     let profiles = &["RuntimeDefault", "Localhost", "Unconfined"][..];
     for (path, unless) in [
         ("spec.ephemeralContainers[].securityContext.procMount", &["Default", "Unmasked"][..]),
-        ("spec.hostUsers", &["true"]),
         ("spec.securityContext.appArmorProfile.type", profiles),
         ("spec.securityContext.seccompProfile.type", profiles),
         ("spec.containers[].securityContext.appArmorProfile.type", profiles),
@@ -263,10 +262,33 @@ fn fields_without_control_are_rejected_by_schema() {
         let source = field.path.strip_prefix("spec.volumes[].")?;
         (!source.contains('.') && source != "name").then_some(source)
     });
-    let allowed =
-        ["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "persistentVolumeClaim", "projected", "secret"];
+    let allowed = [
+        "configMap",
+        "csi",
+        "downwardAPI",
+        "emptyDir",
+        "ephemeral",
+        "image",
+        "persistentVolumeClaim",
+        "projected",
+        "secret",
+    ];
     let known: BTreeSet<_> = allowed.into_iter().chain(RESTRICTED_VOLUME_TYPES).collect();
     assert_eq!(sources.collect::<BTreeSet<_>>(), known);
+}
+
+#[test]
+fn image_volumes_are_allowed_and_user_namespaces_relax_nothing() {
+    let context = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
+    let mut spec = hardened_spec(&json!({"name": "b", "securityContext": context}));
+    spec["volumes"][0] = json!({"name": "model", "image": {"reference": "model:1"}});
+    spec["hostUsers"] = json!(false);
+    assert_eq!(violations(SecurityLevel::Restricted, &spec), "nothing");
+
+    spec["securityContext"]["runAsUser"] = json!(0);
+    assert!(violations(SecurityLevel::Restricted, &spec).contains("runAsUser=0"));
+    spec["containers"][0]["securityContext"]["procMount"] = json!("Unmasked");
+    assert!(violations(SecurityLevel::Baseline, &spec).contains("procMount"));
 }
 
 #[test]

@@ -250,9 +250,12 @@ pub fn check_memory(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object)
 }
 
 fn memory_hint(pod: &Object) -> String {
-    let limits = enumerate(pod.as_pod().spec().all_containers().filter_map(|container| {
+    let spec = pod.as_pod().spec();
+    let of_pod = spec.limits().and_then(|limits| limits["memory"].as_str()).map(|limit| format!("{limit} for the pod"));
+    let of_containers = spec.all_containers().filter_map(|container| {
         Some(format!("{} for container {}", container.limits()?["memory"].as_str()?, container.name()?))
-    }));
+    });
+    let limits = enumerate(of_pod.into_iter().chain(of_containers));
     if limits.is_empty() {
         return "the pod has no memory limit, so its node ran out of memory: see `quorate top nodes`".to_owned();
     }

@@ -251,8 +251,10 @@ fn secret_data_must_be_base64() {
 #[test]
 fn unsupported_field_is_rejected_with_reason() {
     assert_eq!(
-        errors(&pod(&json!({"containers": [], "hostUsers": false}))),
-        ["`spec.hostUsers: false` is not supported: Docker cannot give a pod its own user namespace"]
+        errors(&pod(&json!({"containers": [], "hostnameOverride": "web"}))),
+        [
+            "`spec.hostnameOverride` is not supported: the field is an alpha feature of Kubernetes\n  hint: use `hostname`"
+        ]
     );
     assert_eq!(
         errors(&container(json!({"resources": {"limits": {"cpu": 1, "hugepages-2Mi": "4Mi", "swap": "4Mi"}}}))),

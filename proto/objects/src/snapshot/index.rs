@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::{Claimable, Snapshot, Stored, covering_wildcard, term::Term};
 use crate::{
-    accessors::{HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, POD_CIDR_PREFIX_LEN, SYSCTL_FORBIDDEN},
+    accessors::{FEATURE_UNSUPPORTED, HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, POD_CIDR_PREFIX_LEN, SYSCTL_FORBIDDEN},
     disk,
     kinds::{EVENTS, INGRESSES, Kind, NODES, PERSISTENTVOLUMES, PODS, SERVICES, VOLUMEATTACHMENTS},
     meta::selector::Selector,
@@ -50,7 +50,9 @@ impl Flag {
                 PODS.matches_key(key)
                     && matches!(
                         object.as_pod().status().reason(),
-                        Some("Evicted" | HOST_PORT_CONFLICT | OS_NOT_SUPPORTED | SYSCTL_FORBIDDEN)
+                        Some(
+                            "Evicted" | FEATURE_UNSUPPORTED | HOST_PORT_CONFLICT | OS_NOT_SUPPORTED | SYSCTL_FORBIDDEN
+                        )
                     )
             }
             Self::HostPortPod => {

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::{
     accessors::Container,
+    meta::resource_list::ResourceList,
     object::Object,
     workload::autoscaler::{MetricAnswer, MetricValue, RequestError, Scale},
 };
@@ -296,9 +297,13 @@ fn name(container: Container<'_>) -> &str {
     container.name().unwrap_or_default()
 }
 
-/// Returns a pod's request for a resource.
+/// Returns a pod's request for a resource. A metric of the whole pod prefers the pod-level request.
 fn requested(measured: &Resource, pod: &Object) -> Result<i64, MetricError> {
     let resource = &measured.name;
+    let of_pod = ResourceList::from_quantities(pod.as_pod().spec().requests()).get(resource);
+    if let Some(request) = of_pod.filter(|_| measured.container.is_none()) {
+        return Ok(request);
+    }
     let mut total = 0;
     for container in measured_containers(measured, pod) {
         let Some(request) = container.requests().and_then(|requests| requests.get(resource)) else {

@@ -114,6 +114,16 @@ fn conditions(cluster: &Cluster, key: &Key) -> String {
 }
 
 #[test]
+fn utilization_is_relative_to_the_pod_level_request() {
+    let (mut cluster, _) = setup(2, &json!({}));
+    let pods: Vec<Key> = cluster.objects.list(&PODS).map(|pod| pod.key.clone()).collect();
+    for pod in &pods {
+        cluster.patch(pod, &json!({"spec": {"resources": {"requests": {"cpu": "1"}}}}));
+    }
+    assert_eq!(run_load(&mut cluster, 1400, 1), [3], "1400m at 500m per pod");
+}
+
+#[test]
 fn scales_up_with_load_and_down_after_five_minutes() {
     let (mut cluster, key) = setup(2, &json!({}));
     assert_eq!(run_load(&mut cluster, 540, 2), [2, 2], "usage within the 10% tolerance must not scale");

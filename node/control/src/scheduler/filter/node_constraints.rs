@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use quorate_objects::{
     k8s::api::core::v1::{Taint, Toleration},
     object::Object,
-    pod::{container_options::PodDefinition, release_0_3, resources::is_best_effort},
+    pod::{container_options::PodDefinition, features::PodFeatures, release_0_3, resources::is_best_effort},
 };
 use serde_json::Value;
 
@@ -38,6 +38,7 @@ pub(crate) struct NodeConstraints {
     tolerations: Vec<Toleration>,
     images: Vec<ImageArchitectures>,
     needs_release_0_3: bool,
+    features: PodFeatures,
     /// The node that the pod is pinned to, if any.
     pub(crate) pinned: Option<String>,
     /// The error from parsing the constraints, if any.
@@ -82,8 +83,8 @@ pub(crate) struct Domains {
     pub(crate) counts: Vec<u32>,
 }
 
-/// Returns the fields that, with its QoS class, its loaded images and [`needs_release_0_3`], define a pod's
-/// node constraints.
+/// Returns the fields that, with its QoS class, its loaded images, its features and [`needs_release_0_3`],
+/// define a pod's node constraints.
 pub(crate) fn key_fields(pod: &Object) -> impl Iterator<Item = Option<&Value>> {
     let spec = pod.as_pod().spec();
     [spec.node_selector_json(), spec.node_affinity()].into_iter().chain(spec.tolerations().as_json().iter().map(Some))
@@ -120,6 +121,7 @@ impl NodeConstraints {
             tolerations,
             images,
             needs_release_0_3: needs_release_0_3(pod),
+            features: PodFeatures::required_by(pod.as_pod().spec()),
             pinned,
             problem,
             ..Self::default()
@@ -229,6 +231,8 @@ impl NodeConstraints {
             })
         } else if self.needs_release_0_3 && registered.runs_before_0_3 {
             Some(FitError::OldRelease)
+        } else if let Some(feature) = self.features.first_missing(&registered.features) {
+            Some(FitError::MissingFeature(feature))
         } else if !registered.ready {
             Some(FitError::NotReady)
         } else if cordoned {
@@ -254,6 +258,7 @@ impl NodeConstraints {
                         | FitError::NodeSelector
                         | FitError::ImageArchitecture { .. }
                         | FitError::OldRelease
+                        | FitError::MissingFeature(_)
                 )
             ),
             tolerated: taint.is_none() && !cordoned,

@@ -29,7 +29,7 @@ const MAX_HOST_NAME_BYTES: usize = 63;
 const MAX_TEXT_BYTES: usize = 255;
 
 /// The sysctls of the IPC namespace, apart from those below `fs.mqueue`.
-const IPC_SYSCTLS: [&str; 8] = [
+pub const IPC_SYSCTLS: [&str; 8] = [
     "kernel.msgmax",
     "kernel.msgmnb",
     "kernel.msgmni",
@@ -41,7 +41,7 @@ const IPC_SYSCTLS: [&str; 8] = [
 ];
 
 /// The limits that Docker can set.
-const ULIMITS: [&str; 15] = [
+pub const ULIMITS: [&str; 15] = [
     "core",
     "cpu",
     "data",
