@@ -36,6 +36,9 @@ use crate::{
 /// The table that passes older connections to the previous holder of a floating address.
 pub(crate) const HANDOVER_TABLE: &str = "quorate_handover";
 
+/// The table of the family `inet` that filters foreign traffic, and masquerades on a machine without iptables.
+pub(crate) const FORWARDING_TABLE: &str = "quorate_forwarding";
+
 /// The chain that translates the destination of new connections.
 pub(crate) const TRANSLATE_CHAIN: &str = "translate";
 

@@ -3,6 +3,7 @@
 //! A repair can enable others: a new device needs an address before it can have routes. The caller
 //! therefore checks again until nothing is left to try.
 
+mod forwarding;
 mod links;
 mod routes;
 mod settings;
@@ -19,14 +20,15 @@ use quorate_proto::ids::NodeId;
 
 pub(crate) use self::settings::BRIDGE_NETFILTER;
 pub(super) use self::{
+    forwarding::{ForwardingRules, ForwardingState},
     links::KnownBridge,
     routes::{cluster_ranges, sample_addresses},
-    settings::IPV6_FORWARDING,
+    settings::{IPV4_FORWARDING, IPV6_FORWARDING, forwarding_setting},
 };
 use super::requirement::Requirement;
 use crate::{
     kernel::{
-        netlink::{Link, NextHop, Route},
+        netlink::{Link, MAIN_TABLE, NextHop, Route},
         sysctl,
     },
     pod_network::PodNetwork,
@@ -103,6 +105,7 @@ impl Violation {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Repair {
     Set { setting: String, value: &'static str },
+    SetForwardingRules(ForwardingRules),
     LoadBridgeNetfilter,
     EnableBridgeNetfilter,
     CreateBridge { mac: Vec<u8> },
@@ -123,7 +126,9 @@ pub(super) struct Check<'a> {
     pub(super) config: &'a HostConfig,
     /// `None` outside the daemon. The routes to `direct` nodes are then not checked.
     pub(super) topology: Option<&'a Topology>,
-    /// `None` until Docker has set up the bridge.
+    /// `None` outside the daemon. The rules for forwarded traffic are then not checked.
+    pub(super) forwarding: Option<&'a ForwardingState>,
+    /// `None` until the container runtime has set up the bridge.
     pub(super) bridge: Option<&'a KnownBridge>,
     pub(super) state: &'a HostState,
     /// Reads a setting by its path below `/proc/sys/net`.
@@ -134,7 +139,8 @@ impl Check<'_> {
     /// Returns the violations, in the order in which to repair them. The ruleset and the firewall are not
     /// part of the state, because listing them is slow.
     pub(super) fn violations(&self) -> Vec<Violation> {
-        let mut found = settings::check(self);
+        let mut found = Vec::from_iter(forwarding::check(self));
+        found.extend(settings::check(self));
         found.extend(links::check(self));
         found.extend(routes::check(self));
         found
@@ -155,10 +161,21 @@ impl Check<'_> {
         address.is_ipv4() || self.has_ipv6()
     }
 
-    /// Returns the pod bridge, once Docker has set it up.
+    /// Returns the pod bridge, once the container runtime has set it up.
     fn bridge_link(&self) -> Option<&Link> {
         self.bridge?;
         self.state.link_named(&self.config.network.bridge)
+    }
+
+    /// Returns the indices of the link with the node's address, and of those with an IPv4 default route.
+    fn uplinks(&self) -> BTreeSet<u32> {
+        let mut indices = BTreeSet::from_iter(self.uplink().map(|link| link.index));
+        for route in &self.state.routes {
+            if route.table == MAIN_TABLE && route.network.prefix_len() == 0 && route.network.addr().is_ipv4() {
+                indices.extend(route.hop.map(|hop| hop.interface));
+            }
+        }
+        indices
     }
 
     /// Returns the link that has the node's address.

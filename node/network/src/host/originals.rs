@@ -3,16 +3,17 @@
 //! Invariant: a value is on disk before its setting changes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     net::IpAddr,
     path::{Path, PathBuf},
 };
 
 use quorate_fs::atomic_file;
+use quorate_objects::dual_stack::Family;
 use serde::{Deserialize, Serialize};
 
-use super::check::IPV6_FORWARDING;
+use super::check::{IPV4_FORWARDING, IPV6_FORWARDING, forwarding_setting};
 use crate::{
     kernel::{
         netlink::{Link, Netlink},
@@ -27,6 +28,11 @@ const SYSCTL_DIRECTORIES: [&str; 4] =
 /// The file that it reads last.
 const SYSCTL_FILE: &str = "/etc/sysctl.conf";
 
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
+
+/// Name prefixes of the bridges of Docker, Podman, libvirt, LXC, LXD and Incus, which need forwarding.
+const GUEST_BRIDGES: [&str; 8] = ["docker", "br-", "podman", "cni-podman", "virbr", "lxcbr", "lxdbr", "incusbr"];
+
 /// The change of each setting, by its path below `/proc/sys/net`. Stored as JSON.
 type Record = BTreeMap<String, Change>;
 
@@ -34,6 +40,9 @@ type Record = BTreeMap<String, Change>;
 struct Change {
     original: String,
     applied: String,
+    /// The boot in which the change was made. In a later one, the same value is another program's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    boot_id: Option<String>,
 }
 
 /// Creates the record in `file`, unless it exists. Call it before the TUN device is opened, because an
@@ -54,7 +63,7 @@ pub(super) fn change(file: &Path, setting: &str, value: &str) -> io::Result<()> 
     // The interface may have vanished.
     let Some(original) = sysctl::read(setting).filter(|original| original != value) else { return Ok(()) };
     let mut record = read(file)?.unwrap_or_default();
-    let change = Change { original, applied: value.to_owned() };
+    let change = Change { original, applied: value.to_owned(), boot_id: Some(read_boot_id()?) };
     if record.get(setting) != Some(&change) {
         record.insert(setting.to_owned(), change);
         write(file, &record)?;
@@ -62,15 +71,34 @@ pub(super) fn change(file: &Path, setting: &str, value: &str) -> io::Result<()> 
     sysctl::write(setting, value)
 }
 
-/// Restores the settings that nothing else needs, and removes the record. Idempotent.
-pub(super) async fn restore(file: &Path) -> io::Result<()> {
+/// Returns the families in which the node has turned forwarding on since the machine booted.
+pub(super) fn forwarding_enabled_by_node(file: &Path) -> io::Result<BTreeSet<Family>> {
+    let record = read(file)?.unwrap_or_default();
+    Ok(Family::ALL.into_iter().filter(|family| record.contains_key(forwarding_setting(*family))).collect())
+}
+
+/// Returns the families in which the machine's sysctl files turn forwarding on.
+pub(super) fn configured_forwarding() -> BTreeSet<Family> {
+    let configuration = read_configuration();
+    let is_configured = |family: &Family| configured_value(&configuration, forwarding_setting(*family)) == Some("1");
+    Family::ALL.into_iter().filter(is_configured).collect()
+}
+
+/// Restores the settings that nothing else needs, and forgets all but those that the node `still_needs`.
+/// Idempotent.
+pub(super) async fn restore(file: &Path, still_needs: &[&str]) -> io::Result<()> {
     let links = Netlink::connect()?.links().await?;
-    let record = read(file)?.unwrap_or_else(|| unrecorded_changes(&links, sysctl::read));
+    let all = read(file)?.unwrap_or_else(|| unrecorded_changes(&links, sysctl::read));
+    let (kept, record): (Record, Record) =
+        all.into_iter().partition(|(setting, _)| still_needs.contains(&setting.as_str()));
     for (setting, change) in select_restorable(&record, &links, &read_configuration()) {
         // Any other value is someone else's.
         if sysctl::read(setting).as_ref() == Some(&change.applied) {
             sysctl::write(setting, &change.original)?;
         }
+    }
+    if !kept.is_empty() {
+        return write(file, &kept);
     }
     if file.exists() { fs::remove_file(file) } else { Ok(()) }
 }
@@ -87,7 +115,7 @@ fn unrecorded_changes(links: &[Link], read_setting: impl Fn(&str) -> Option<Stri
     for link in links.iter().filter(|link| link.index != LOOPBACK && !is_docker_bridge(link)) {
         let setting = format!("ipv4/conf/{}/route_localnet", link.name);
         if read_setting(&setting).as_deref() == Some("1") {
-            record.insert(setting, Change { original: "0".to_owned(), applied: "1".to_owned() });
+            record.insert(setting, Change { original: "0".to_owned(), applied: "1".to_owned(), boot_id: None });
         }
     }
     record
@@ -97,7 +125,7 @@ fn is_docker_bridge(link: &Link) -> bool {
     link.name.starts_with("docker") || link.name.starts_with("br-")
 }
 
-/// Selects the changes that neither Docker nor the machine's sysctl `configuration` asks for. The order
+/// Selects the changes that neither another program nor the machine's sysctl `configuration` needs. The order
 /// restores IPv6 forwarding before `accept_ra`, so that no router advertisement is ignored meanwhile.
 fn select_restorable<'a>(record: &'a Record, links: &[Link], configuration: &str) -> Vec<(&'a String, &'a Change)> {
     let is_configured =
@@ -108,10 +136,12 @@ fn select_restorable<'a>(record: &'a Record, links: &[Link], configuration: &str
     let docker_has_ipv6 = links.iter().any(|link| is_docker_bridge(link) && has_ipv6_subnet(link));
     let keeps_forwarding =
         record.get(IPV6_FORWARDING).is_some_and(|change| docker_has_ipv6 || is_configured(IPV6_FORWARDING, change));
+    let has_guests = links.iter().any(|link| GUEST_BRIDGES.iter().any(|prefix| link.name.starts_with(prefix)));
     let mut selected = Vec::new();
     for (setting, change) in record {
         let is_for_forwarding = setting == IPV6_FORWARDING || setting.ends_with("/accept_ra");
-        let is_kept = is_configured(setting, change) || (keeps_forwarding && is_for_forwarding);
+        let is_shared = (keeps_forwarding && is_for_forwarding) || (has_guests && setting == IPV4_FORWARDING);
+        let is_kept = is_shared || is_configured(setting, change);
         if !is_kept {
             selected.push((setting, change));
         }
@@ -157,7 +187,12 @@ fn read_configuration() -> String {
     text
 }
 
-/// Reads the record. A corrupt one counts as missing, because it must stop neither a start nor a reset.
+fn read_boot_id() -> io::Result<String> {
+    Ok(fs::read_to_string(BOOT_ID_FILE)?.trim().to_owned())
+}
+
+/// Reads the changes of this boot. A corrupt record counts as missing, because it must stop neither a start
+/// nor a reset.
 fn read(file: &Path) -> io::Result<Option<Record>> {
     let bytes = match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -167,7 +202,10 @@ fn read(file: &Path) -> io::Result<Option<Record>> {
     if let Err(error) = &parsed {
         tracing::warn!(file = %file.display(), %error, "the record of the original kernel settings is corrupt");
     }
-    Ok(parsed.ok())
+    let Ok(mut record) = parsed else { return Ok(None) };
+    let current = read_boot_id()?;
+    record.retain(|_, change| change.boot_id.as_ref().is_none_or(|boot_id| *boot_id == current));
+    Ok(Some(record))
 }
 
 /// Replaces the record atomically and durably.
@@ -188,7 +226,7 @@ mod tests {
 
     #[test]
     fn setting_that_docker_or_the_operator_needs_is_kept() {
-        let change = Change { original: "0".to_owned(), applied: "1".to_owned() };
+        let change = Change { original: "0".to_owned(), applied: "1".to_owned(), boot_id: None };
         let record: Record =
             [LOCALNET, ACCEPT_RA, IPV6_FORWARDING].into_iter().map(|name| (name.to_owned(), change.clone())).collect();
         let all = format!("{IPV6_FORWARDING} {LOCALNET} {ACCEPT_RA}");
@@ -205,6 +243,23 @@ mod tests {
             let names: Vec<&str> = selected.into_iter().map(|(setting, _)| setting.as_str()).collect();
             assert_eq!(names.join(" "), expected, "{docker_address} {configuration:?}");
         }
+    }
+
+    #[test]
+    fn forwarding_belongs_to_the_node_only_until_the_next_boot() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("sysctls.json");
+        let change = |boot_id| Change { original: "0".to_owned(), applied: "1".to_owned(), boot_id: Some(boot_id) };
+        let record = Record::from([
+            (IPV4_FORWARDING.to_owned(), change(read_boot_id().unwrap())),
+            (IPV6_FORWARDING.to_owned(), change("earlier".to_owned())),
+        ]);
+        write(&file, &record).unwrap();
+        assert_eq!(forwarding_enabled_by_node(&file).unwrap(), BTreeSet::from([Family::Ipv4]));
+
+        let record = read(&file).unwrap().unwrap();
+        assert_eq!(select_restorable(&record, &[link("eth0", "192.0.2.1/24")], "").len(), 1);
+        assert!(select_restorable(&record, &[link("virbr0", "192.0.2.1/24")], "").is_empty());
     }
 
     #[test]

@@ -148,6 +148,7 @@ impl HostReconciler {
         if now >= self.next_poll {
             self.next_poll = now + POLL_INTERVAL;
             self.repairer.is_bridge_overdue = true;
+            self.repairer.read_forwarding_facts();
             self.pending.routing = true;
             self.pending.firewall = true;
             self.pending.ruleset |= is_ruleset_missing(&self.repairer.config);

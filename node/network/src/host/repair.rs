@@ -14,8 +14,8 @@ use tokio::task::spawn_blocking;
 
 use super::{
     check::{
-        BRIDGE_NETFILTER, Check, HostConfig, HostState, KnownBridge, Repair, Topology, Violation, cluster_ranges,
-        sample_addresses,
+        BRIDGE_NETFILTER, Check, ForwardingRules, ForwardingState, HostConfig, HostState, KnownBridge, Repair,
+        Topology, Violation, cluster_ranges, forwarding_setting, sample_addresses,
     },
     originals,
     requirement::Requirement,
@@ -46,13 +46,37 @@ pub(super) struct Repairer {
     /// The file with the original values of settings.
     originals: PathBuf,
     bridge: Option<KnownBridge>,
-    /// Whether Docker has had enough time to create the bridge.
+    forwarding: ForwardingState,
+    /// Whether the container runtime has had enough time to create the bridge.
     pub(super) is_bridge_overdue: bool,
 }
 
 impl Repairer {
     pub(super) fn new(config: HostConfig, tunnel: Option<Arc<Tunnel>>, originals: PathBuf) -> Self {
-        Self { config, tunnel, originals, bridge: None, is_bridge_overdue: false }
+        let mut forwarding = ForwardingState::default();
+        match originals::forwarding_enabled_by_node(&originals) {
+            Ok(families) => forwarding.enabled_by_node = families,
+            Err(error) => tracing::warn!(%error, "failed to read the record of the original kernel settings"),
+        }
+        let mut repairer = Self { config, tunnel, originals, bridge: None, forwarding, is_bridge_overdue: false };
+        repairer.read_forwarding_facts();
+        repairer
+    }
+
+    /// Reads the files that determine the rules for forwarded traffic. That is too slow for every pass.
+    pub(super) fn read_forwarding_facts(&mut self) {
+        self.forwarding.configured = originals::configured_forwarding();
+        self.forwarding.has_iptables = command::is_installed("iptables");
+    }
+
+    /// Notices if another program has added or removed rules for forwarded traffic.
+    fn observe_forwarding_rules(&mut self) {
+        let count = nft::count_forwarding_rules();
+        let written = self.forwarding.installed.take();
+        self.forwarding.installed = match count {
+            0 => Some(ForwardingRules::default()),
+            _ => written.filter(|rules| rules.count(&self.config.network) == count),
+        };
     }
 
     /// Checks and repairs until nothing is left to try. Each repair is tried once.
@@ -69,7 +93,16 @@ impl Repairer {
                 self.bridge = Some(KnownBridge::unseen(&self.config.network));
             }
             self.bridge = KnownBridge::update(self.bridge.take(), &self.config.network, &state);
-            let violations = find_violations(&self.config, Some(topology), self.bridge.as_ref(), &state);
+            self.observe_forwarding_rules();
+            let violations = Check {
+                config: &self.config,
+                topology: Some(topology),
+                forwarding: Some(&self.forwarding),
+                bridge: self.bridge.as_ref(),
+                state: &state,
+                read_setting: &sysctl::read,
+            }
+            .violations();
             let tried_before = tried.len();
             pass.remaining.clear();
             for mut violation in violations {
@@ -93,16 +126,14 @@ impl Repairer {
         Ok(pass)
     }
 
-    async fn apply(&self, netlink: &Netlink, requirement: Requirement, repair: &Repair) -> io::Result<()> {
+    async fn apply(&mut self, netlink: &Netlink, requirement: Requirement, repair: &Repair) -> io::Result<()> {
         let network = &self.config.network;
         match repair {
-            // Docker needs IPv4 forwarding too, so it is never restored. A full disk then cannot block it.
-            Repair::Set { setting, value } if requirement == Requirement::Ipv4Forwarding => {
-                sysctl::write(setting, value)
-            }
-            Repair::Set { setting, value } => {
-                let (file, setting, value) = (self.originals.clone(), setting.clone(), *value);
-                spawn_blocking(move || originals::change(&file, &setting, value)).await?
+            Repair::Set { setting, value } => self.set(requirement, setting, value).await,
+            Repair::SetForwardingRules(rules) => {
+                nft::apply(&rules.script(network)).await.map_err(io::Error::other)?;
+                self.forwarding.installed = Some(rules.clone());
+                Ok(())
             }
             Repair::LoadBridgeNetfilter => load_bridge_netfilter().await.map_err(io::Error::other),
             Repair::EnableBridgeNetfilter => netlink.enable_bridge_netfilter(&network.bridge).await,
@@ -127,6 +158,26 @@ impl Repairer {
             }
         }
     }
+
+    async fn set(&mut self, requirement: Requirement, setting: &str, value: &'static str) -> io::Result<()> {
+        let family = Family::ALL.into_iter().find(|family| forwarding_setting(*family) == setting);
+        self.forwarding.enabled_by_node.extend(family);
+        let is_essential = requirement.row().is_essential;
+        // The other essential settings belong to single interfaces, and are not restored.
+        if is_essential && family.is_none() {
+            return sysctl::write(setting, value);
+        }
+        let (file, name) = (self.originals.clone(), setting.to_owned());
+        match spawn_blocking(move || originals::change(&file, &name, value)).await? {
+            // A full disk must not cut off the pods.
+            Err(error) if is_essential => {
+                sysctl::write(setting, value)?;
+                tracing::warn!(%error, setting, "failed to record the original value of a kernel setting");
+                Ok(())
+            }
+            changed => changed,
+        }
+    }
 }
 
 /// Loads the module `br_netfilter`, unless the kernel has it.
@@ -137,8 +188,8 @@ pub(crate) async fn load_bridge_netfilter() -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Checks the machine of a running node, and changes nothing. The firewall and the routes to `direct`
-/// nodes are left out, because only the daemon knows what they should be.
+/// Checks the machine of a running node, and changes nothing. The firewall, the rules for forwarded
+/// traffic and the routes to `direct` nodes are left out, because only the daemon knows what they should be.
 ///
 /// # Errors
 /// Fails if the links or routes cannot be listed.
@@ -153,7 +204,15 @@ pub async fn inspect(mut config: HostConfig) -> io::Result<Vec<Violation>> {
     // The daemon chose the MTU when it started, and the uplink may have changed since.
     config.mtu = tunnel.and_then(|link| u16::try_from(link.mtu).ok()).unwrap_or(config.mtu);
     let bridge = KnownBridge::update(None, &config.network, &state);
-    let mut violations = find_violations(&config, None, bridge.as_ref(), &state);
+    let mut violations = Check {
+        config: &config,
+        topology: None,
+        forwarding: None,
+        bridge: bridge.as_ref(),
+        state: &state,
+        read_setting: &sysctl::read,
+    }
+    .violations();
     if is_ruleset_missing(&config) {
         violations.push(Violation::without_repair(Requirement::Ruleset, "the nftables rules are missing".to_owned()));
     }
@@ -177,13 +236,4 @@ async fn observe(netlink: &Netlink, network: &PodNetwork) -> io::Result<HostStat
         lookups.insert(address, netlink.look_up(address).await);
     }
     Ok(HostState { links, routes, lookups })
-}
-
-fn find_violations(
-    config: &HostConfig,
-    topology: Option<&Topology>,
-    bridge: Option<&KnownBridge>,
-    state: &HostState,
-) -> Vec<Violation> {
-    Check { config, topology, bridge, state, read_setting: &sysctl::read }.violations()
 }

@@ -9,6 +9,8 @@ pub enum Requirement {
     Ipv6Forwarding,
     /// Packets with a loopback source may be routed to pods.
     RouteLocalnet,
+    /// Forwarding that the node has turned on serves only this machine, and pods are masqueraded.
+    ForwardingRules,
     /// Bridged packets pass through netfilter.
     BridgeNetfilter,
     /// The pods are attached to their bridge.
@@ -41,12 +43,13 @@ pub(super) struct Row {
 }
 
 impl Requirement {
-    /// All requirements, in the order in which they are undone. The ruleset guards `route_localnet`, so
-    /// the settings come first.
-    pub const ALL: [Self; 13] = [
+    /// All requirements, in the order in which they are undone. Rules guard forwarding and
+    /// `route_localnet`, so the settings come first.
+    pub const ALL: [Self; 14] = [
         Self::Ipv4Forwarding,
         Self::Ipv6Forwarding,
         Self::RouteLocalnet,
+        Self::ForwardingRules,
         Self::BridgeNetfilter,
         Self::Bridge,
         Self::Tunnel,
@@ -85,6 +88,9 @@ impl Requirement {
             Self::Ipv4Forwarding => essential("ipv4-forwarding", SYSCTL_FIX),
             Self::Ipv6Forwarding => degrading("ipv6-forwarding", SYSCTL_FIX),
             Self::RouteLocalnet => degrading("route-localnet", SYSCTL_FIX),
+            Self::ForwardingRules => {
+                degrading("forwarding-rules", "install `nft`, and check that no program keeps flushing its rules")
+            }
             Self::BridgeNetfilter => essential("bridge-netfilter", "allow the kernel module br_netfilter"),
             Self::Bridge => essential("bridge", LINK_FIX),
             Self::Tunnel => essential("tunnel", LINK_FIX),

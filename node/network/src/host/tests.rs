@@ -43,11 +43,11 @@ fn reconciler(mode: Mode) -> HostReconciler {
         bridge: "quorate0".to_owned(),
         redirect_address: Ipv4Addr::new(10, 213, 0, 10),
     };
-    // These tests change no setting that is recorded.
+    // As on a full disk, the record of the original settings cannot be written.
     HostReconciler::new(
         HostConfig { network, mode, mtu: 1400, address: None },
         None,
-        PathBuf::from("/nonexistent/file"),
+        PathBuf::from("/proc/nonexistent/file"),
     )
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{originals, requirement::Requirement};
+use super::{check::IPV4_FORWARDING, originals, requirement::Requirement};
 use crate::{
     error::NetworkError,
     kernel::{firewalld, iptables, local_route, netlink::Netlink, nft},
@@ -15,7 +15,7 @@ use crate::{
 pub enum Extent {
     /// What a relaying node does not need.
     KernelDataPlane,
-    /// Everything but the bridge, which Docker's network still uses.
+    /// Everything but the bridge, which the container runtime still uses.
     Node,
     /// The bridge too. Docker does not delete one that the node has created again.
     Machine,
@@ -42,13 +42,18 @@ async fn undo(
     extent: Extent,
 ) -> Result<(), NetworkError> {
     match requirement {
-        // One record holds the settings of this requirement and of IPv6 forwarding.
+        // One record holds the settings of this requirement and of forwarding.
         Requirement::RouteLocalnet => {
-            originals::restore(originals).await.map_err(NetworkError::kernel("restore the kernel settings"))
+            let still_needs: &[&str] = if extent < Extent::Node { &[IPV4_FORWARDING] } else { &[] };
+            originals::restore(originals, still_needs)
+                .await
+                .map_err(NetworkError::kernel("restore the kernel settings"))
         }
-        Requirement::Ipv6Forwarding => Ok(()),
-        // Docker needs these too.
-        Requirement::Ipv4Forwarding | Requirement::BridgeNetfilter => Ok(()),
+        Requirement::Ipv4Forwarding | Requirement::Ipv6Forwarding => Ok(()),
+        Requirement::ForwardingRules if extent < Extent::Node => Ok(()),
+        Requirement::ForwardingRules => nft::remove_forwarding_table().await,
+        // Other programs may have come to depend on the module.
+        Requirement::BridgeNetfilter => Ok(()),
         // The node only reports these.
         Requirement::ExclusiveRanges | Requirement::UplinkMtu => Ok(()),
         Requirement::Bridge if extent < Extent::Machine => Ok(()),

@@ -24,6 +24,11 @@ fn find_program(program: &str) -> PathBuf {
     directories.map(|directory| directory.join(program)).find(|path| path.is_file()).unwrap_or_else(|| program.into())
 }
 
+/// Returns whether a program is installed.
+pub(crate) fn is_installed(program: &str) -> bool {
+    find_program(program).is_absolute()
+}
+
 /// Runs a program with `input` on stdin, and returns its stdout.
 pub(crate) async fn run(program: &'static str, arguments: &[&str], input: &str) -> Result<String, CommandError> {
     let mut command = Command::new(find_program(program));

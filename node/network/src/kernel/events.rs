@@ -18,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::ruleset::TABLE;
+use crate::ruleset::{FORWARDING_TABLE, TABLE};
 
 /// The rtnetlink groups of links, and of the addresses, routes, rules and netconf of both families.
 const ROUTING_GROUPS: [u32; 9] = [1, 5, 9, 7, 11, 8, 19, 24, 25];
@@ -47,7 +47,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 /// The changes since notifications were last read.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Changes {
-    /// Whether a link, an address, a route, a rule or a forwarding setting has changed.
+    /// Whether a link, an address, a route, a rule, or a setting or the table for forwarding has changed.
     pub(crate) routing: bool,
     /// Whether a table of iptables or firewalld has changed.
     pub(crate) firewall: bool,
@@ -72,6 +72,7 @@ impl Changes {
             self.is_transaction_counted = true;
             self.ruleset_transactions += 1;
         }
+        self.routing |= table == FORWARDING_TABLE.as_bytes();
         self.firewall |= FIREWALL_TABLES.iter().any(|name| name.as_bytes() == table);
     }
 }

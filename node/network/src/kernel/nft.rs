@@ -1,5 +1,7 @@
 //! Applies scripts with the `nft` program, and checks that Quorate's tables exist.
 
+use std::io;
+
 use netlink_packet_netfilter::{
     NetfilterProtoFamily,
     nftables::{NfTablesMessage, RuleAttribute, RuleMessage},
@@ -10,7 +12,7 @@ use rtnetlink::packet_core::NLM_F_DUMP;
 use super::{command, nfnetlink};
 use crate::{
     error::NetworkError,
-    ruleset::{HANDOVER_TABLE, TABLE, TRANSLATE_CHAIN, keyword},
+    ruleset::{FORWARDING_TABLE, HANDOVER_TABLE, TABLE, TRANSLATE_CHAIN, keyword},
 };
 
 /// Applies a script as one transaction.
@@ -29,12 +31,31 @@ pub(crate) async fn check(script: &str) -> Result<(), NetworkError> {
 pub(crate) fn is_installed(family: Family) -> bool {
     let family = if family == Family::Ipv4 { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 };
     let attributes = vec![RuleAttribute::Table(TABLE.to_owned()), RuleAttribute::Chain(TRANSLATE_CHAIN.to_owned())];
-    let list = NfTablesMessage::GetRule(RuleMessage { attributes });
-    let rules = nfnetlink::connect().and_then(|socket| nfnetlink::request(&socket, family, list, NLM_F_DUMP, drop));
+    let rules = count_rules(family, attributes);
     rules.inspect_err(|error| tracing::warn!(%error, "failed to list the nftables rules")).is_ok_and(|count| count > 0)
 }
 
-/// Removes Quorate's tables. Idempotent.
+/// Returns the number of rules in the table for forwarded traffic.
+pub(crate) fn count_forwarding_rules() -> usize {
+    let rules = count_rules(NetfilterProtoFamily::Inet, vec![RuleAttribute::Table(FORWARDING_TABLE.to_owned())]);
+    // A relaying node's kernel may lack nftables.
+    rules.inspect_err(|error| tracing::debug!(%error, "failed to list the nftables rules")).unwrap_or(0)
+}
+
+fn count_rules(family: NetfilterProtoFamily, attributes: Vec<RuleAttribute>) -> io::Result<usize> {
+    let list = NfTablesMessage::GetRule(RuleMessage { attributes });
+    nfnetlink::request(&nfnetlink::connect()?, family, list, NLM_F_DUMP, drop)
+}
+
+/// Removes the table for forwarded traffic. Idempotent.
+pub(crate) async fn remove_forwarding_table() -> Result<(), NetworkError> {
+    if count_forwarding_rules() == 0 {
+        return Ok(());
+    }
+    apply(&format!("delete table inet {FORWARDING_TABLE}\n")).await
+}
+
+/// Removes the tables of the kernel data plane. Idempotent.
 pub(crate) async fn remove_tables() -> Result<(), NetworkError> {
     let tables = match run(&["list", "tables"], "").await {
         Err(NetworkError::NftMissing) => return Ok(()),

@@ -31,8 +31,8 @@ impl KnownBridge {
         Self { mac, ports: BTreeSet::new() }
     }
 
-    /// Updates the `previous` knowledge. Returns `None` until Docker has set up the bridge, because a repair
-    /// would interfere with that.
+    /// Updates the `previous` knowledge. Returns `None` until the container runtime has set up the bridge,
+    /// because a repair would interfere with that.
     pub(in crate::host) fn update(previous: Option<Self>, network: &PodNetwork, state: &HostState) -> Option<Self> {
         let bridge = state.link_named(&network.bridge);
         let gateway = gateway(network.node_range);
@@ -124,7 +124,7 @@ fn check_bridge(host: &Check<'_>, known: &KnownBridge) -> Vec<Violation> {
         }
     }
     // Running pods may date from a time when the MTU was different, so their ports are the measure.
-    if let Some(mtu) = ports.iter().map(|port| port.mtu).min().filter(|mtu| bridge.mtu < *mtu) {
+    if let Some(mtu) = ports.iter().map(|port| port.mtu).min().filter(|mtu| bridge.mtu != *mtu) {
         let message = format!("{name} has MTU {} instead of {mtu}", bridge.mtu);
         found.push(violation(message, Repair::SetMtu { link: bridge.index, mtu }));
     }

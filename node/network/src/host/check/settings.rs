@@ -2,16 +2,26 @@
 
 use std::collections::BTreeSet;
 
+use quorate_objects::dual_stack::Family;
+
 use super::{Check, Repair, Requirement, Violation, routes};
 use crate::{
-    kernel::{netlink::MAIN_TABLE, sysctl},
+    kernel::sysctl,
     topology::{LOOPBACK, TUN_DEVICE},
 };
 
 /// A setting that exists only while the module `br_netfilter` is loaded.
 pub(crate) const BRIDGE_NETFILTER: &str = "bridge/bridge-nf-call-iptables";
 pub(in crate::host) const IPV6_FORWARDING: &str = "ipv6/conf/all/forwarding";
-const IPV4_FORWARDING: &str = "ipv4/ip_forward";
+pub(in crate::host) const IPV4_FORWARDING: &str = "ipv4/ip_forward";
+
+/// Returns the setting that turns on forwarding for the whole machine.
+pub(in crate::host) const fn forwarding_setting(family: Family) -> &'static str {
+    match family {
+        Family::Ipv4 => IPV4_FORWARDING,
+        Family::Ipv6 => IPV6_FORWARDING,
+    }
+}
 
 /// A value of a setting that must be replaced.
 struct Replacement {
@@ -36,6 +46,14 @@ pub(super) fn check(host: &Check<'_>) -> Vec<Violation> {
             found.push(Violation::with_repair(Requirement::BridgeNetfilter, message, Repair::LoadBridgeNetfilter));
         }
         replacements.extend(route_localnet(host));
+    }
+    if let Some(bridge) = host.bridge_link() {
+        // A pod with `NET_RAW` could otherwise advertise itself as the machine's IPv6 router.
+        let setting = format!("ipv6/conf/{}/accept_ra", bridge.name);
+        for wrong in ["1", "2"] {
+            let setting = setting.clone();
+            replacements.push(Replacement { requirement: Requirement::Bridge, setting, wrong, right: "0" });
+        }
     }
     if host.has_ipv6() {
         replacements.extend(ipv6_forwarding(host));
@@ -67,12 +85,7 @@ fn ipv4_forwarding(host: &Check<'_>) -> Vec<Replacement> {
     }
     // An operator may have good reasons to keep any other interface from forwarding.
     let mut names = own_devices(host);
-    names.extend(host.uplink().map(|link| link.name.as_str()));
-    for route in &host.state.routes {
-        if route.table == MAIN_TABLE && route.network.prefix_len() == 0 && route.network.addr().is_ipv4() {
-            names.extend(route.hop.map(|hop| host.state.link_name(hop.interface)));
-        }
-    }
+    names.extend(host.uplinks().into_iter().map(|index| host.state.link_name(index)));
     let enable = |name: &str| Replacement::enable(Requirement::Ipv4Forwarding, format!("ipv4/conf/{name}/forwarding"));
     names.into_iter().map(enable).collect()
 }

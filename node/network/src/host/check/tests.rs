@@ -1,3 +1,5 @@
+use quorate_objects::dual_stack::Family;
+
 use super::*;
 use crate::{
     kernel::netlink::{LOCAL_TABLE, MAIN_TABLE},
@@ -8,12 +10,14 @@ const UPLINK: u32 = 2;
 const BRIDGE: u32 = 3;
 const TUNNEL: u32 = 4;
 const PORT: u32 = 5;
+const BRIDGE_ACCEPT_RA: &str = "ipv6/conf/quorate0/accept_ra";
 
 /// A machine that meets all requirements, until a case changes it.
 struct Machine {
     state: HostState,
     /// The settings that are not `1`.
     settings: BTreeMap<&'static str, &'static str>,
+    forwarding: Option<ForwardingState>,
 }
 
 fn route(network: &str, table: u32, interface: u32) -> Route {
@@ -49,7 +53,8 @@ fn violations(change: fn(&mut Machine)) -> Vec<String> {
         route("10.214.1.0/24", MAIN_TABLE, BRIDGE),
     ];
     let lookups = sample_addresses(&network).into_iter().zip([Some(BRIDGE), Some(TUNNEL)]).collect();
-    let mut machine = Machine { state: HostState { links, routes, lookups }, settings: BTreeMap::new() };
+    let settings = BTreeMap::from([(BRIDGE_ACCEPT_RA, "0")]);
+    let mut machine = Machine { state: HostState { links, routes, lookups }, settings, forwarding: None };
     change(&mut machine);
     let bridge = KnownBridge::update(None, &network, &machine.state);
     let config = HostConfig { network, mode: Mode::Tunnel, mtu: 1400, address: Some(IpAddr::from([192, 0, 2, 1])) };
@@ -57,6 +62,7 @@ fn violations(change: fn(&mut Machine)) -> Vec<String> {
     let check = Check {
         config: &config,
         topology: None,
+        forwarding: machine.forwarding.as_ref(),
         bridge: bridge.as_ref(),
         state: &machine.state,
         read_setting: &read_setting,
@@ -79,12 +85,40 @@ fn only_settings_that_the_node_needs_are_violations() {
     assert_finds("", |host| _ = host.settings.insert("ipv4/conf/eth0.7/route_localnet", "0"));
     assert_finds("", |host| _ = host.settings.insert(BRIDGE_NETFILTER, "0"));
     assert_finds("", |host| _ = host.settings.insert(IPV6_FORWARDING, "0"));
+    assert_finds("net.ipv6.conf.quorate0.accept_ra is 1", |host| _ = host.settings.remove(BRIDGE_ACCEPT_RA));
+}
+
+#[test]
+fn forwarded_traffic_is_filtered_only_if_the_node_turns_forwarding_on() {
+    const OUTDATED: &str = "the nftables table quorate_forwarding is missing or out of date";
+    fn without_table(host: &mut Machine) -> &mut ForwardingState {
+        let installed = Some(ForwardingRules::default());
+        host.forwarding.insert(ForwardingState { has_iptables: true, installed, ..ForwardingState::default() })
+    }
+    assert_finds("", |host| _ = without_table(host));
+    assert_finds(OUTDATED, |host| without_table(host).has_iptables = false);
+    assert_finds(OUTDATED, |host| _ = without_table(host).enabled_by_node.insert(Family::Ipv4));
+    assert_finds(&format!("{OUTDATED}; net.ipv4.ip_forward is 0"), |host| {
+        without_table(host);
+        host.settings.insert(IPV4_FORWARDING, "0");
+    });
+    assert_finds("", |host| {
+        let state = without_table(host);
+        state.enabled_by_node.insert(Family::Ipv4);
+        state.configured.insert(Family::Ipv4);
+    });
+    // A single-stack node leaves IPv6 alone.
+    assert_finds("", |host| {
+        without_table(host);
+        host.settings.insert(IPV6_FORWARDING, "0");
+    });
 }
 
 #[test]
 fn changed_links_are_violations() {
     assert_finds("eth0.7 has MTU 1300, but pods use 1400", |host| host.state.links[1].mtu = 1300);
     assert_finds("quorate0 has MTU 1000 instead of 1400", |host| host.state.links[2].mtu = 1000);
+    assert_finds("quorate0 has MTU 1500 instead of 1400", |host| host.state.links[2].mtu = 1500);
     assert_finds("quorate0 lacks the address 10.214.1.1/24", |host| host.state.links[2].addresses.clear());
     assert_finds("quoratetun is down", |host| host.state.links[3].is_up = false);
     assert_finds("quorate_0 is not attached to quorate0", |host| host.state.links[4].controller = None);
