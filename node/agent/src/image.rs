@@ -12,17 +12,14 @@ pub(crate) mod inventory;
 pub(crate) mod pull_secrets;
 pub(crate) mod recovery;
 mod resolve;
+mod transfer;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc, Mutex, PoisonError, Weak,
-        atomic::{AtomicU64, Ordering},
-    },
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, Weak, atomic::AtomicU64},
     time::Duration,
 };
 
-use async_trait::async_trait;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_objects::{
     image::{Pins, can_run, pins_for_pod},
@@ -38,10 +35,11 @@ use tokio::{
 };
 
 use self::inventory::Inventory;
+pub use self::transfer::{ImageOffer, ImagePeers};
 use crate::{
     runtime::{
-        Archive, ArchivedImage, Credentials, FailureCause, Image, OWNERSHIP_TAG_REPOSITORY, PodRef, PullProgress,
-        Runtime, RuntimeError,
+        Archive, ArchivedImage, Credentials, FailureCause, Image, LayerSelection, OWNERSHIP_TAG_REPOSITORY, PodRef,
+        PullProgress, Runtime, RuntimeError,
     },
     status::reporter::Reporter,
 };
@@ -50,26 +48,9 @@ use crate::{
 /// image.
 const PIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent exports. The engine keeps an archive of each on disk until it is
+/// Maximum number of concurrent exports. Docker keeps an archive of each on disk until it is
 /// fully read.
 const MAX_CONCURRENT_EXPORTS: u32 = 4;
-
-/// Access to other nodes, which may have an image that no registry serves.
-#[async_trait]
-pub trait ImagePeers: Send + Sync + 'static {
-    /// Fetches an image by ID from any node not in `except`. Returns that node's name and the
-    /// archive.
-    ///
-    /// # Errors
-    /// Fails if no such node serves the image, with [`RuntimeError::ArchitectureMismatch`] if a
-    /// node has it only for another architecture, and with [`RuntimeError::NotFound`] only if no
-    /// reachable node has it.
-    async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, Archive), RuntimeError>;
-
-    /// Returns whether a node that precedes this one in a cluster-wide order has the loaded image.
-    /// The first such node retains it.
-    async fn is_held_by_preceding_node(&self, id: &str) -> bool;
-}
 
 /// Handles for reaching the rest of the cluster.
 pub(crate) struct ClusterHandles {
@@ -152,13 +133,21 @@ impl ImageManager {
         Ok(())
     }
 
-    /// Exports an image by ID for the architecture `machine`, which is empty if unknown. The stream
+    /// Exports a whole image, like [`ImageManager::offer`].
+    ///
+    /// # Errors
+    /// Fails like [`ImageManager::offer`].
+    pub async fn export(&self, id: &str, machine: &str) -> Result<Archive, RuntimeError> {
+        Ok(self.offer(id, machine).await?.accept(LayerSelection::default()))
+    }
+
+    /// Offers an image by ID for the architecture `machine`, which is empty if unknown. Its archive
     /// starts once an export permit is free.
     ///
     /// # Errors
     /// Fails if the image is missing or incompatible with `machine`, or if the runtime is
     /// unavailable.
-    pub async fn export(&self, id: &str, machine: &str) -> Result<Archive, RuntimeError> {
+    pub async fn offer(&self, id: &str, machine: &str) -> Result<ImageOffer, RuntimeError> {
         let missing = || RuntimeError::NotFound(format!("image {id} not found"));
         let image = self.runtime.image(id).await?.ok_or_else(missing)?;
         check_architecture(&image, machine)?;
@@ -167,18 +156,21 @@ impl ImageManager {
             .image_disk_space()
             .await
             .is_ok_and(|disk| disk.free / u64::from(MAX_CONCURRENT_EXPORTS) < image.size);
-        let permit =
-            Arc::clone(&self.export_permits).acquire_many_owned(if scarce { MAX_CONCURRENT_EXPORTS } else { 1 });
+        let layers = self.runtime.image_layers(id).await?;
+        let permits = Arc::clone(&self.export_permits);
         let (runtime, id) = (Arc::clone(&self.runtime), id.to_owned());
-        let archive = async move {
-            let permit = permit.await;
-            let archive = runtime.export(&id).await?;
-            let pieces = stream::unfold((archive, permit), async |(mut archive, permit)| {
-                Some((archive.next().await?, (archive, permit)))
-            });
-            Ok::<_, RuntimeError>(pieces)
+        let export = move |selection: LayerSelection| {
+            let archive = async move {
+                let permit = permits.acquire_many_owned(if scarce { MAX_CONCURRENT_EXPORTS } else { 1 }).await;
+                let archive = runtime.export_layers(&id, selection).await?;
+                let pieces = stream::unfold((archive, permit), async |(mut archive, permit)| {
+                    Some((archive.next().await?, (archive, permit)))
+                });
+                Ok::<_, RuntimeError>(pieces)
+            };
+            stream::once(archive).try_flatten().boxed()
         };
-        Ok(stream::once(archive).try_flatten().boxed())
+        Ok(ImageOffer::new(layers, export))
     }
 
     /// Imports the images in an archive, ignoring the tags that it contains.
@@ -206,7 +198,7 @@ impl ImageManager {
 
     /// Triggers image garbage collection before the next attempt if the disk was full.
     fn trigger_gc_if_disk_full(&self, error: &RuntimeError) {
-        if is_disk_full(error) {
+        if error.cause() == Some(FailureCause::DiskFull) {
             self.disk_full.notify_one();
         }
     }
@@ -238,31 +230,10 @@ impl ImageManager {
         }
         let stopping = || RuntimeError::Rejected("this node is shutting down".to_owned());
         let cluster = self.cluster.upgrade().ok_or_else(stopping)?;
-        let (mut tried, mut last) = (BTreeSet::new(), None);
-        let missing = loop {
-            let (node, archive) = match cluster.peers.image(id, &tried).await {
-                Ok(given) => given,
-                Err(missing) => break missing,
-            };
-            let count = Arc::clone(received);
-            let counted = archive.inspect(move |piece| {
-                let bytes = piece.as_ref().map_or(0, bytes::Bytes::len);
-                count.fetch_add(bytes as u64, Ordering::Relaxed);
-            });
-            match self.import(counted.boxed()).await {
-                Ok(_) => match self.runtime.image(id).await? {
-                    Some(image) => return Ok((image, Some(node))),
-                    None => last = Some(format!("node {node} sent a different image")),
-                },
-                // The failure is local, so transfers from other peers would fail too.
-                Err(error) if is_local_failure(&error) => return Err(error),
-                Err(error) => last = Some(format!("node {node}: {error}")),
-            }
-            tracing::info!(%id, why = last.as_deref(), "failed to fetch image from peer");
-            tried.insert(node);
-        };
-        // A node whose transfer failed still has the image, so that is not `NotFound`.
-        Err(last.map_or(missing, RuntimeError::Rejected))
+        let fetched = transfer::fetch(&*self.runtime, &*cluster.peers, id, received).await;
+        let (image, node) = fetched.inspect_err(|error| self.trigger_gc_if_disk_full(error))?;
+        self.inventory.record_present(&image.id);
+        Ok((image, Some(node)))
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> {
@@ -339,15 +310,6 @@ pub(crate) fn check_architecture(image: &Image, machine: &str) -> Result<(), Run
         return Ok(());
     }
     Err(RuntimeError::ArchitectureMismatch { image: image.architecture.clone(), machine: machine.to_owned() })
-}
-
-fn is_disk_full(error: &RuntimeError) -> bool {
-    error.cause() == Some(FailureCause::DiskFull)
-}
-
-/// Returns whether an import failed for a local reason, regardless of which peer sent the image.
-fn is_local_failure(error: &RuntimeError) -> bool {
-    matches!(error, RuntimeError::Unavailable { .. } | RuntimeError::Host { .. }) || is_disk_full(error)
 }
 
 #[cfg(test)]

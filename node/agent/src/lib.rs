@@ -36,12 +36,14 @@ pub use device::fuzz::{device_checkpoint_seeds, restore_device_checkpoint};
 pub use device::{DeviceCount, DeviceReport};
 pub use eviction::{allocatable::Allocatable, node_pressure::NodePressure};
 pub use image::inventory::StoredImage;
-pub use image::{ImageManager, ImagePeers};
+pub use image::{ImageManager, ImageOffer, ImagePeers};
 pub use metrics::{register_metrics, register_probe_metrics};
 pub use pod_stats::{MeasuredContainer, PodStats};
 pub use replicated_mount::{ReplicatedMount, ReplicatedMounts};
 pub use runtime::VolumeStats;
-pub use runtime::{ArchivedImage, Limits, ProbeHandler, ProbeResult, Runtime, RuntimeError, RuntimeInfo, Tls};
+pub use runtime::{
+    ArchivedImage, Limits, ProbeHandler, ProbeResult, Runtime, RuntimeError, RuntimeFeatures, RuntimeInfo, Tls,
+};
 pub use status::local_endpoints::LocalEndpoint;
 pub use status::reporter::{MAX_REPORT_BYTES, MAX_UPDATES, ReportError, Reporter};
 pub use status::runtime_health::RuntimeHealth;

@@ -40,6 +40,7 @@ static OPERATIONS: LazyLock<Family<[Label; 1], Counter>> = LazyLock::new(Family:
 static OPERATION_ERRORS: LazyLock<Family<[Label; 1], Counter>> = LazyLock::new(Family::default);
 static OPERATION_DURATIONS: LazyLock<Family<[Label; 1], Histogram>> = LazyLock::new(histograms);
 static STORAGE_DURATIONS: LazyLock<Family<[Label; 2], Histogram>> = LazyLock::new(histograms);
+static IMAGE_BYTES: LazyLock<Counter> = LazyLock::new(Counter::default);
 
 fn histogram() -> Histogram {
     Histogram::new(BUCKETS)
@@ -153,6 +154,11 @@ pub(crate) fn record_evictions(signal: &'static str, count: i64) {
     EVICTIONS.get_or_create(&[("eviction_signal", signal)]).inc_by(count);
 }
 
+/// Counts bytes of an image that have arrived from a peer.
+pub(crate) fn record_image_bytes(bytes: u64) {
+    IMAGE_BYTES.inc_by(bytes);
+}
+
 /// Adds the agent's part of `/metrics` to `registry`.
 pub fn register_metrics(registry: &mut Registry) {
     registry.register("kubelet_running_pods", "Pods with a running sandbox", RUNNING_PODS.clone());
@@ -167,6 +173,7 @@ pub fn register_metrics(registry: &mut Registry) {
     registry.register("kubelet_runtime_operations_duration_seconds", help, OPERATION_DURATIONS.clone());
     let help = "Time to mount or unmount the volumes of a pod";
     registry.register("storage_operation_duration_seconds", help, STORAGE_DURATIONS.clone());
+    registry.register("quorate_image_received_bytes", "Bytes of images received from peers", IMAGE_BYTES.clone());
 }
 
 /// Adds the metrics of `/metrics/probes` to `registry`.

@@ -24,6 +24,7 @@ use quorate_objects::{
     object::Object,
     pod::{
         container_options::{OptionsError, PodDefinition, PodOptions},
+        features::PodFeatures,
         host_port::{HostPort, host_ports},
         node_capacity::is_increase,
     },
@@ -56,6 +57,8 @@ pub(crate) struct BoundPod {
     /// The pod's total resource limits.
     pub(crate) limits: ResourceList,
     pub(crate) host_ports: BTreeSet<HostPort>,
+    /// The features that the pod needs from its node.
+    pub(crate) features: PodFeatures,
     /// The stored `status`.
     pub(crate) status: Value,
     /// The pod's total resource requests.
@@ -143,6 +146,7 @@ impl BoundPod {
             created: stored.created,
             modified: stored.modified,
             host_ports: host_ports(object),
+            features: PodFeatures::required_by(object.as_pod().spec()),
             spec: pod.spec?,
             metadata: pod.metadata,
             limits: ResourceList::from_pod(object, "limits"),
@@ -170,6 +174,7 @@ impl BoundPod {
             deferred,
             created: _,
             host_ports: _,
+            features: _,
             metadata: _,
             spec: _,
             options: _,
@@ -202,6 +207,11 @@ impl BoundPod {
     /// an unused volume does not block the pod.
     pub(crate) fn used_volumes(&self) -> impl Iterator<Item = &Volume> {
         self.spec.volumes.iter().flatten().filter(|volume| self.uses_volume(&volume.name))
+    }
+
+    /// Returns whether the volume with this name is an image volume.
+    pub(crate) fn is_image_volume(&self, name: &str) -> bool {
+        self.spec.volumes.iter().flatten().any(|volume| volume.name == name && volume.image.is_some())
     }
 
     /// Returns whether a container is expected to exit. A restart policy alone does not say so, because

@@ -1,7 +1,7 @@
 //! The container runtime interface, through which the agent performs all effects on its machine.
 //!
-//! The two implementations, the Docker Engine ([`docker`]) and a simulation ([`simulated`]), share
-//! one conformance suite.
+//! The implementations, the Docker Engine ([`docker`]), [`native`] and a simulation ([`simulated`]),
+//! share one conformance suite. The work on the node that needs no engine is in `host`.
 //!
 //! Invariant: a runtime lists and modifies only containers that are labelled with its own cluster.
 
@@ -10,7 +10,6 @@ use std::{collections::BTreeMap, io, net::Ipv4Addr, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quorate_objects::pod::container_options::ContainerOptions;
 use quorate_proto::{clock::Timestamp, rpc::streaming::TerminalSize};
 use tokio::sync::watch;
 
@@ -24,16 +23,22 @@ mod error;
 #[cfg(test)]
 pub(crate) mod faulty;
 mod freezer;
+pub(crate) mod host;
 mod hostname;
 mod image;
+mod info;
 mod ipam;
 mod limits;
 mod mount;
+pub mod native;
 mod plugin_devices;
 mod probe;
 mod process;
 pub mod simulated;
+mod spec;
 mod stats;
+mod suspects;
+mod volume;
 mod volume_stats;
 
 pub use archive::ArchivedImage;
@@ -42,14 +47,17 @@ pub(crate) use csi_volume::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret};
 pub use error::{FailureCause, RuntimeError};
 pub use freezer::FreezerState;
 pub(crate) use image::OWNERSHIP_TAG_REPOSITORY;
-pub use image::{Archive, Credentials, Image, LocalImage, PullProgress};
-pub(crate) use limits::SANDBOX_OOM_SCORE;
+pub use image::{Archive, Credentials, Image, LayerSelection, LocalImage, PullProgress};
+pub use info::{RuntimeFeatures, RuntimeInfo};
 pub use limits::{CPU_PERIOD, Limits};
-pub use mount::{HostDevice, Mount, Propagation, RecursiveReadOnly, Relabel};
+pub(crate) use limits::{RESERVED_CPU, SANDBOX_OOM_SCORE};
+pub use mount::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use plugin_devices::PluginDevices;
 pub use probe::{GrpcCallError, ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
+pub use spec::{ContainerSpec, DnsConfig, SandboxSpec, SeLinuxLabel, SecurityProfile};
 pub use stats::{AvailableResources, CgroupStats, ContainerStats, DiskSpace, DiskStats, FileSystemStats, NetworkStats};
+pub use volume::{File, FsGroup, Volume, VolumeSource};
 pub use volume_stats::{VolumeExtent, VolumeStats};
 
 /// Retry delay after a failure caused by an unavailable runtime.
@@ -85,8 +93,8 @@ pub trait Runtime: Send + Sync + 'static {
     /// the runtime becomes unavailable. The caller must then relist and subscribe again.
     async fn events(&self) -> Result<BoxStream<'static, Result<(), RuntimeError>>, RuntimeError>;
 
-    /// Looks up a local image by name or ID. One that is found damaged is removed and reported as
-    /// missing.
+    /// Looks up a local image by name or ID. One that is found damaged is repaired, or else removed
+    /// and reported as missing.
     async fn image(&self, reference: &str) -> Result<Option<Image>, RuntimeError>;
 
     /// Makes the next lookup of the image with this ID verify it.
@@ -109,6 +117,23 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Exports an image by ID as an archive.
     async fn export(&self, id: &str) -> Result<Archive, RuntimeError>;
+
+    /// Returns the diff IDs of an image's layers, lowest first. The default suits a runtime that
+    /// exports only whole images.
+    async fn image_layers(&self, _id: &str) -> Result<Vec<String>, RuntimeError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns what an import needs of an image with these diff IDs. The layers are not reserved, so
+    /// the import fails if one is removed meanwhile.
+    async fn select_layers(&self, _layers: &[String]) -> Result<LayerSelection, RuntimeError> {
+        Ok(LayerSelection::default())
+    }
+
+    /// Exports an image by ID for a receiver that has made this selection.
+    async fn export_layers(&self, id: &str, _selection: LayerSelection) -> Result<Archive, RuntimeError> {
+        self.export(id).await
+    }
 
     /// Imports the images in an archive and returns them. Tags in the archive are not applied, so
     /// no existing tag moves. On success, the images are durable.
@@ -264,33 +289,6 @@ pub trait Runtime: Send + Sync + 'static {
     async fn dial(&self, sandbox: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError>;
 }
 
-/// The runtime's version and the machine's capacity.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RuntimeInfo {
-    /// Name and version: `docker://20.10.24`.
-    pub version: String,
-    /// The kernel's release.
-    pub kernel: String,
-    /// Human-readable name of the operating system.
-    pub os_image: String,
-    /// The architecture in Kubernetes notation, such as `amd64` or `arm64`.
-    pub architecture: String,
-    /// Number of cores.
-    pub cpus: u32,
-    /// Millicores that are reserved for the operating system, the runtime and the daemon.
-    pub reserved_cpu: u32,
-    /// Memory in bytes.
-    pub memory: u64,
-    /// The part of the memory that is reserved as huge pages, in bytes by page size.
-    pub huge_pages: BTreeMap<u64, u64>,
-    /// Ephemeral storage in bytes, or 0 if unknown.
-    pub storage: u64,
-    /// Allocatable GPUs and other devices as `kind=name`, such as `nvidia.com/gpu=GPU-1f2e…`.
-    pub devices: Vec<String>,
-    /// The reason why each remaining device kind cannot be allocated.
-    pub withheld: BTreeMap<String, String>,
-}
-
 /// A pod's ephemeral storage usage in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StorageUsage {
@@ -392,285 +390,6 @@ pub enum RunState {
         /// The container's own termination message. Usually empty.
         termination_message: String,
     },
-}
-
-/// The configuration of a pod sandbox.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SandboxSpec {
-    /// The pod.
-    pub pod: PodRef,
-    /// Number of earlier sandboxes of this pod.
-    pub attempt: u32,
-    /// The pod's grace period.
-    pub grace: Duration,
-    /// The pod uses the node's network instead of one of its own.
-    pub host_network: bool,
-    /// The pod's hostname, at most 63 bytes. With `host_network`, the node's hostname is used
-    /// instead.
-    pub hostname: String,
-    /// Domain suffix of the pod's FQDN, such as `db.shop.svc.cluster.local`.
-    pub domain: Option<String>,
-    /// Whether the kernel's hostname is the FQDN (`setHostnameAsFQDN`).
-    pub fqdn_as_hostname: bool,
-    /// The pod's DNS configuration. `None` means the node's.
-    pub dns: Option<DnsConfig>,
-    /// Lines of `/etc/hosts`: space-separated names, and their address.
-    pub hosts: Vec<(String, String)>,
-    /// Sysctls for the pod's namespaces.
-    pub sysctls: BTreeMap<String, String>,
-    /// Whether the containers share a PID namespace.
-    pub share_processes: bool,
-    /// The pod's SELinux label, which its containers inherit.
-    pub selinux: SeLinuxLabel,
-}
-
-/// The parts of an SELinux label. The runtime chooses those that are `None`.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct SeLinuxLabel {
-    /// The SELinux user.
-    pub user: Option<String>,
-    /// The SELinux role.
-    pub role: Option<String>,
-    /// The SELinux type, such as `container_t`.
-    pub type_: Option<String>,
-    /// The level, such as `s0:c123,c456`.
-    pub level: Option<String>,
-}
-
-/// A pod's DNS configuration.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct DnsConfig {
-    /// Append these settings to the node's own configuration.
-    pub inherit_from_node: bool,
-    /// Append the node's search domains to `searches`.
-    pub append_node_searches: bool,
-    /// The server that also answers on 127.0.0.11, the address of Docker's embedded DNS server.
-    pub docker_resolver: Option<Ipv4Addr>,
-    /// Name servers.
-    pub servers: Vec<String>,
-    /// Domains to search.
-    pub searches: Vec<String>,
-    /// Options of `resolv.conf`.
-    pub options: Vec<String>,
-}
-
-/// The configuration of a container.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ContainerSpec {
-    /// The container's name in the pod.
-    pub name: String,
-    /// The pod's namespace.
-    pub namespace: String,
-    /// The pod's name.
-    pub pod: String,
-    /// The pod's UID.
-    pub uid: String,
-    /// Number of earlier starts.
-    pub attempt: u32,
-    /// Hash of the container's definition in the pod spec.
-    pub hash: String,
-    /// The pod's grace period.
-    pub grace: Duration,
-    /// ID of the sandbox to join.
-    pub sandbox: String,
-    /// The image as specified in the pod.
-    pub image: String,
-    /// The image ID. If empty, `image` is resolved locally.
-    pub image_id: String,
-    /// Overrides the image's entrypoint unless empty.
-    pub command: Vec<String>,
-    /// Overrides the image's arguments. The image's are used only if this and `command` are both
-    /// empty.
-    pub args: Vec<String>,
-    /// Environment variables, in order.
-    pub env: Vec<(String, String)>,
-    /// Overrides the image's working directory.
-    pub working_dir: Option<String>,
-    /// Overrides the image's user, as `user` or `user:group`, by name or ID. Until the image is
-    /// resolved, `:gid` means the image's user with that group.
-    pub user: Option<String>,
-    /// Refuse to start if the image's user may be root (`runAsNonRoot`).
-    pub run_as_non_root: bool,
-    /// Supplemental groups.
-    pub groups: Vec<i64>,
-    /// Leaves out the groups that the image's `/etc/group` gives the user.
-    pub strict_groups: bool,
-    /// Volume mounts.
-    pub mounts: Vec<Mount>,
-    /// Device files of the node, such as raw block volumes.
-    pub host_devices: Vec<HostDevice>,
-    /// The cgroup settings.
-    pub limits: Limits,
-    /// What device plugins have added to the container.
-    pub plugin_devices: PluginDevices,
-    /// The allocated devices, named as in [`RuntimeInfo`].
-    pub devices: Vec<String>,
-    /// The settings for which Kubernetes has no field. Their user is already part of `user`.
-    pub options: ContainerOptions,
-    /// The limits for huge pages, in bytes by page size.
-    pub huge_pages: BTreeMap<u64, u64>,
-    /// Whether it is expected to exit: an init container, or a regular container of a Job.
-    pub runs_to_completion: bool,
-    /// Whether all of `/proc` is visible and writable (`procMount: Unmasked`).
-    pub unmasked_proc: bool,
-    /// Whether the root file system is read-only.
-    pub read_only_root: bool,
-    /// The OCI runtime, from the pod's RuntimeClass. `None` selects the engine's default.
-    pub runtime_handler: Option<String>,
-    /// The ID of a container whose process namespace this one joins.
-    pub process_target: Option<String>,
-    /// Whether the container has the host's privileges.
-    pub privileged: bool,
-    /// Prevents gaining privileges through setuid programs.
-    pub no_new_privileges: bool,
-    /// Capabilities to add to the default set.
-    pub add_capabilities: Vec<String>,
-    /// Capabilities to drop from the default set.
-    pub drop_capabilities: Vec<String>,
-    /// The seccomp profile. `None` means the runtime's default.
-    pub seccomp: Option<SecurityProfile>,
-    /// The AppArmor profile. `None` means the runtime's default, or unconfined on a node without
-    /// AppArmor.
-    pub apparmor: Option<SecurityProfile>,
-    /// The SELinux label. If it is empty, the container inherits the sandbox's.
-    pub selinux: SeLinuxLabel,
-    /// Whether to allocate a terminal.
-    pub tty: bool,
-    /// Whether to keep stdin open.
-    pub stdin: bool,
-    /// Whether stdin is closed when the first attached client disconnects.
-    pub stdin_once: bool,
-    /// Whether to share the pod's PID namespace.
-    pub share_processes: bool,
-    /// Whether to use the host's PID namespace.
-    pub host_pid: bool,
-    /// Whether to use the host's IPC namespace instead of the pod's.
-    pub host_ipc: bool,
-    /// Overrides the image's stop signal, for example with `SIGQUIT`.
-    pub stop_signal: Option<String>,
-    /// The `terminationMessagePath`. Empty disables it.
-    pub message_path: String,
-    /// Use the end of the log if the container fails without writing a termination message.
-    pub message_from_log: bool,
-}
-
-impl ContainerSpec {
-    /// Returns the container's pod.
-    #[must_use]
-    pub fn pod_ref(&self) -> PodRef {
-        PodRef { namespace: self.namespace.clone(), name: self.pod.clone(), uid: self.uid.clone() }
-    }
-}
-
-/// A seccomp or AppArmor profile.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SecurityProfile {
-    /// The runtime's default profile.
-    RuntimeDefault,
-    /// No confinement.
-    Unconfined,
-    /// The node's profile with this name.
-    Localhost(String),
-}
-
-/// A pod's volume with its resolved contents.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Volume {
-    /// The volume's name in the pod.
-    pub name: String,
-    /// The volume's source.
-    pub source: VolumeSource,
-    /// The `fsGroup` of the files. It is not applied to host paths.
-    pub group: Option<FsGroup>,
-}
-
-/// The group ownership of a volume (`fsGroup`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct FsGroup {
-    /// The group ID.
-    pub id: u32,
-    /// Change the ownership of a persistent volume's contents for every new pod, even if its root
-    /// directory already matches.
-    pub always: bool,
-}
-
-/// The source of a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum VolumeSource {
-    /// Files from a ConfigMap, a Secret or the downward API.
-    Files {
-        /// Content and mode, keyed by path relative to the volume.
-        files: BTreeMap<String, File>,
-        /// Whether the files must be stored only in memory.
-        secret: bool,
-    },
-    /// An empty directory that lives as long as the pod.
-    Empty {
-        /// Whether the directory is a tmpfs.
-        memory: bool,
-        /// Size limit in bytes. Enforced here only for a tmpfs.
-        size: Option<u64>,
-    },
-    /// An empty hugetlbfs that lives as long as the pod.
-    HugePages {
-        /// The size of a page in bytes.
-        page_size: u64,
-        /// Size limit in bytes.
-        size: u64,
-    },
-    /// A directory that outlives the pods that use it.
-    Persistent {
-        /// The persistent volume's name.
-        volume: String,
-    },
-    /// A directory in a replicated volume. It is never created, and any access to it may hang.
-    Replicated {
-        /// The persistent volume's name.
-        volume: String,
-        /// Where the daemon has mounted it.
-        mount: crate::replicated_mount::ReplicatedMount,
-    },
-    /// A `local` persistent volume with a file system.
-    Local {
-        /// An existing directory, or a block device.
-        path: String,
-        /// The volume of the same name that replaces this one if the path is a block device.
-        device: Box<CsiVolume>,
-    },
-    /// An NFS export.
-    Nfs {
-        /// The persistent volume's name, or `None` if the pod itself names the export.
-        volume: Option<String>,
-        /// The export, as `server:/path`.
-        export: String,
-        /// The mount options.
-        options: Vec<String>,
-    },
-    /// A `hostPath` volume, or the device of a `local` block volume.
-    Host {
-        /// The path.
-        path: String,
-        /// The `hostPath` type, such as `Directory` or `FileOrCreate`. Empty accepts anything.
-        kind: String,
-    },
-    /// A `hostPath` persistent volume. Unlike a pod's own host paths, it is measured.
-    HostPersistent {
-        /// The path.
-        path: String,
-        /// The `hostPath` type.
-        kind: String,
-    },
-    /// A volume that a CSI driver mounts. It is never passed to a runtime.
-    Csi(Box<CsiVolume>),
-}
-
-/// A file in a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct File {
-    /// The file's content.
-    pub content: Bytes,
-    /// The permission bits.
-    pub mode: u32,
 }
 
 /// Options for reading a container's log.

@@ -275,7 +275,9 @@ impl SyncLoop {
                 self.pods.insert(container.pod.uid.clone(), PodWorker::new(container.pod.clone(), now));
             }
         }
-        admission::admit_pods(&mut self.pods, |uid| by_pod.contains_key(uid), &self.config.allowed_unsafe_sysctls, now);
+        let features = self.info.borrow().as_ref().map(|info| info.features);
+        let support = admission::NodeSupport { allowed_sysctls: &self.config.allowed_unsafe_sysctls, features };
+        admission::admit_pods(&mut self.pods, |uid| by_pod.contains_key(uid), support, now);
         self.advance_node_shutdown(&bound_here, &by_pod, now);
         let predecessors = self.terminating_pods(&bound_here, &by_pod);
         let machine = self.machine();
@@ -397,7 +399,10 @@ impl SyncLoop {
     /// Starts the runtime's housekeeping if it is due. Otherwise returns when it will be.
     fn run_housekeeping_if_due(&mut self, now: Instant) -> Option<Instant> {
         let (first, last) = self.started?;
-        let due = (last + HOUSEKEEPING_IDLE_DELAY).min(first + HOUSEKEEPING_MAX_DELAY);
+        let latest = first + HOUSEKEEPING_MAX_DELAY;
+        // On a slow machine, a single start takes longer than the idle delay.
+        let is_busy = self.pods.values().any(|worker| !worker.busy.is_empty());
+        let due = if is_busy { latest } else { latest.min(last + HOUSEKEEPING_IDLE_DELAY) };
         if due > now {
             return Some(due);
         }

@@ -29,7 +29,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     Agent, AgentDependencies, Config, EndpointDrain, ImagePeers, LocalEndpoint, ReportError, Reporter, Runtime,
-    RuntimeError, image::check_architecture, runtime::Archive,
+    RuntimeError,
+    image::{ImageOffer, check_architecture},
 };
 
 /// A clock driven by Tokio's time, starting at the real wall time.
@@ -266,13 +267,13 @@ impl EndpointDrain for Arc<FakeStore> {
 
 #[async_trait]
 impl ImagePeers for Arc<FakeStore> {
-    async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, Archive), RuntimeError> {
+    async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, ImageOffer), RuntimeError> {
         let others = self.others.lock().unwrap().clone();
         let mut missing = RuntimeError::NotFound("no reachable node has the image".to_owned());
         for (name, runtime) in others.into_iter().filter(|(name, _)| !except.contains(name)) {
             let Some(image) = runtime.image(id).await? else { continue };
             match check_architecture(&image, "amd64") {
-                Ok(()) => return Ok((name, runtime.export(id).await?)),
+                Ok(()) => return Ok((name, ImageOffer::whole(runtime.export(id).await?))),
                 Err(mismatch) => missing = mismatch,
             }
         }

@@ -6,6 +6,7 @@ use quorate_proto::{
 };
 use serde_json::json;
 
+use self::real_runtime::{RealRuntime, container_id, test_on_both_runtimes};
 use super::*;
 use crate::{
     runtime::{
@@ -25,6 +26,7 @@ mod dra;
 mod engine;
 mod ephemeral;
 mod external_removal;
+mod features;
 mod hooks;
 mod images;
 mod invalid_engine_response;
@@ -32,11 +34,13 @@ mod limits;
 mod log_links;
 mod loopback;
 mod missing_references;
+mod native;
 mod node_pressure;
 mod node_shutdown;
 mod persistent;
 mod probes;
 mod readiness_gates;
+mod real_runtime;
 mod registry;
 mod replicated;
 mod security;
@@ -139,6 +143,18 @@ async fn housekeeping_runs_after_pod_starts_pause() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     assert_eq!(sim.runtime.housekeeping_runs(), 0, "housekeeping would have delayed the next pod");
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(sim.runtime.housekeeping_runs(), 1);
+    sim.running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn housekeeping_waits_for_a_slow_start() {
+    let sim = sim();
+    sim.runtime.set_behaviour("web:1", Behaviour { start: Duration::from_secs(10), ..Behaviour::default() });
+    sim.store.pod("web", web());
+    sim.store.until_ready("web").await;
+    assert_eq!(sim.runtime.housekeeping_runs(), 0, "housekeeping has competed with the container");
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(sim.runtime.housekeeping_runs(), 1);
     sim.running.stop().await;
@@ -425,11 +441,10 @@ fn start_on_docker(engine: &TestEngine, store: &Arc<FakeStore>) -> RunningAgent 
     RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), store, Arc::new(TestClock::new()))
 }
 
-#[tokio::test]
-async fn docker_pod_matches_spec_and_is_cleaned_up() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(pod_matches_spec_and_is_cleaned_up);
+async fn pod_matches_spec_and_is_cleaned_up(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     store.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "site", "namespace": "shop"}, "data": {"index.html": "hello", "greeting": "good day"}}));
     store.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys", "namespace": "shop"}, "data": {"token": "czNjcjN0"}}));
     store.pod("web", json!({
@@ -449,13 +464,16 @@ async fn docker_pod_matches_spec_and_is_cleaned_up() {
     assert_eq!(log_text(&running.agent, &logs("web", "web")).await, "good day s3cr3t web\n");
 
     let status = store.status("web").unwrap();
-    let id =
-        status["containerStatuses"][0]["containerID"].as_str().unwrap().strip_prefix("docker://").unwrap().to_owned();
-    let host = engine.client().await.inspect_container(&id, None).await.unwrap().host_config.unwrap();
-    let figures = (host.cpu_shares, host.cpu_period, host.cpu_quota, host.memory, host.memory_swap, host.oom_score_adj);
-    let expected =
-        (Some(512), Some(100_000), Some(50_000), Some(67_108_864), Some(67_108_864), Some(engine.oom_score(-997)));
-    assert_eq!(figures, expected);
+    let id = container_id(&store, "web");
+    assert_eq!(engine.enforced_limits(&id).await, [50_000, 64 << 20]);
+    if let Some(docker) = engine.as_docker() {
+        let host = docker.client().await.inspect_container(&id, None).await.unwrap().host_config.unwrap();
+        let figures =
+            (host.cpu_shares, host.cpu_period, host.cpu_quota, host.memory, host.memory_swap, host.oom_score_adj);
+        let expected =
+            (Some(512), Some(100_000), Some(50_000), Some(67_108_864), Some(67_108_864), Some(docker.oom_score(-997)));
+        assert_eq!(figures, expected);
+    }
     assert_eq!(status["qosClass"], "Guaranteed");
     let address: Ipv4Addr = status["podIP"].as_str().unwrap().parse().unwrap();
     assert!(engine.config.pod_range.contains(&address));
@@ -471,12 +489,11 @@ async fn docker_pod_matches_spec_and_is_cleaned_up() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_agent_restart_leaves_containers_running() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(agent_restart_leaves_containers_running);
+async fn agent_restart_leaves_containers_running(engine: RealRuntime) {
     let store = FakeStore::new();
-    let runtime: Arc<dyn Runtime> = Arc::<Docker>::clone(&engine.runtime);
-    let running = start_on_docker(&engine, &store);
+    let runtime = Arc::clone(&engine.runtime);
+    let running = engine.start_agent(&store);
     let serve = |name: &str| {
         store.pod(name, json!({"terminationGracePeriodSeconds": 5, "containers": [{"name": "web", "image": engine.image, "command": ["/bin/sh", "-c", SERVE]}]}));
     };
@@ -484,14 +501,19 @@ async fn docker_agent_restart_leaves_containers_running() {
     serve("orphan");
     store.until_ready("web").await;
     store.until_ready("orphan").await;
-    let client = engine.client().await;
-    let body = bollard::models::ContainerCreateBody {
-        image: Some(engine.image.clone()),
-        entrypoint: Some(vec!["/bin/busybox".into(), "sleep".into(), "600".into()]),
-        ..Default::default()
-    };
-    let foreign = client.create_container(None, body).await.unwrap().id;
-    client.start_container(&foreign, None).await.unwrap();
+    // Only the Docker Engine also runs containers of other users.
+    let mut foreign = None;
+    if let Some(docker) = engine.as_docker() {
+        let client = docker.client().await;
+        let body = bollard::models::ContainerCreateBody {
+            image: Some(engine.image.clone()),
+            entrypoint: Some(vec!["/bin/busybox".into(), "sleep".into(), "600".into()]),
+            ..Default::default()
+        };
+        let id = client.create_container(None, body).await.unwrap().id;
+        client.start_container(&id, None).await.unwrap();
+        foreign = Some((client, id));
+    }
     let of_web = async || -> Vec<Container> {
         runtime.list().await.unwrap().into_iter().filter(|observed| observed.pod.name == "web").collect()
     };
@@ -499,7 +521,7 @@ async fn docker_agent_restart_leaves_containers_running() {
     running.stop().await;
     store.force_delete("orphan");
 
-    let again = start_on_docker(&engine, &store);
+    let again = engine.start_agent(&store);
     let mut events = runtime.events().await.unwrap();
     let cleared = tokio::time::timeout(Duration::from_secs(60), async {
         while runtime.list().await.unwrap().iter().any(|observed| observed.pod.name == "orphan") {
@@ -508,20 +530,21 @@ async fn docker_agent_restart_leaves_containers_running() {
     })
     .await;
     let after = of_web().await;
-    let foreign_runs = client.inspect_container(&foreign, None).await.unwrap().state.unwrap().running;
-    runtime.remove(&foreign).await.unwrap();
+    if let Some((client, id)) = foreign {
+        let foreign_runs = client.inspect_container(&id, None).await.unwrap().state.unwrap().running;
+        runtime.remove(&id).await.unwrap();
+        assert_eq!(foreign_runs, Some(true));
+    }
     assert!(cleared.is_ok(), "the orphaned pod is still running");
     assert_eq!(after, before);
     assert!(after.iter().all(|observed| matches!(observed.state, RunState::Running { .. })));
-    assert_eq!(foreign_runs, Some(true));
     again.stop().await;
 }
 
-#[tokio::test]
-async fn docker_pod_starts_once_config_map_appears() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(pod_starts_once_config_map_appears);
+async fn pod_starts_once_config_map_appears(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     store.pod(
         "lacking",
         json!({"terminationGracePeriodSeconds": 1,
@@ -544,11 +567,10 @@ async fn docker_pod_starts_once_config_map_appears() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_exited_and_unhealthy_containers_restart() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(exited_and_unhealthy_containers_restart);
+async fn exited_and_unhealthy_containers_restart(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let image = &engine.image;
     store.pod(
         "ends",
@@ -576,11 +598,10 @@ async fn docker_exited_and_unhealthy_containers_restart() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_termination_message_follows_policy() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(termination_message_follows_policy);
+async fn termination_message_follows_policy(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let container = |name: &str, policy: &str, script: &str| json!({"name": name, "image": engine.image, "command": ["/bin/sh", "-c", script], "terminationMessagePolicy": policy});
     let mut elsewhere = container("elsewhere", "File", "echo words elsewhere > /why; exit 1");
     elsewhere["terminationMessagePath"] = json!("/why");

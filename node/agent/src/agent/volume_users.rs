@@ -260,7 +260,7 @@ impl Freeze {
         self.unless_exited(id, result).await
     }
 
-    /// Thaws a container, also if the runtime is away for a while. Fails if something else has thawed it.
+    /// Thaws a container, also if another operation on it takes long. Fails if something else has thawed it.
     async fn thaw_one(&self, id: &str) -> Result<(), RuntimeError> {
         loop {
             match self.runtime.set_freezer(id, FreezerState::Thawed).await {

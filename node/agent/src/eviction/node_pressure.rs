@@ -82,8 +82,8 @@ impl PressureTracker {
         let disks: Vec<String> = disks.collect();
         let disk = (!disks.is_empty()).then(|| {
             format!(
-                "within the last 5 min, {} were free: delete unneeded data; `docker system df` shows the space used \
-                 by images and containers",
+                "within the last 5 min, {} were free: delete unneeded data; on a Docker node, `docker system df` \
+                 shows the space used by images and containers",
                 disks.join(" and ")
             )
         });

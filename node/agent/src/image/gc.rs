@@ -2,7 +2,7 @@
 //!
 //! As in the kubelet, collection starts above 85% disk usage and removes the least recently used
 //! images until usage is 80%. After a pull or import fails for lack of space, all eligible images
-//! are removed: the engine has already deleted the partial image, so the disk looks emptier than it
+//! are removed: the runtime has already deleted the partial image, so the disk looks emptier than it
 //! was.
 //!
 //! Unlike the kubelet, the agent keeps every image that the cluster may still start, because its
@@ -95,13 +95,17 @@ impl ReferencedImages {
         self.names.insert(name);
     }
 
-    /// Adds the images of all containers in a JSON value, at any nesting depth.
+    /// Adds the images of all containers and image volumes in a JSON value, at any nesting depth.
     fn add_from_value(&mut self, part: &Value) {
         let Value::Object(fields) = part else { return };
         for (field, value) in fields {
             if matches!(field.as_str(), "containers" | "initContainers") {
                 let containers = value.as_array().into_iter().flatten();
                 let images = containers.filter_map(|container| container.get("image")?.as_str()?.parse().ok());
+                images.for_each(|image| self.add(image));
+            } else if field == "volumes" {
+                let volumes = value.as_array().into_iter().flatten();
+                let images = volumes.filter_map(|volume| volume.pointer("/image/reference")?.as_str()?.parse().ok());
                 images.for_each(|image| self.add(image));
             } else {
                 self.add_from_value(value);

@@ -49,7 +49,7 @@ impl ImageManager {
         Ok(ImageDescription { id: image.id, source: image.source, is_loaded: loaded.is_some(), config: *image.config })
     }
 
-    /// Returns the loaded image of a name, or else the engine's.
+    /// Returns the loaded image of a name, or else the runtime's.
     async fn find_present(
         &self,
         name: &str,

@@ -4,10 +4,12 @@
 //! including its integer arithmetic and rounding.
 
 use quorate_objects::{
+    accessors,
     k8s::api::core::v1::{Container, PodSpec},
-    meta::quantity::Quantity,
-    pod::resources::{QosClass, limit, request},
+    meta::{quantity::Quantity, resource_list::ResourceList},
+    pod::resources::{QosClass, effective_limit, has_pod_level_resources, limit, pod_limit, pod_request, request},
 };
+use serde_json::json;
 
 use crate::runtime::{CPU_PERIOD, Limits, RuntimeInfo};
 
@@ -47,21 +49,47 @@ impl MachineCapacity {
 }
 
 /// Returns the cgroup settings of a container on a node with `node_memory` bytes.
+///
+/// Its limits never exceed the pod's, because cgroup v1 refuses a CPU quota above the parent's. It
+/// inherits them if it has none, so that a program that reads its own cgroup finds them.
 #[must_use]
 pub(crate) fn limits(pod: &PodSpec, container: &Container, node_memory: u64) -> Limits {
-    let cpu_limit = limit(container, "cpu").map(Quantity::millis);
-    let memory_limit = limit(container, "memory").map(Quantity::units).filter(|bytes| *bytes > 0);
+    let cpu_limit = effective_limit(pod, container, "cpu").map(Quantity::millis);
+    let memory_limit = effective_limit(pod, container, "memory").map(Quantity::units);
     let is_critical = pod.priority_class_name.as_deref() == Some(NODE_CRITICAL);
     let qos = if is_critical { QosClass::Guaranteed } else { QosClass::from_pod_spec(pod) };
     let cpu_weight = request(container, "cpu").map(Quantity::millis).or(cpu_limit).unwrap_or(0);
     Limits {
-        cpu_shares: (i128::from(cpu_weight) * 1024 / 1000).try_into().unwrap_or(SHARES.1).clamp(SHARES.0, SHARES.1),
-        cpu_quota: cpu_limit
-            .filter(|milli| *milli > 0)
-            .map(|milli| milli.saturating_mul(CPU_PERIOD / 1000).max(MIN_CPU_QUOTA)),
+        cpu_shares: cpu_shares(cpu_weight),
+        cpu_quota: cpu_limit.map(cpu_quota),
         memory: memory_limit,
         oom_score: oom_score(qos, oom_memory_request(pod, container), node_memory),
     }
+}
+
+/// Returns the settings of the cgroup that a pod's containers share, if it has pod-level resources.
+/// `requests` and `limits` are its totals, which include its overhead.
+#[must_use]
+pub(crate) fn pod_limits(pod: &PodSpec, requests: &ResourceList, limits: &ResourceList) -> Option<Limits> {
+    if !has_pod_level_resources(pod) {
+        return None;
+    }
+    // Otherwise the total covers only those containers that have a limit.
+    let shared_limit = |resource: &str| pod_limit(pod, resource).and_then(|_| limits.get(resource));
+    Some(Limits {
+        cpu_shares: cpu_shares(requests.get("cpu").unwrap_or(0)),
+        cpu_quota: shared_limit("cpu").map(cpu_quota),
+        memory: shared_limit("memory"),
+        oom_score: 0,
+    })
+}
+
+fn cpu_shares(millis: i64) -> i64 {
+    (i128::from(millis) * 1024 / 1000).try_into().unwrap_or(SHARES.1).clamp(SHARES.0, SHARES.1)
+}
+
+fn cpu_quota(millis: i64) -> i64 {
+    millis.saturating_mul(CPU_PERIOD / 1000).max(MIN_CPU_QUOTA)
 }
 
 fn oom_score(qos: QosClass, memory_request: i64, node_memory: u64) -> i64 {
@@ -80,7 +108,17 @@ fn oom_score(qos: QosClass, memory_request: i64, node_memory: u64) -> i64 {
 fn oom_memory_request(pod: &PodSpec, container: &Container) -> i64 {
     let is_sidecar = container.restart_policy.as_deref() == Some("Always");
     let least = pod.containers.iter().map(memory_request).min().filter(|_| is_sidecar);
-    memory_request(container).max(least.unwrap_or(0))
+    memory_request(container).max(least.unwrap_or(0)).saturating_add(share_of_pod_request(pod))
+}
+
+/// Returns each container's equal share of the pod-level memory request that none of them requests.
+fn share_of_pod_request(pod: &PodSpec) -> i64 {
+    let Some(of_pod) = pod_request(pod, "memory") else { return 0 };
+    let spec = json!(pod);
+    let of_containers = ResourceList::from_containers(accessors::PodSpec::new(&spec), "requests").get("memory");
+    let remaining = of_pod.units().saturating_sub(of_containers.unwrap_or(0)).max(0);
+    let containers = pod.containers.len() + pod.init_containers.as_ref().map_or(0, Vec::len);
+    remaining / i64::try_from(containers).unwrap_or(i64::MAX).max(1)
 }
 
 fn memory_request(container: &Container) -> i64 {
@@ -89,7 +127,7 @@ fn memory_request(container: &Container) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::Value;
 
     use super::*;
 
@@ -134,6 +172,17 @@ mod tests {
         assert_eq!(score(&pod), 750);
         pod.priority_class_name = Some(NODE_CRITICAL.to_owned());
         assert_eq!(score(&pod), -997);
+    }
+
+    #[test]
+    fn containers_stay_within_the_pod_and_share_its_memory_request() {
+        let mut pod =
+            pod(&[json!({}), json!({"limits": {"cpu": "4", "memory": "2Gi"}, "requests": {"memory": "2Gi"}})]);
+        let shared = json!({"limits": {"cpu": "1", "memory": "8Gi"}, "requests": {"cpu": "1", "memory": "6Gi"}});
+        pod.resources = serde_json::from_value(shared).unwrap();
+        let [plain, limited] = [0, 1].map(|index| limits(&pod, &pod.containers[index], 16 << 30));
+        assert_eq!(plain, Limits { cpu_shares: 1024, cpu_quota: Some(100_000), memory: Some(8 << 30), oom_score: 875 });
+        assert_eq!(limited, Limits { memory: Some(2 << 30), oom_score: 750, ..plain });
     }
 
     #[test]

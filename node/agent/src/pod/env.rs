@@ -18,7 +18,7 @@ use quorate_objects::{
     },
     kinds::{CONFIGMAPS, SECRETS, SERVICES},
     meta::quantity::Quantity,
-    pod::resources::{limit, request},
+    pod::resources::{effective_limit, request},
     snapshot::Snapshot,
 };
 
@@ -195,8 +195,8 @@ pub(crate) fn field(bound: &BoundPod, location: PodLocation<'_>, path: &str) -> 
 
 /// Resolves a `resourceFieldRef`: a request or limit, divided by the divisor and rounded up.
 ///
-/// Uses the container that the selector names, or else `own`. An unset limit resolves to the node's
-/// capacity.
+/// Uses the container that the selector names, or else `own`. An unset limit resolves to the pod's,
+/// or else to the node's capacity.
 pub(crate) fn resource(
     bound: &BoundPod,
     location: PodLocation<'_>,
@@ -212,9 +212,7 @@ pub(crate) fn resource(
     let unsupported = || SourceError::UnsupportedResource { path: selector.resource.clone() };
     let (list, name) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let amount = match list {
-        "limits" => {
-            limit(container, name).filter(|limit| *limit > Quantity::ZERO).or_else(|| location.machine.get(name))
-        }
+        "limits" => effective_limit(&bound.spec, container, name).or_else(|| location.machine.get(name)),
         "requests" => request(container, name),
         _ => return Err(unsupported()),
     };

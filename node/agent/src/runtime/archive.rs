@@ -11,6 +11,8 @@
 //! Invariant: the output contains only ownership tags, each for a digest verified to belong to the
 //! image. Memory use is limited to the image metadata and one small file at a time.
 
+mod budget;
+mod description;
 mod entry;
 
 use std::{
@@ -23,18 +25,22 @@ use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use thiserror::Error;
 
-use self::entry::{Layout, plain_header};
+use self::{
+    budget::{HeaderBudget, MAX_METADATA_MIB, MetadataBudget},
+    description::Description,
+    entry::{Layout, plain_header},
+};
 
 /// Maximum size in bytes of a metadata file that is read into memory. Layers are streamed.
 const MAX_METADATA_SIZE: u64 = 4 << 20;
 /// Maximum number of images in one archive.
 const MAX_IMAGES: usize = 64;
+/// Maximum number of entries in one archive, because something is kept of each.
+const MAX_ENTRIES: usize = 40_000;
+/// Maximum number of further digests that are recorded for the images of one archive.
+const MAX_ALIASES: usize = 8;
 /// More layers than any engine accepts in one image.
 pub(crate) const MAX_LAYERS: usize = 128;
-/// Length of a layer's digest, including `sha256:`.
-const DIGEST_LEN: usize = 71;
-/// Maximum number of characters that are kept of an architecture's name.
-const MAX_ARCHITECTURE_LEN: usize = 32;
 
 /// The file that lists the images in an archive.
 const MANIFEST: &str = "manifest.json";
@@ -80,6 +86,12 @@ pub(crate) enum ArchiveError {
     TooLarge { name: String, size: u64 },
     #[error("the archive contains {0} images, the limit is {MAX_IMAGES}")]
     TooMany(usize),
+    #[error("the archive has more than {MAX_ENTRIES} entries")]
+    TooManyEntries,
+    #[error(
+        "the archive's names and manifests need more than {MAX_METADATA_MIB} MiB of memory: load fewer images at once"
+    )]
+    TooMuchMetadata,
     #[error("image config `{0}` is missing from the archive")]
     NoConfiguration(String),
     #[error("{name:?} in the archive {because}: create the archive with `docker save`")]
@@ -113,17 +125,25 @@ pub(crate) fn strip_tags_with(
     if head == [0x1f, 0x8b] {
         return Err(ArchiveError::Compressed);
     }
-    let mut archive = tar::Archive::new(head.as_slice().chain(from));
+    let budget = HeaderBudget::default();
+    let mut archive = tar::Archive::new(budget.reader(head.as_slice().chain(from)));
     let mut stripped = tar::Builder::new(to);
     let (mut digests, mut parts) = (BTreeMap::<String, String>::new(), DigestGraph::new());
     let (mut manifest, mut index) = (None, None);
     let mut layers = BTreeMap::<String, Vec<String>>::new();
+    let mut memory = MetadataBudget::default();
     let mut layout = Layout::default();
     let mut architectures = BTreeMap::new();
-    for entry in archive.entries()? {
+    let mut entries = archive.entries()?.enumerate();
+    while let Some((count, entry)) = budget.apply(|| entries.next()) {
+        if count == MAX_ENTRIES {
+            return Err(ArchiveError::TooManyEntries);
+        }
         let entry = entry?;
         let kind = entry.header().entry_type();
         let Some(name) = layout.add(&entry.path()?.to_string_lossy(), kind)? else { continue };
+        // The name is kept in `layout` and in `digests`.
+        memory.spend(2 * name.len())?;
         if name == REPOSITORIES || name.ends_with(LEGACY_METADATA) {
             continue;
         }
@@ -154,6 +174,7 @@ pub(crate) fn strip_tags_with(
         let left = entry.size();
         ExactReader { inner: entry, left }.read_to_end(&mut file)?;
         if is_metadata {
+            memory.spend_on_json(&file)?;
             let description: Value =
                 serde_json::from_slice(&file).map_err(|error| ArchiveError::InvalidMetadata(name.clone(), error))?;
             // Written last, because the files that it references may come later in the archive.
@@ -162,9 +183,11 @@ pub(crate) fn strip_tags_with(
             continue;
         }
         let digest = id(&file);
-        parts.insert(digest.clone(), referenced_digests(&file));
-        layers.insert(digest.clone(), layer_digests(&file));
-        architectures.extend(architecture(&file).map(|architecture| (digest.clone(), architecture)));
+        let description = Description::parse(&file);
+        memory.spend(description.size())?;
+        parts.insert(digest.clone(), description.references);
+        layers.insert(digest.clone(), description.layers);
+        architectures.extend(description.architecture.map(|architecture| (digest.clone(), architecture)));
         digests.insert(name.clone(), digest);
         stripped.append_data(&mut header, &name, file.as_slice())?;
     }
@@ -172,8 +195,8 @@ pub(crate) fn strip_tags_with(
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     let (header, mut manifest) = manifest.ok_or(ArchiveError::NoManifest)?;
     let packed = list_images(&manifest, &digests, &architectures)?;
+    replace_tags(&mut manifest, index.as_mut().map(|(_, index)| index), &packed, &parts, &mut memory, mark)?;
     before_manifest(packed.iter().map(|image| layers.get(&image.id).cloned().unwrap_or_default()).collect())?;
-    replace_tags(&mut manifest, index.as_mut().map(|(_, index)| index), &packed, &parts, mark);
     let index = index.map(|(header, index)| (INDEX, header, index));
     for (name, mut header, description) in index.into_iter().chain([(MANIFEST, header, manifest)]) {
         let file = description.to_string().into_bytes();
@@ -207,31 +230,8 @@ pub(crate) fn id(configuration: &[u8]) -> String {
     format!("sha256:{}", HEXLOWER.encode(digest(&SHA256, configuration).as_ref()))
 }
 
-/// Returns the architecture that a file names, if it is an image config.
-fn architecture(file: &[u8]) -> Option<String> {
-    let configuration: Value = serde_json::from_slice(file).ok()?;
-    Some(configuration["architecture"].as_str()?.chars().take(MAX_ARCHITECTURE_LEN).collect())
-}
-
 /// Maps the digest of a file to the digests that it references.
 type DigestGraph = BTreeMap<String, Vec<String>>;
-
-/// Returns the digests that a file references: the manifests of an index, or the config of a
-/// manifest.
-fn referenced_digests(file: &[u8]) -> Vec<String> {
-    // A file that is not JSON, such as a small layer, references nothing.
-    let file: Value = serde_json::from_slice(file).unwrap_or_default();
-    let manifests = file["manifests"].as_array().into_iter().flatten();
-    let parts = manifests.chain([&file["config"]]).filter_map(|part| Some(part["digest"].as_str()?.to_owned()));
-    parts.take(MAX_IMAGES).collect()
-}
-
-/// Returns the layer digests of an image config, lowest first. Any other file has none.
-fn layer_digests(file: &[u8]) -> Vec<String> {
-    let file: Value = serde_json::from_slice(file).unwrap_or_default();
-    let digests = file["rootfs"]["diff_ids"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    digests.filter(|digest| digest.len() == DIGEST_LEN).take(MAX_LAYERS).map(str::to_owned).collect()
-}
 
 /// Returns whether the manifest or index `from` references the config `to`, directly or through a
 /// manifest.
@@ -240,42 +240,65 @@ fn references(parts: &DigestGraph, from: &str, to: &str) -> bool {
     children(from).any(|part| part == to || children(part).any(|part| part == to))
 }
 
+/// Returns the digests of the manifests and indexes to which no entry of the archive's index leads.
+///
+/// A native node sends these if it cannot send the very blobs that they list, for example after it has
+/// decompressed a layer. A pin may still name the image by one of them.
+fn unlisted_documents(parts: &DigestGraph, entries: &[Value]) -> Vec<String> {
+    let listed: Vec<&str> = entries.iter().filter_map(|entry| entry["digest"].as_str()).take(MAX_IMAGES).collect();
+    let is_listed = |digest: &str| listed.iter().any(|root| *root == digest || references(parts, root, digest));
+    let documents = parts.iter().filter(|(_, children)| !children.is_empty()).map(|(digest, _)| digest);
+    documents.take(MAX_IMAGES).filter(|digest| !is_listed(digest)).take(MAX_ALIASES).cloned().collect()
+}
+
 /// Replaces the tags in the manifest and the index with ownership tags.
 fn replace_tags(
     manifest: &mut Value,
     index: Option<&mut Value>,
     packed: &[ArchivedImage],
     parts: &DigestGraph,
+    memory: &mut MetadataBudget,
     mark: impl Fn(&str) -> String,
-) {
+) -> Result<(), ArchiveError> {
     let mut nothing = Vec::new();
     let entries = index.and_then(|index| {
         keep_keys(index, INDEX_KEYS);
         index.get_mut("manifests")?.as_array_mut()
     });
     let entries = entries.unwrap_or(&mut nothing);
+    let unlisted = unlisted_documents(parts, entries);
+    let aliases_of = |id: &str| -> Vec<&str> {
+        unlisted.iter().map(String::as_str).filter(|digest| references(parts, digest, id)).collect()
+    };
     for (image, ArchivedImage { id, .. }) in manifest.as_array_mut().into_iter().flatten().zip(packed) {
         let outermost = entries.iter().filter_map(|entry| entry["digest"].as_str());
         let mut ids: Vec<&str> = outermost.filter(|digest| references(parts, digest, id)).collect();
         if ids.is_empty() {
             ids.push(id);
         }
+        ids.extend(aliases_of(id));
         keep_keys(image, IMAGE_KEYS);
         if let Some(image) = image.as_object_mut() {
-            image.insert("RepoTags".to_owned(), ids.into_iter().map(&mark).collect());
+            let tags: Value = ids.into_iter().map(&mark).collect();
+            memory.spend_on_json(tags.to_string().as_bytes())?;
+            image.insert("RepoTags".to_owned(), tags);
         }
     }
     let mut named = Vec::new();
     for entry in &*entries {
         let outermost = entry["digest"].as_str().unwrap_or_default();
         for ArchivedImage { id, .. } in packed.iter().filter(|image| references(parts, outermost, &image.id)) {
-            let mut entry = entry.clone();
-            keep_keys(&mut entry, DESCRIPTOR_KEYS);
-            entry["annotations"] = json!({(NAME_ANNOTATION): format!("docker.io/{}", mark(id))});
-            named.push(entry);
+            for alias in std::iter::once(id.as_str()).chain(aliases_of(id)) {
+                let mut entry = entry.clone();
+                keep_keys(&mut entry, DESCRIPTOR_KEYS);
+                entry["annotations"] = json!({(NAME_ANNOTATION): format!("docker.io/{}", mark(alias))});
+                memory.spend_on_json(entry.to_string().as_bytes())?;
+                named.push(entry);
+            }
         }
     }
     *entries = named;
+    Ok(())
 }
 
 fn keep_keys(object: &mut Value, keys: &[&str]) {
@@ -385,6 +408,28 @@ mod tests {
         assert_eq!(read(INDEX)["manifests"], json!([{"digest": outermost, "annotations": {(NAME_ANNOTATION): name}}]));
     }
 
+    #[test]
+    fn manifest_without_its_blobs_stays_an_alias() {
+        let configuration = "{}";
+        let manifest = |layer: &str| json!({"config": {"digest": id(b"{}")}, "layers": [layer]}).to_string();
+        let (pinned, sent) = (manifest("zstd"), manifest("uncompressed"));
+        let unrelated = json!({"config": {"digest": id(b"other")}}).to_string();
+        let index = json!({"manifests": [{"digest": id(sent.as_bytes())}]}).to_string();
+        let archive = raw_archive(&[
+            ("c", FILE, configuration.as_bytes()),
+            ("pinned", FILE, pinned.as_bytes()),
+            ("sent", FILE, sent.as_bytes()),
+            ("unrelated", FILE, unrelated.as_bytes()),
+            (INDEX, FILE, index.as_bytes()),
+            (MANIFEST, FILE, IMAGES),
+        ]);
+        let mut stripped = Vec::new();
+        strip_tags(&archive[..], &mut stripped, str::to_owned).unwrap();
+        let again = strip_tags(&stripped[..], io::sink(), str::to_owned).unwrap();
+        assert_eq!(again[0].names, [id(sent.as_bytes()), id(pinned.as_bytes())]);
+        assert!(String::from_utf8_lossy(&stripped).contains(&format!("docker.io/{}", id(pinned.as_bytes()))));
+    }
+
     /// Builds an archive whose names are written as they are. Each header declares its content.
     fn raw_archive(entries: &[(&str, tar::EntryType, &[u8])]) -> Vec<u8> {
         let mut archive = tar::Builder::new(Vec::new());
@@ -447,6 +492,57 @@ mod tests {
         assert!(copied.is_err());
         let text = String::from_utf8_lossy(&stripped);
         assert!(!text.contains(MANIFEST) && !text.contains("1f/json"), "{text}");
+    }
+
+    #[test]
+    fn oversized_header_is_not_read_to_its_end() {
+        for kind in [tar::EntryType::GNULongName, tar::EntryType::GNULongLink, tar::EntryType::XHeader] {
+            let size = 2 * budget::MAX_HEADER_BYTES as u64;
+            let mut header = plain_header(kind, 0);
+            header.set_size(size);
+            header.set_cksum();
+            let mut content = io::repeat(b'a').take(size);
+            let input = header.as_bytes().as_slice().chain(&mut content);
+            let error = strip_tags(input, io::sink(), str::to_owned).unwrap_err();
+            assert!(quorate_proto::error::chain(&error).contains("exceed the limit"), "{kind:?}: {error:?}");
+            assert!(content.limit() > 0, "{kind:?}");
+        }
+    }
+
+    #[test]
+    fn number_of_entries_is_limited() {
+        let archive = raw_archive(&[("./", tar::EntryType::Directory, b"")]);
+        let archive = archive[..512].repeat(MAX_ENTRIES + 1);
+        let error = strip_tags(archive.as_slice(), io::sink(), str::to_owned).unwrap_err();
+        assert!(matches!(error, ArchiveError::TooManyEntries), "{error}");
+    }
+
+    #[test]
+    fn metadata_is_limited_in_total() {
+        let digests = vec![id(b"layer"); MAX_LAYERS];
+        let configs: Vec<_> = (0..6000).map(|n| json!({"n": n, "rootfs": {"diff_ids": digests}}).to_string()).collect();
+        let mut many_configs: Vec<_> = configs.iter().map(|config| ("c", FILE, config.as_bytes())).collect();
+        many_configs.push((MANIFEST, FILE, IMAGES));
+
+        let objects = json!({"manifests": vec![json!({"a": 0}); 100_000]}).to_string();
+        let many_objects = vec![("c", FILE, &b"{}"[..]), (INDEX, FILE, objects.as_bytes()), (MANIFEST, FILE, IMAGES)];
+
+        // The output has a copy of an index entry for each image that it leads to.
+        let manifest = json!({"config": {"digest": id(b"{}")}}).to_string();
+        let entry = json!({"digest": id(manifest.as_bytes()), "platform": "x".repeat(2 << 20)});
+        let index = json!({"manifests": [entry]}).to_string();
+        let images = json!(vec![json!({"Config": "c"}); MAX_IMAGES]).to_string();
+        let many_copies = vec![
+            ("c", FILE, &b"{}"[..]),
+            ("m", FILE, manifest.as_bytes()),
+            (INDEX, FILE, index.as_bytes()),
+            (MANIFEST, FILE, images.as_bytes()),
+        ];
+
+        for entries in [many_configs, many_objects, many_copies] {
+            let error = strip_tags(raw_archive(&entries).as_slice(), io::sink(), str::to_owned).unwrap_err();
+            assert!(error.to_string().contains("more than 48 MiB"), "{error}");
+        }
     }
 
     #[test]

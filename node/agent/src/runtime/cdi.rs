@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_objects::manifest::{self, ManifestError};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use thiserror::Error;
 
@@ -20,8 +20,6 @@ use thiserror::Error;
 const MAX_DEVICES: usize = 256;
 /// Maximum length in bytes of a device name and of each part of a kind.
 const MAX_NAME_LEN: usize = 253;
-/// Device node fields that are taken from the device file on the host.
-const HOST_DERIVED_FIELDS: [&str; 3] = ["type", "major", "minor"];
 /// Mount options that every engine honours, or that only restate its default behaviour more
 /// strictly.
 const SUPPORTED_MOUNT_OPTIONS: [&str; 8] = ["ro", "rw", "bind", "rbind", "private", "rprivate", "nosuid", "nodev"];
@@ -87,8 +85,33 @@ pub(crate) struct ContainerEdits {
     pub(crate) env: Vec<String>,
     pub(crate) device_nodes: Vec<DeviceNode>,
     pub(crate) mounts: Vec<CdiMount>,
+    #[serde(deserialize_with = "nullable_list")]
+    pub(crate) hooks: Vec<CdiHook>,
+    /// Supplemental groups.
+    #[serde(deserialize_with = "nullable_list")]
+    pub(crate) additional_gids: Vec<u32>,
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
+}
+
+/// A program that the OCI runtime runs on the host.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CdiHook {
+    /// The stage, as the OCI runtime specification names it.
+    pub(crate) hook_name: String,
+    pub(crate) path: String,
+    #[serde(default, deserialize_with = "nullable_list")]
+    pub(crate) args: Vec<String>,
+    #[serde(default, deserialize_with = "nullable_list")]
+    pub(crate) env: Vec<String>,
+    /// In seconds.
+    pub(crate) timeout: Option<u32>,
+}
+
+/// Go writes an empty list as `null`.
+fn nullable_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 /// A device file.
@@ -101,6 +124,14 @@ pub(crate) struct DeviceNode {
     host_path: Option<String>,
     /// Any combination of `r`, `w` and `m`.
     pub(crate) permissions: Option<String>,
+    /// `b` or `c`. This and the numbers default to those of the host's file.
+    #[serde(rename = "type")]
+    pub(crate) kind: Option<String>,
+    pub(crate) major: Option<u32>,
+    pub(crate) minor: Option<u32>,
+    pub(crate) file_mode: Option<u32>,
+    pub(crate) uid: Option<u32>,
+    pub(crate) gid: Option<u32>,
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
 }
@@ -112,19 +143,26 @@ impl DeviceNode {
     }
 }
 
-/// A bind mount of a host file or directory.
+/// A mount, usually of a host file or directory.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct CdiMount {
     pub(crate) host_path: String,
     pub(crate) container_path: String,
     #[serde(default)]
-    options: Vec<String>,
+    pub(crate) options: Vec<String>,
+    /// The type of the file system.
+    #[serde(rename = "type")]
+    pub(crate) kind: Option<String>,
     #[serde(flatten)]
     others: BTreeMap<String, Value>,
 }
 
 impl CdiMount {
+    pub(crate) fn is_bind(&self) -> bool {
+        matches!(self.kind.as_deref(), None | Some("" | "bind" | "none"))
+    }
+
     pub(crate) fn read_only(&self) -> bool {
         self.options.iter().any(|option| option == "ro")
     }
@@ -134,18 +172,29 @@ impl ContainerEdits {
     /// Returns the CDI name of the first field or mount option that requires native CDI support in
     /// the engine.
     pub(crate) fn unsupported_feature(&self) -> Option<&str> {
+        let mut fields = vec![("hooks", !self.hooks.is_empty()), ("additionalGids", !self.additional_gids.is_empty())];
+        for node in &self.device_nodes {
+            fields.extend(
+                [("fileMode", node.file_mode), ("gid", node.gid), ("uid", node.uid)]
+                    .map(|(name, value)| (name, value.is_some())),
+            );
+        }
+        for mount in &self.mounts {
+            fields.push(("type", !mount.is_bind()));
+            for option in &mount.options {
+                fields.push((option, !SUPPORTED_MOUNT_OPTIONS.contains(&option.as_str())));
+            }
+        }
+        fields.into_iter().find_map(|(name, is_used)| is_used.then_some(name)).or_else(|| self.unknown_feature())
+    }
+
+    /// Returns the CDI name of the first field that the agent cannot put into a bundle either.
+    pub(crate) fn unknown_feature(&self) -> Option<&str> {
         let is_given = |value: &Value| !value.is_null() && value.as_array().is_none_or(|list| !list.is_empty());
         let of_nodes = self.device_nodes.iter().flat_map(|node| &node.others);
-        let of_nodes = of_nodes.filter(|(name, _)| !HOST_DERIVED_FIELDS.contains(&name.as_str()));
         let of_mounts = self.mounts.iter().flat_map(|mount| &mount.others);
-        let of_mounts =
-            of_mounts.filter(|(name, value)| *name != "type" || !matches!(value.as_str(), Some("" | "bind" | "none")));
         let mut others = self.others.iter().chain(of_nodes).chain(of_mounts);
-        let options = || self.mounts.iter().flat_map(|mount| &mount.options);
-        let other = others.find(|(_, value)| is_given(value)).map(|(name, _)| name);
-        other
-            .or_else(|| options().find(|option| !SUPPORTED_MOUNT_OPTIONS.contains(&option.as_str())))
-            .map(String::as_str)
+        others.find(|(_, value)| is_given(value)).map(|(name, _)| name.as_str())
     }
 
     /// Merges `more` into these edits, skipping duplicates.
@@ -160,6 +209,8 @@ impl ContainerEdits {
         add(&mut self.env, &more.env);
         add(&mut self.device_nodes, &more.device_nodes);
         add(&mut self.mounts, &more.mounts);
+        add(&mut self.hooks, &more.hooks);
+        add(&mut self.additional_gids, &more.additional_gids);
         self.others.extend(more.others.clone());
     }
 
@@ -169,7 +220,9 @@ impl ContainerEdits {
 
     fn validate(&self) -> Result<(), InvalidSpec> {
         let node_paths = self.device_nodes.iter().flat_map(|node| [node.source(), &node.path]);
-        let mount_paths = self.mounts.iter().flat_map(|mount| [&*mount.host_path, &mount.container_path]);
+        // The source of another type of mount, such as `tmpfs`, is not a path.
+        let sources = self.mounts.iter().filter(|mount| mount.is_bind()).map(|mount| mount.host_path.as_str());
+        let mount_paths = sources.chain(self.mounts.iter().map(|mount| mount.container_path.as_str()));
         if let Some(path) = node_paths.chain(mount_paths).find(|path| !path.starts_with('/')) {
             return Err(InvalidSpec::RelativePath(path.to_owned()));
         }
@@ -410,6 +463,15 @@ containerEdits:
         assert_eq!(edits("{\"deviceNodes\": [{\"path\": \"dev/x\"}]}"), "a.json: path `dev/x` must start with `/`");
         assert_eq!(edits("{\"env\": [\"=x\"]}"), "a.json: invalid environment variable `=x`: expected `NAME=value`");
         assert_eq!(parse_spec("kind: a.b/c", "a.yaml").unwrap_err().to_string(), "a.yaml: missing field `cdiVersion`");
+    }
+
+    #[test]
+    fn hooks_of_a_device_follow_those_of_its_file() {
+        let own = "{path: /dev/nvidia0}], hooks: [{hookName: poststop, path: /bin/true, args: null}]}";
+        let devices =
+            all_names(vec![vec![parse_spec(&GPUS.replace("{path: /dev/nvidia0}]}", own), "a.yaml").unwrap()]]);
+        let stages: Vec<_> = devices["nvidia.com/gpu=0"].hooks.iter().map(|hook| hook.hook_name.as_str()).collect();
+        assert_eq!(stages, ["createContainer", "poststop"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Conformance suite for `Runtime`, run against both implementations.
+//! Conformance suite for `Runtime`, run against all implementations.
 //!
 //! Features that the simulation omits are listed in the header of `simulated` and are tested only
 //! on the Docker Engine.
@@ -20,6 +20,7 @@ use crate::{
     testing::{TestClock, uid},
 };
 
+mod native;
 mod streaming;
 
 /// The test containers. Each is an image and, for a real engine, a shell script.
@@ -54,6 +55,9 @@ pub(super) fn sandbox_spec(name: &str) -> SandboxSpec {
         sysctls: BTreeMap::new(),
         share_processes: false,
         selinux: crate::runtime::SeLinuxLabel::default(),
+        user_namespace: false,
+        pod_limits: None,
+        cluster_dns: None,
     }
 }
 
@@ -311,10 +315,18 @@ async fn conforms(
     let resized = find_one(runtime, |container| container.id == again).await;
     assert_eq!((resized.limits, resized.state), (less, running.state));
 
-    // The pod's disk usage is reported.
-    let usage = runtime.usage(&pod("web")).await.unwrap();
+    // The pod's disk usage is reported, once the container has written its file.
+    let has_written = async {
+        loop {
+            let usage = runtime.usage(&pod("web")).await.unwrap();
+            if usage.containers["app"] >= 1 << 20 {
+                return usage;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let usage = tokio::time::timeout(Duration::from_secs(60), has_written).await.unwrap();
     assert_eq!(usage.containers.keys().collect::<Vec<_>>(), ["app"]);
-    assert!(usage.containers["app"] >= 1 << 20, "{usage:?}");
     assert_eq!(runtime.usage(&pod("gone")).await.unwrap(), StorageUsage::default());
 
     // Stats are reported, and CPU time increases.
@@ -412,21 +424,26 @@ async fn conforms(
     files_conform(runtime).await;
 }
 
+/// Returns the test containers for an image with `sh` and `busybox`.
+fn busybox_containers(image: &str) -> TestContainers<'_> {
+    let runs = "busybox dd if=/dev/zero of=/written bs=1M count=1; busybox httpd -p 8080 -h /; \
+                trap 'exit 143' TERM; while :; do busybox sleep 0.1; done";
+    let fails = "echo one; busybox sleep 1; echo two; echo the disk is full > /dev/termination-log; exit 3";
+    // The shell holds twice the memory limit.
+    let grows = "kept=$(busybox head -c 67108864 /dev/zero | busybox tr '\\0' x)";
+    let [runs, fails, stays, grows] = [runs, fails, "exec busybox cat", grows].map(|script| (image, script));
+    let echo_command = ["/bin/sh", "-c", "busybox cat; exit 4"].map(str::to_owned).to_vec();
+    TestContainers { runs, fails, stays, grows, echo_command }
+}
+
 #[tokio::test]
 async fn docker_runtime_conforms() {
     let engine = TestEngine::start().await;
     let (registry, client) = (TestRegistry::start().await, engine.client().await);
     let published = format!("{}/web", registry.address);
     registry.publish(&engine, &client, &published, "conforms").await;
-    let runs = "busybox dd if=/dev/zero of=/written bs=1M count=1; busybox httpd -p 8080 -h /; \
-                trap 'exit 143' TERM; while :; do busybox sleep 0.1; done";
-    let fails = "echo one; busybox sleep 1; echo two; echo the disk is full > /dev/termination-log; exit 3";
-    // The shell holds twice the memory limit.
-    let grows = "kept=$(busybox head -c 67108864 /dev/zero | busybox tr '\\0' x)";
-    let [runs, fails, stays, grows] = [runs, fails, "exec busybox cat", grows].map(|script| (&*engine.image, script));
-    let echo_command = ["/bin/sh", "-c", "busybox cat; exit 4"].map(str::to_owned).to_vec();
     let conforms = async {
-        conforms(&*engine.runtime, TestContainers { runs, fails, stays, grows, echo_command }).await;
+        conforms(&*engine.runtime, busybox_containers(&engine.image)).await;
         let [existing, missing] = [1, 2].map(|tag| format!("{published}:{tag}"));
         pulls_conform(&*engine.runtime, &existing, &missing, &[registry.credentials()]).await;
         pull_fails(&*engine.runtime, &existing, &[]).await;

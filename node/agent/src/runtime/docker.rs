@@ -37,23 +37,25 @@ use tokio::{sync::watch, time::Instant};
 
 use super::{
     Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
-    DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Runtime, RuntimeError,
-    RuntimeInfo, SandboxSpec, StorageUsage, Volume, name,
+    DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, PodRef, Port, ProbeHandler,
+    ProbeResult, Process, ProcessId, PullProgress, Runtime, RuntimeError, RuntimeFeatures, RuntimeInfo, SandboxSpec,
+    StorageUsage, Tls, Volume, VolumeExtent, VolumeStats,
+    host::{self, blocking, marker::Marker, node_stats, probe, volume},
+    name,
 };
-use crate::runtime::{FreezerState, Limits, ProbeHandler, ProbeResult, Tls, VolumeExtent, VolumeStats};
 
 mod client;
 mod container;
 mod device;
 mod diagnose;
+mod exec_probe;
 mod freezer;
 mod image;
 pub mod maintenance;
-mod node_stats;
-mod probe;
 mod sandbox;
+mod storage;
 mod streaming;
-pub(crate) mod volume;
+mod user_namespace;
 
 #[cfg(test)]
 pub(crate) use self::sandbox::setup::scratch;
@@ -116,7 +118,7 @@ pub struct Docker {
     /// IDs of the containers that this process is starting, until their start event arrives.
     starting: Arc<Mutex<BTreeSet<String>>>,
     /// The most recently discovered devices.
-    devices: Mutex<device::Devices>,
+    devices: Mutex<host::device::Devices>,
     /// The directories that the engine writes to. Empty until it first responds.
     data_dirs: Mutex<BTreeSet<PathBuf>>,
     /// The one of `data_dirs` that holds the images.
@@ -126,10 +128,10 @@ pub struct Docker {
     sandboxes: sandbox::SandboxState,
     durability: image::DurabilityState,
     verification: image::VerificationState,
-    stats: Arc<container::stats::StatsReader>,
+    stats: Arc<host::stats::StatsReader>,
     /// Whether the engine labels its containers for SELinux.
     selinux: AtomicBool,
-    log_links: Arc<tokio::sync::Mutex<container::log_links::LogLinks>>,
+    log_links: Arc<tokio::sync::Mutex<host::log_links::LogLinks>>,
 }
 
 impl std::fmt::Debug for Docker {
@@ -145,7 +147,7 @@ impl Docker {
     pub fn new(config: Config, tls: Arc<dyn Tls>) -> Self {
         let (client, cache, starting) = (tokio::sync::Mutex::default(), Arc::default(), Arc::default());
         let (devices, data_dirs, root) = (Mutex::default(), Mutex::default(), Mutex::default());
-        let (oom_floor, sandboxes) = (container::oom_score::floor(), sandbox::SandboxState::default());
+        let (oom_floor, sandboxes) = (host::oom_score::floor(), sandbox::SandboxState::default());
         let (selinux, log_links) = (AtomicBool::default(), Arc::default());
         Self {
             config,
@@ -325,16 +327,16 @@ impl Runtime for Docker {
     async fn info(&self) -> Result<RuntimeInfo, RuntimeError> {
         let info = self.call("querying Docker Engine info", QUERY_TIMEOUT, async |client| client.info().await).await?;
         let Config { dir, devices: cdi_dirs, socket, .. } = self.config.clone();
-        *lock(&self.root) = volume::fs_group::RemappedRoot::from_engine_info(&info);
+        *lock(&self.root) = user_namespace::remapped_root(&info);
         self.selinux.store(container::selinux::is_enabled(&info), Ordering::Relaxed);
         let (runtime_info, devices, data_dirs, image_dir) = blocking(move || {
             // A kernel without user namespaces lacks the file, and cannot run a rootless engine.
             let uid_map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-            volume::fs_group::reject_rootless(&info, &socket, &uid_map)?;
-            let devices = device::discover(&cdi_dirs, info.cdi_spec_dirs.as_deref().unwrap_or_default());
-            let data_dirs = node_stats::engine_data_dirs(&info, Path::new(image::CONTAINERD_ROOT));
-            let image_dir = volume::disk_usage::image_dir(&info, Path::new(image::CONTAINERD_ROOT));
-            let (storage, huge_pages) = (volume::disk_usage::size(&dir), container::huge_pages::capacity());
+            user_namespace::reject_rootless(&info, &socket, &uid_map)?;
+            let devices = host::device::discover(&cdi_dirs, info.cdi_spec_dirs.as_deref().unwrap_or_default());
+            let data_dirs = storage::engine_data_dirs(&info, Path::new(image::CONTAINERD_ROOT));
+            let image_dir = storage::image_dir(&info, Path::new(image::CONTAINERD_ROOT));
+            let (storage, huge_pages) = (volume::disk_usage::size(&dir), host::huge_pages::capacity());
             Ok((container::convert::info(info, storage, huge_pages, &devices), devices, data_dirs, image_dir))
         })
         .await?;
@@ -395,6 +397,18 @@ impl Runtime for Docker {
 
     async fn export(&self, id: &str) -> Result<Archive, RuntimeError> {
         self.export_image(id).await
+    }
+
+    async fn image_layers(&self, id: &str) -> Result<Vec<String>, RuntimeError> {
+        Ok(self.layers_of(id).await?.unwrap_or_default())
+    }
+
+    async fn select_layers(&self, layers: &[String]) -> Result<LayerSelection, RuntimeError> {
+        self.select_missing_layers(layers).await
+    }
+
+    async fn export_layers(&self, id: &str, selection: LayerSelection) -> Result<Archive, RuntimeError> {
+        self.export_without(id, selection.present).await
     }
 
     async fn import(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError> {
@@ -484,10 +498,13 @@ impl Runtime for Docker {
     }
 
     async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
+        RuntimeFeatures::default().check_sandbox(sandbox)?;
         self.launch_sandbox(sandbox).await
     }
 
     async fn create(&self, container: &ContainerSpec) -> Result<String, RuntimeError> {
+        RuntimeFeatures::default().check_container(container)?;
+        container::environment::check(container)?;
         let name = name(&container.name, &container.pod_ref(), container.attempt);
         // A volume mount at the same path takes precedence over the termination message file.
         let taken = container.mounts.iter().any(|mount| mount.target == container.message_path);
@@ -496,10 +513,10 @@ impl Runtime for Docker {
         let root = *lock(&self.root);
         let (container, message, profiles) = blocking(move || {
             let profiles = container::security_profile::options(&container, &profiles)?;
-            container::host_devices::check(&container.host_devices)?;
+            host::host_devices::check(&container.host_devices)?;
             volume::subpath::mount(&dir, &mut container, root)?;
             let message =
-                if has_message_file { Some(container::termination_message::create(&dir, &container)?) } else { None };
+                if has_message_file { Some(host::termination_message::create(&dir, &container)?) } else { None };
             Ok((container, message.map(|path| path.to_string_lossy().into_owned()), profiles))
         })
         .await?;
@@ -509,7 +526,7 @@ impl Runtime for Docker {
         container::host_devices::apply(&mut body, &container);
         self.inject_devices(&mut body, &container).await?;
         let version = self.client().await?.client_version();
-        volume::recursive_read_only::adapt_to_version(&mut body, version)?;
+        container::recursive_read_only::adapt_to_version(&mut body, version)?;
         self.label_container(&mut body, &container, message).await?;
         container::security_profile::apply_proc_mount(&mut body, &container);
         if container.strict_groups {
@@ -530,17 +547,17 @@ impl Runtime for Docker {
 
     async fn mark_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || container::marker::Marker::PostStartDone.record(&dir, &uid, &name, &id)).await
+        blocking(move || Marker::PostStartDone.record(&dir, &uid, &name, &id)).await
     }
 
     async fn is_post_start_done(&self, pod: &PodRef, name: &str, id: &str) -> Result<bool, RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || Ok(container::marker::Marker::PostStartDone.is_recorded(&dir, &uid, &name, &id))).await
+        blocking(move || Ok(Marker::PostStartDone.is_recorded(&dir, &uid, &name, &id))).await
     }
 
     async fn mark_interrupted(&self, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {
         let (dir, uid, name, id) = (self.config.dir.clone(), pod.uid.clone(), name.to_owned(), id.to_owned());
-        blocking(move || container::marker::Marker::Interrupted.record(&dir, &uid, &name, &id)).await
+        blocking(move || Marker::Interrupted.record(&dir, &uid, &name, &id)).await
     }
 
     async fn run_housekeeping(&self) -> bool {
@@ -598,7 +615,7 @@ impl Runtime for Docker {
 
     async fn is_any_alive(&self, ids: &[String]) -> Result<bool, RuntimeError> {
         let ids = ids.to_vec();
-        blocking(move || Ok(container::stats::is_any_alive(&ids))).await
+        blocking(move || Ok(host::stats::is_any_alive(&ids))).await
     }
 
     async fn container_stats(&self, id: &str) -> Result<ContainerStats, RuntimeError> {
@@ -677,17 +694,5 @@ fn ignore_not_found(done: Result<(), RuntimeError>) -> Result<(), RuntimeError> 
     match done {
         Err(RuntimeError::NotFound(_)) => Ok(()),
         done => done,
-    }
-}
-
-/// Runs blocking file system work on the blocking thread pool.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
-) -> Result<T, RuntimeError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(error) => {
-            Err(RuntimeError::Host { what: "file system operation failed".to_owned(), because: error.to_string() })
-        }
     }
 }

@@ -148,9 +148,12 @@ impl FailureCause {
                 "make the registry reachable from this node, or import the image with `quorate image load`"
             }
             Self::RegistryWithoutTls => {
-                "add the registry to `insecure-registries` in this node's Docker Engine configuration"
+                "allow plain HTTP on this node: with Docker in `insecure-registries`, otherwise in registries.toml"
             }
-            Self::RegistryCertificate => "install the registry's CA certificate under /etc/docker/certs.d on this node",
+            Self::RegistryCertificate => {
+                "install the registry's CA certificate on this node: under /etc/docker/certs.d, or without Docker as \
+                 `ca_file` in registries.toml"
+            }
             Self::ImageNotFound => "check the image name and tag",
             Self::PlatformNotFound => {
                 "publish the image for this architecture, or select nodes by `kubernetes.io/arch`"
@@ -164,7 +167,7 @@ impl FailureCause {
             Self::UnknownUser => "name a user of the image, or set `runAsUser` to a numeric user ID",
             Self::UnknownGroup => "name a group of the image, or use the group's numeric ID",
             Self::DeviceNotFound => "connect the device, or run the pod on the node that has it",
-            Self::UlimitTooHigh => "lower the ulimit, or raise the limits of the node's Docker Engine",
+            Self::UlimitTooHigh => "lower the ulimit, or raise the limits of the node's daemon or Docker Engine",
             Self::MountTypeMismatch => "set `subPath` to the file, or `mountPath` to a directory",
             Self::SubPathUnusable => "check that the subPath leads to a file or directory inside the volume",
             Self::MemoryLimitTooLow => "increase the container's memory limit",

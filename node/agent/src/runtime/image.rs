@@ -24,6 +24,20 @@ pub struct PullProgress {
 /// An archive as a byte stream.
 pub type Archive = BoxStream<'static, Result<Bytes, RuntimeError>>;
 
+/// What the receiver of an image needs. The default is the whole image, in a form that every runtime reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LayerSelection {
+    /// The number of layers, lowest first, that the receiver has. The archive may omit them.
+    pub present: usize,
+    /// Whether the receiver reads layers that are compressed with zstd.
+    pub accepts_zstd: bool,
+}
+
+/// Returns the number of layers that two images share. A layer is shared only if all layers below it are.
+pub(super) fn count_shared(one: &[String], other: &[String]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
 /// Details of a local image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Image {
@@ -79,5 +93,18 @@ pub struct Credentials {
 impl std::fmt::Debug for Credentials {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "credentials of {} for {}", self.username, self.registry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layer_is_shared_only_above_shared_layers() {
+        let layers = |digests: &str| digests.chars().map(String::from).collect::<Vec<_>>();
+        for (other, expected) in [("abc", 3), ("abcd", 3), ("ab", 2), ("axc", 1), ("xbc", 0), ("", 0)] {
+            assert_eq!(count_shared(&layers("abc"), &layers(other)), expected, "{other}");
+        }
     }
 }

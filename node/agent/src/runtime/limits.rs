@@ -2,6 +2,8 @@
 
 /// The CFS period in microseconds.
 pub const CPU_PERIOD: i64 = 100_000;
+/// Millicores that are reserved for the operating system, the runtime and the daemon.
+pub(crate) const RESERVED_CPU: u32 = 100;
 /// OOM score adjustment of a pod sandbox, which makes it one of the last processes to be killed.
 pub(crate) const SANDBOX_OOM_SCORE: i64 = -998;
 

@@ -22,6 +22,17 @@ pub struct Mount {
     pub relabel: Relabel,
 }
 
+/// A read-only mount of an image's files in a container.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct ImageMount {
+    /// The ID of a local image.
+    pub image_id: String,
+    /// The `subPath` within the image, which no link may escape. Empty for the whole image.
+    pub sub_path: String,
+    /// A path in the container.
+    pub target: String,
+}
+
 /// The SELinux label that a mount's source receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Relabel {

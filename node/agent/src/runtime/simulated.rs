@@ -32,7 +32,7 @@ use tokio::sync::watch;
 use self::{
     container::{KILLED, SimContainer},
     files::SimFiles,
-    image::{MAX_ARCHIVE, SIZE, SimImages},
+    image::{SIZE, SimImages, collect_archive},
     process::ProcessMode,
 };
 use super::{
@@ -40,7 +40,7 @@ use super::{
     DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Role, RunState, Runtime,
     RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage, Volume, VolumeSource, ipam,
 };
-use crate::runtime::{Limits, ProbeFailure, ProbeHandler, ProbeResult};
+use crate::runtime::{Limits, ProbeFailure, ProbeHandler, ProbeResult, RuntimeFeatures};
 
 /// The prefix of this runtime's version.
 pub(crate) const SCHEME: &str = "simulated://";
@@ -92,6 +92,10 @@ struct SimState {
     /// The specs of all created containers, in order.
     #[cfg(test)]
     specs: Vec<ContainerSpec>,
+    /// The specs of all started sandboxes, in order.
+    #[cfg(test)]
+    sandbox_specs: Vec<SandboxSpec>,
+    features: RuntimeFeatures,
     /// Devices, named as in [`RuntimeInfo`].
     devices: Vec<String>,
     /// The machine's architecture, unless it is `amd64`.
@@ -136,10 +140,10 @@ impl Simulated {
     pub fn after_power_loss(&self) -> Self {
         let rows = self.rows();
         let (behaviours, devices, last_address) = (rows.behaviours.clone(), rows.devices.clone(), rows.last_address);
-        let architecture = rows.architecture.clone();
+        let (architecture, features) = (rows.architecture.clone(), rows.features);
         drop(rows);
-        let state = Mutex::new(SimState { behaviours, devices, architecture, last_address, ..SimState::default() });
-        Self { state, ..Self::new(self.config.clone(), Arc::clone(&self.clock)) }
+        let state = SimState { behaviours, features, devices, architecture, last_address, ..SimState::default() };
+        Self { state: Mutex::new(state), ..Self::new(self.config.clone(), Arc::clone(&self.clock)) }
     }
 
     /// Returns the number of successful housekeeping runs.
@@ -306,6 +310,7 @@ impl Runtime for Arc<Simulated> {
     async fn info(&self) -> Result<RuntimeInfo, RuntimeError> {
         let devices = self.rows_if_available()?.devices.clone();
         let architecture = self.rows().architecture.clone();
+        let features = self.rows().features;
         Ok(RuntimeInfo {
             version: format!("{SCHEME}{}", env!("CARGO_PKG_VERSION")),
             kernel: "simulated".to_owned(),
@@ -319,6 +324,7 @@ impl Runtime for Arc<Simulated> {
             storage: STORAGE,
             devices,
             withheld: BTreeMap::new(),
+            features,
         })
     }
 
@@ -468,6 +474,9 @@ impl Runtime for Arc<Simulated> {
         let name = super::name("POD", &sandbox.pod, sandbox.attempt);
         let (id, address) = {
             let mut rows = self.rows_if_available()?;
+            rows.features.check_sandbox(sandbox)?;
+            #[cfg(test)]
+            rows.sandbox_specs.push(sandbox.clone());
             let address =
                 if sandbox.host_network { None } else { Some(self.free_address(&mut rows, self.clock.now())?) };
             let observed = new_container(
@@ -484,6 +493,7 @@ impl Runtime for Arc<Simulated> {
     }
 
     async fn create(&self, container: &ContainerSpec) -> Result<String, RuntimeError> {
+        self.rows().features.check_container(container)?;
         let role = Role::Container {
             name: container.name.clone(),
             hash: container.hash.clone(),
@@ -661,19 +671,6 @@ impl Runtime for Arc<Simulated> {
         }
         Ok(process::port())
     }
-}
-
-/// Buffers a complete archive.
-async fn collect_archive(mut archive: Archive) -> Result<Vec<u8>, RuntimeError> {
-    let mut buffer = Vec::new();
-    while let Some(piece) = archive.next().await {
-        buffer.extend_from_slice(&piece?);
-        if buffer.len() > MAX_ARCHIVE {
-            let because = format!("archive exceeds the simulated runtime's limit of {MAX_ARCHIVE} bytes");
-            return Err(RuntimeError::Rejected(because));
-        }
-    }
-    Ok(buffer)
 }
 
 fn new_container(node: &str, pod: PodRef, role: Role, attempt: u32, grace: Duration, image: &str) -> Container {

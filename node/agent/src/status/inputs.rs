@@ -12,7 +12,9 @@ pub(crate) enum WaitingReason {
     CrashLoopBackOff,
     InvalidImageName,
     ErrImageNeverPull,
-    ErrImagePull,
+    ErrImagePull {
+        image: String,
+    },
     /// Pulling this image has failed more than once.
     ImagePullBackOff {
         image: String,
@@ -37,7 +39,7 @@ impl WaitingReason {
             Self::CrashLoopBackOff => "CrashLoopBackOff",
             Self::InvalidImageName => "InvalidImageName",
             Self::ErrImageNeverPull => "ErrImageNeverPull",
-            Self::ErrImagePull => "ErrImagePull",
+            Self::ErrImagePull { .. } => "ErrImagePull",
             Self::ImagePullBackOff { .. } => "ImagePullBackOff",
             Self::FailedMount | Self::CreateContainerConfigError => "CreateContainerConfigError",
             Self::CreatePodSandboxError => "CreatePodSandboxError",
@@ -136,7 +138,7 @@ mod tests {
         let config = Waiting::new(WaitingReason::CreateContainerConfigError, "MountVolume is not set");
         assert_eq!(event(&config).unwrap(), "Failed Error: MountVolume is not set");
         assert_eq!(mount.reason.as_str(), config.reason.as_str());
-        assert_eq!(event(&Waiting::new(WaitingReason::ErrImagePull, "denied")), None);
+        assert_eq!(event(&Waiting::new(WaitingReason::ErrImagePull { image: "web:9".into() }, "denied")), None);
     }
 
     #[test]

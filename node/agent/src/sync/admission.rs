@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_objects::{
     accessors::PodStatus,
     pod::{
-        HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN,
+        FEATURE_UNSUPPORTED, HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN,
         sysctl::{self, SysctlPattern},
     },
 };
@@ -24,7 +24,7 @@ use quorate_proto::clock::Instant;
 
 use crate::{
     pod::BoundPod,
-    runtime::PodRef,
+    runtime::{PodRef, RuntimeFeatures},
     status::inputs::Termination,
     sync::{backoff::MAX_BACKOFF, pod_state::Admission, pod_worker::PodWorker},
 };
@@ -39,18 +39,30 @@ struct Rejection {
     message: String,
 }
 
+/// What this node offers to pods.
+#[derive(Clone, Copy)]
+pub(super) struct NodeSupport<'a> {
+    pub(super) allowed_sysctls: &'a [SysctlPattern],
+    /// `None` until the runtime has reported them.
+    pub(super) features: Option<RuntimeFeatures>,
+}
+
 /// Decides the admission of the pods that are not admitted yet. `workers` is keyed by pod UID.
 pub(super) fn admit_pods(
     workers: &mut BTreeMap<String, PodWorker>,
     has_containers: impl Fn(&str) -> bool,
-    allowed_sysctls: &[SysctlPattern],
+    support: NodeSupport<'_>,
     now: Instant,
 ) {
     let mut pending = Vec::new();
     for (uid, worker) in workers.iter_mut().filter(|(_, worker)| worker.state.admission != Admission::Admitted) {
         let Some(pod) = active_pod(worker) else { continue };
+        // No pod starts before the runtime has answered, and a rejection could not be undone.
+        if support.features.is_none() && !pod.features.is_empty() && !has_containers(uid) {
+            continue;
+        }
         // Clients can write the status, so it cannot exempt a pod from the node's settings.
-        let is_supported = check_support(pod, allowed_sysctls).is_none();
+        let is_supported = check_support(pod, support).is_none();
         let has_its_ports = pod.host_ports.is_empty() || has_started(pod);
         if has_containers(uid) || (is_supported && has_its_ports) {
             worker.state.admission = Admission::Admitted;
@@ -61,7 +73,7 @@ pub(super) fn admit_pods(
     pending.sort();
     for (_, uid) in pending {
         let Some(pod) = workers.get(&uid).and_then(active_pod) else { continue };
-        let rejection = check_support(pod, allowed_sysctls).or_else(|| find_conflict(pod, workers));
+        let rejection = check_support(pod, support).or_else(|| find_conflict(pod, workers));
         let delay = rejection.as_ref().map(|rejection| rejection_delay(pod, rejection.reason, workers));
         let Some(PodWorker { state, .. }) = workers.get_mut(&uid) else { continue };
         let Some((Rejection { reason, message }, delay)) = rejection.zip(delay) else {
@@ -90,12 +102,15 @@ fn has_started(pod: &BoundPod) -> bool {
 }
 
 /// Returns the reason why this node can never run a pod, if there is one.
-fn check_support(pod: &BoundPod, allowed_sysctls: &[SysctlPattern]) -> Option<Rejection> {
+fn check_support(pod: &BoundPod, support: NodeSupport<'_>) -> Option<Rejection> {
     if pod.spec.os.as_ref().is_some_and(|os| os.name == "windows") {
         let message = "the pod is for Windows, but the node runs Linux".to_owned();
         return Some(Rejection { reason: OS_NOT_SUPPORTED, message });
     }
-    let error = sysctl::check_allowed(&pod.spec, allowed_sysctls).err()?;
+    if let Some(feature) = pod.features.first_missing(&support.features.unwrap_or_default().supported()) {
+        return Some(Rejection { reason: FEATURE_UNSUPPORTED, message: feature.refusal("the node") });
+    }
+    let error = sysctl::check_allowed(&pod.spec, support.allowed_sysctls).err()?;
     Some(Rejection { reason: SYSCTL_FORBIDDEN, message: error.to_string() })
 }
 

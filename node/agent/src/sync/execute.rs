@@ -46,7 +46,7 @@ use crate::{
         network_gate::NetworkGate,
         plan::Action,
         pod_state::MountedVolumes,
-        runtime_spec::ImageSource,
+        runtime_spec::ContainerImages,
     },
     volume::{
         persistent,
@@ -59,8 +59,6 @@ use crate::{
 mod image_choice;
 mod image_pull;
 mod mount;
-
-use crate::sync::execute::image_pull::ImageRequest;
 
 /// Maximum number of concurrent image pulls. More would only share the same bandwidth.
 const PARALLEL_PULLS: usize = 3;
@@ -268,11 +266,11 @@ impl ActionExecutor {
                 started.map_err(ActionError::sandbox)?;
                 Ok(Outcome::SandboxStarted)
             }
-            Action::Start { container, image, field, address, replicated } => {
+            Action::Start { container, images, field, address, replicated } => {
                 if let Some((gate, address)) = self.network_gate.as_ref().zip(address) {
                     gate.wait_for_policies(pod, address).await.map_err(ActionError::sandbox)?;
                 }
-                self.start(pod, *container, &image, &field, &replicated, cancel).await
+                self.start(pod, *container, &images, &field, &replicated, cancel).await
             }
             Action::PostStart { name, id, call, .. } => {
                 // A previous agent may have run the hook without being able to report it.
@@ -431,15 +429,15 @@ impl ActionExecutor {
         &self,
         pod: &PodRef,
         mut container: ContainerSpec,
-        source: &ImageSource,
+        images: &ContainerImages,
         field: &str,
         replicated: &PodMounts,
         cancel: &CancellationToken,
     ) -> Result<Outcome, ActionError> {
-        container.image_id = tokio::select! {
-            image = self.ensure_image(ImageRequest { pod, container: &container, source, field }) => image?,
+        tokio::select! {
+            obtained = self.ensure_images(pod, &mut container, images, field) => obtained?,
             () = cancel.cancelled() => return Ok(Outcome::Done),
-        };
+        }
         if container.run_as_non_root || run_as::needs_image_user(container.user.as_deref()) {
             // Look up the image by ID, because its name may now refer to another image.
             let user = self.runtime.image_user(&container.image_id).await.map_err(ActionError::without_event)?;
@@ -525,7 +523,7 @@ impl ActionExecutor {
     async fn report_error(&self, pod: &PodRef, failure: ActionError) -> Outcome {
         let ActionError { reason, error, event } = failure;
         if matches!(error, RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. })
-            && reason != WaitingReason::ErrImagePull
+            && !matches!(reason, WaitingReason::ErrImagePull { .. })
         {
             return Outcome::Unavailable(error);
         }

@@ -39,7 +39,7 @@ use crate::{
         backoff::go_duration,
         lifecycle_hook::{self, Hook, HookCall},
         pod_state::{Admission, PodState},
-        runtime_spec::{self, ImageSource, StartContext},
+        runtime_spec::{self, ContainerImages, StartContext},
     },
     volume::{persistent::TerminatingPod, replicated::PodMounts, token::TokenFile},
 };
@@ -62,12 +62,12 @@ pub(crate) enum Action {
     Mount { volumes: Vec<Volume>, tokens: Vec<TokenFile>, version: u64, rotate_at: Option<Instant> },
     /// Starts the pod sandbox.
     StartSandbox(Box<SandboxSpec>),
-    /// Pulls the image if necessary, then creates and starts a container. `address` is that of
+    /// Pulls the images if necessary, then creates and starts a container. `address` is that of
     /// the sandbox, unless the pod uses the host network. The start is given up if one of the mounts
     /// in `replicated` is withdrawn meanwhile.
     Start {
         container: Box<ContainerSpec>,
-        image: Box<ImageSource>,
+        images: Box<ContainerImages>,
         field: String,
         address: Option<Ipv4Addr>,
         replicated: PodMounts,
@@ -603,7 +603,7 @@ fn plan_start(
             };
             let action = Action::Start {
                 container: Box::new(spec),
-                image: Box::new(runtime_spec::image_source(bound, container, context.snapshot)),
+                images: Box::new(runtime_spec::container_images(bound, container, context.snapshot)),
                 field: format!("spec.{list}{{{name}}}"),
                 address: sandbox.address.filter(|_| !bound.host_network()),
                 replicated: memory.mounted.as_ref().map(|mounted| mounted.replicated.clone()).unwrap_or_default(),

@@ -236,12 +236,10 @@ impl PodWorker {
                     Some(container) => &mut container.failures,
                     None => &mut memory.failures,
                 };
-                if waiting.reason == WaitingReason::ErrImagePull && !failures.wait().is_zero() {
-                    let bound = self.bound.as_ref();
-                    let container =
-                        bound.and_then(|bound| bound.containers().find(|(container, _)| container.name == slot));
-                    let image = container.and_then(|(container, _)| container.image.as_deref()).unwrap_or_default();
-                    waiting.reason = WaitingReason::ImagePullBackOff { image: image.to_owned() };
+                if let WaitingReason::ErrImagePull { image } = &waiting.reason
+                    && !failures.wait().is_zero()
+                {
+                    waiting.reason = WaitingReason::ImagePullBackOff { image: image.clone() };
                 }
                 // A pod's failures may be months apart.
                 failures.reset_if_stable(now);

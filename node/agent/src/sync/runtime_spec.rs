@@ -10,28 +10,25 @@ use std::{
 
 use quorate_objects::{
     dns_names::DNS_NETWORKS,
-    image::{PinSlot, Variants, node_architecture},
+    image::Variants,
     k8s::api::core::v1::{self as core, Capabilities, Container},
-    kinds::{CONFIGMAPS, NAMESPACES, PODS, RUNTIMECLASSES, SECRETS},
+    kinds::{CONFIGMAPS, NAMESPACES, RUNTIMECLASSES, SECRETS},
     pod::{apparmor, container_options::ContainerOptions, huge_pages, sysctl},
     pod_security::{PodSecurityDefaults, Violations},
     snapshot::Snapshot,
 };
-use quorate_proto::rpc::image::{ImageName, TemplateImage};
+use quorate_proto::rpc::image::ImageName;
 
+pub(crate) use self::images::{ContainerImages, ImageSource, PullPolicy, VolumeImage, container_images};
 use self::{error::ContainerConfigError, mounts::PodVolumes};
 use crate::{
     config::Config,
-    image::pull_secrets,
     pod::{
-        BoundPod, Stage, cgroup_limits,
+        BoundPod, cgroup_limits,
         env::{self, PodLocation},
         run_as::{self, RunAs},
     },
-    runtime::{
-        ContainerSpec, DnsConfig, FsGroup, PodRef, SandboxSpec, SeLinuxLabel, SecurityProfile, Volume, VolumeSource,
-    },
-    status,
+    runtime::{ContainerSpec, DnsConfig, FsGroup, SandboxSpec, SeLinuxLabel, SecurityProfile, Volume, VolumeSource},
     volume::{
         csi, empty_dir,
         error::{MountError, VolumeError},
@@ -40,6 +37,7 @@ use crate::{
 };
 
 mod error;
+mod images;
 mod mounts;
 
 /// Maximum hostname length in bytes (`HOST_NAME_MAX` minus the terminator).
@@ -68,6 +66,7 @@ pub(crate) fn sandbox_spec(bound: &BoundPod, config: &Config, attempt: u32) -> S
         domain: options.domainname.or(cluster_domain),
         fqdn_as_hostname: spec.set_hostname_as_fqdn == Some(true),
         dns: dns(bound, config),
+        cluster_dns: Some(config.dns),
         hosts: aliases
             .filter_map(|alias| {
                 Some((alias.hostnames.as_ref().filter(|names| !names.is_empty())?.join(" "), alias.ip.clone()))
@@ -79,6 +78,8 @@ pub(crate) fn sandbox_spec(bound: &BoundPod, config: &Config, attempt: u32) -> S
             .collect(),
         share_processes: spec.share_process_namespace == Some(true),
         selinux: selinux_label(spec.security_context.as_ref().and_then(|context| context.se_linux_options.as_ref())),
+        user_namespace: spec.host_users == Some(false),
+        pod_limits: cgroup_limits::pod_limits(spec, &bound.requests, &bound.limits),
     }
 }
 
@@ -196,6 +197,7 @@ pub(crate) fn container_spec(
     let has_level = selinux.level.is_some() || selinux_label(pod.se_linux_options.as_ref()).level.is_some();
     let pod_volumes = PodVolumes { bound, snapshot, paths: context.volumes };
     let mounts = pod_volumes.mounts(container, &known, has_level)?;
+    let image_mounts = pod_volumes.image_mounts(container, &known)?;
     let options = container_options(bound, &container.name, snapshot)?;
     let RunAs { user, run_as_non_root } = run_as::resolve(&pod, &own, options.user.as_deref())?;
     let privileged = own.privileged == Some(true);
@@ -222,6 +224,7 @@ pub(crate) fn container_spec(
         groups: pod.supplemental_groups.unwrap_or_default().into_iter().chain(pod.fs_group).collect(),
         strict_groups: pod.supplemental_groups_policy.as_deref() == Some("Strict"),
         mounts,
+        image_mounts,
         plugin_devices: Default::default(),
         host_devices: pod_volumes.devices(container)?,
         limits: cgroup_limits::limits(&bound.spec, container, context.location.machine.memory),
@@ -282,86 +285,6 @@ fn profile(kind: &str, name: Option<String>) -> SecurityProfile {
     }
 }
 
-/// The `imagePullPolicy` of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PullPolicy {
-    Always,
-    IfNotPresent,
-    Never,
-}
-
-/// `imagePullPolicy`, or Kubernetes' default: `Always` for `latest` or no tag, else `IfNotPresent`.
-pub(crate) fn pull_policy(container: &Container) -> PullPolicy {
-    match container.image_pull_policy.as_deref() {
-        Some("Always") => PullPolicy::Always,
-        Some("Never") => PullPolicy::Never,
-        Some(_) => PullPolicy::IfNotPresent,
-        None => {
-            let image = container.image.as_deref().unwrap_or_default();
-            let name = image.rsplit('/').next().unwrap_or_default();
-            let fixed = image.contains('@') || name.split_once(':').is_some_and(|(_, tag)| tag != "latest");
-            if fixed { PullPolicy::IfNotPresent } else { PullPolicy::Always }
-        }
-    }
-}
-
-/// Describes how to obtain a container's image.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ImageSource {
-    pub(crate) policy: PullPolicy,
-    /// Credentials for the image's registry.
-    pub(crate) pull: pull_secrets::PullCredentials,
-    /// This node's architecture, or empty if it is unknown.
-    pub(crate) machine: String,
-    /// The image that is pinned for the template on this architecture.
-    pub(crate) pinned: Option<TemplateImage>,
-    /// The template's first pin, if it can lead to an image for this architecture.
-    pub(crate) first_pin: Option<TemplateImage>,
-    /// The images that users loaded under the name.
-    pub(crate) loaded: Option<Variants>,
-    /// Whether the pod's image may become the pin of its template.
-    pub(crate) can_pin: bool,
-    /// ID of the image that the container last used. Pods never move, so it was present on this
-    /// node.
-    pub(crate) last: Option<String>,
-}
-
-/// Resolves a container's image source: the template's pinned image, then a loaded image, then the
-/// registry.
-pub(crate) fn image_source(bound: &BoundPod, container: &Container, snapshot: &Snapshot) -> ImageSource {
-    let PodRef { namespace, name, uid } = &bound.reference;
-    let text = container.image.clone().unwrap_or_default();
-    let policy = pull_policy(container);
-    let pod = snapshot.find(&PODS, Some(namespace), name).filter(|pod| pod.object.uid() == uid);
-    let machine = pod.map_or("", |pod| node_architecture(&pod.object, snapshot));
-    // An ephemeral container is not part of the template.
-    let pod =
-        pod.filter(|_| bound.containers().any(|(of, stage)| of.name == container.name && stage != Stage::Ephemeral));
-    let template = pod.and_then(|pod| quorate_objects::image::template_owner(&pod.object, snapshot));
-    let slot = PinSlot { container: &container.name, image: &text, architecture: machine };
-    let pins = template.map(|template| slot.find(&template.object, snapshot)).unwrap_or_default();
-    // Only a registry digest leads from one architecture's image to another's.
-    let first_pin = pins.first.filter(|first| !pins.is_first_foreign || first.source.is_some());
-    // A pod whose image was edited manually does not pin its template's image.
-    let is_overridden = template.is_some_and(|template| {
-        quorate_objects::image::differs_from_template(&template.object, &container.name, &text)
-    });
-    // With policy `Never`, each node uses its local image, so nothing is pinned.
-    let can_pin = template.is_some() && !is_overridden && policy != PullPolicy::Never;
-    let parsed = text.parse::<ImageName>().ok();
-    let loaded = parsed.as_ref().and_then(|name| Variants::find(name, snapshot));
-    ImageSource {
-        policy,
-        last: status::last_image(&bound.status, &container.name, &text).map(str::to_owned),
-        pull: parsed.map_or_else(Default::default, |name| pull_secrets::find(bound, snapshot, &name)),
-        machine: machine.to_owned(),
-        pinned: pins.own,
-        first_pin,
-        loaded,
-        can_pin,
-    }
-}
-
 /// Hashes the pod's containers and the objects that they reference. A change means that a failed
 /// start should be retried.
 pub(crate) fn inputs_fingerprint(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
@@ -373,13 +296,16 @@ pub(crate) fn inputs_fingerprint(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     for secret in bound.spec.image_pull_secrets.iter().flatten() {
         version(&SECRETS, &secret.name).hash(&mut hasher);
     }
+    // A user may have loaded an image that could not be pulled.
+    let of_containers = bound.containers().filter_map(|(container, _)| container.image.as_deref());
+    let of_volumes = bound.used_volumes().filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
+    for name in of_containers.chain(of_volumes).filter_map(|image| image.parse::<ImageName>().ok()) {
+        Variants::find(&name, snapshot).map(|loaded| loaded.ids).hash(&mut hasher);
+    }
     for (container, _) in bound.containers() {
         bound.hash(&container.name).hash(&mut hasher);
         let limits = cgroup_limits::limits(&bound.spec, container, 0);
         (limits.cpu_shares, limits.cpu_quota, limits.memory).hash(&mut hasher);
-        // A user may have loaded an image that could not be pulled.
-        let name = container.image.as_deref().and_then(|image| image.parse::<ImageName>().ok());
-        name.and_then(|name| Variants::find(&name, snapshot)).map(|loaded| loaded.ids).hash(&mut hasher);
         for source in container.env_from.iter().flatten() {
             source.config_map_ref.as_ref().map(|map| version(&CONFIGMAPS, &map.name)).hash(&mut hasher);
             source.secret_ref.as_ref().map(|secret| version(&SECRETS, &secret.name)).hash(&mut hasher);
@@ -435,7 +361,8 @@ fn volumes_to_set_up<'a>(bound: &'a BoundPod, snapshot: &Snapshot) -> Vec<&'a co
     let is_local_claim = |volume: &core::Volume| {
         matches!(external_source(bound, snapshot, node, volume), Ok(VolumeSource::Persistent { .. }))
     };
-    let declared = bound.spec.volumes.iter().flatten();
+    // The runtime mounts an image volume with each container.
+    let declared = bound.spec.volumes.iter().flatten().filter(|volume| volume.image.is_none());
     declared.filter(|volume| bound.uses_volume(&volume.name) || is_local_claim(volume)).collect()
 }
 

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use quorate_objects::{
     k8s::api::core::v1::{Container, EmptyDirVolumeSource},
     meta::quantity::Quantity,
-    pod::{huge_pages, resources::limit},
+    pod::{
+        huge_pages,
+        resources::{limit, pod_limit},
+    },
 };
 
 use crate::{pod::BoundPod, runtime::VolumeSource, volume::error::VolumeError};
@@ -63,11 +66,13 @@ fn positive_bytes(amount: Quantity) -> Option<u64> {
     u64::try_from(amount.units()).ok().filter(|bytes| *bytes > 0)
 }
 
-/// Returns the pod's total memory limit in bytes, or `None` if any container is unlimited.
+/// Returns the pod's total memory limit in bytes, or `None` if neither it nor every container has one.
 fn pod_memory_limit(bound: &BoundPod) -> Option<u64> {
     let is_limited = |container: &Container| limit(container, "memory").is_some_and(|limit| limit > Quantity::ZERO);
     let memory_limit = bound.limits.get("memory").and_then(|memory_limit| u64::try_from(memory_limit).ok());
-    memory_limit.filter(|_| bound.containers().all(|(container, _)| is_limited(container)))
+    let has_own_limit = pod_limit(&bound.spec, "memory").is_some();
+    memory_limit
+        .filter(|bytes| *bytes > 0 && (has_own_limit || bound.containers().all(|(container, _)| is_limited(container))))
 }
 
 #[cfg(test)]

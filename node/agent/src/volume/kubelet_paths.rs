@@ -16,7 +16,7 @@ use nix::mount::MsFlags;
 
 use crate::runtime::{
     Volume, VolumeSource,
-    docker::volume::{
+    host::volume::{
         component, if_exists,
         submounts::{detach_stack, is_mount_point, make_private},
     },

@@ -22,7 +22,7 @@ use super::{
     kubelet_paths,
     plugin::{Published, VolumePlugin, VolumeStats},
 };
-use crate::runtime::{PodRef, Runtime, RuntimeError, Volume, VolumeExtent, VolumeSource, docker::blocking};
+use crate::runtime::{PodRef, Runtime, RuntimeError, Volume, VolumeExtent, VolumeSource, host::blocking};
 
 /// The result of a successful mount.
 #[derive(Clone)]

@@ -1,7 +1,6 @@
 //! Tests of recovery from the state that a previous agent left.
 
 use super::*;
-use crate::runtime::docker::{self, tests::FakeTls};
 
 /// Returns a pod spec with an `emptyDir` volume.
 fn with_volume() -> serde_json::Value {
@@ -53,22 +52,23 @@ async fn pod_with_only_volumes_left_has_named_events() {
     again.stop().await;
 }
 
-#[tokio::test]
-async fn docker_new_pod_cidr_removes_conflicting_pods() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(new_pod_cidr_removes_conflicting_pods);
+async fn new_pod_cidr_removes_conflicting_pods(mut engine: RealRuntime) {
     let web = json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "web", "image": engine.image, "command": ["/bin/sh", "-c", SERVE]}]});
     let earlier = FakeStore::new();
-    let running = start_on_docker(&engine, &earlier);
+    let running = engine.start_agent(&earlier);
     earlier.pod("earlier", web.clone());
     earlier.until_ready("earlier").await;
     running.stop().await;
 
-    let config = docker::Config { pod_range: "10.214.251.0/24".parse().unwrap(), ..engine.config.clone() };
+    // Both tests can run at the same time.
+    let prefix = if engine.as_docker().is_some() { "10.214.251." } else { "10.209.251." };
+    engine.config.pod_range = format!("{prefix}0/24").parse().unwrap();
+    engine.restart();
     let store = FakeStore::new();
-    let running =
-        RunningAgent::start(Arc::new(Docker::new(config, Arc::new(FakeTls))), &store, Arc::new(TestClock::new()));
+    let running = engine.start_agent(&store);
     store.pod("later", web);
     store.until_ready("later").await;
-    assert!(store.status("later").unwrap()["podIP"].as_str().unwrap().starts_with("10.214.251."));
+    assert!(store.status("later").unwrap()["podIP"].as_str().unwrap().starts_with(prefix));
     running.stop().await;
 }

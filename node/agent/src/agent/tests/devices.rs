@@ -21,13 +21,12 @@ async fn waiting_pod_gets_device_that_appears_later() {
     sim.running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_devices_are_allocated_exclusively() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(devices_are_allocated_exclusively);
+async fn devices_are_allocated_exclusively(engine: RealRuntime) {
     std::fs::create_dir(engine.config.dir.join("cdi")).unwrap();
     std::fs::write(engine.config.dir.join("cdi/fake.json"), FAKE).unwrap();
-    let (clock, store) = (Arc::new(TestClock::new()), FakeStore::new());
-    let running = RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), &store, clock);
+    let store = FakeStore::new();
+    let running = engine.start_agent(&store);
     // The pod becomes ready only if it has exactly one of the two devices.
     let script = "set -- /dev/fake-*; [ $# = 1 ] && [ -c $1 ] && echo x > $1 && echo > /well; trap 'exit 0' TERM; \
         while :; do busybox sleep 0.1; done";

@@ -2,11 +2,10 @@
 
 use super::*;
 
-#[tokio::test]
-async fn docker_ephemeral_container_sees_target_and_leaves_pod_ready() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(ephemeral_container_sees_target_and_leaves_pod_ready);
+async fn ephemeral_container_sees_target_and_leaves_pod_ready(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let mut spec = json!({
         "terminationGracePeriodSeconds": 1,
         "containers": [{"name": "web", "image": engine.image, "command": ["/bin/sh", "-c", SERVE]}],

@@ -2,11 +2,10 @@
 
 use super::*;
 
-#[tokio::test]
-async fn docker_hooks_run_after_start_and_before_signal() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(hooks_run_after_start_and_before_signal);
+async fn hooks_run_after_start_and_before_signal(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let recorded = tempfile::tempdir().unwrap();
     let append = |word: &str| json!({"exec": {"command": ["/bin/sh", "-c", format!("echo {word} >> /told/order")]}});
     store.pod(
@@ -31,11 +30,10 @@ async fn docker_hooks_run_after_start_and_before_signal() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_failed_post_start_hook_restarts_container() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(failed_post_start_hook_restarts_container);
+async fn failed_post_start_hook_restarts_container(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     store.pod(
         "web",
         json!({"terminationGracePeriodSeconds": 1, "containers": [{

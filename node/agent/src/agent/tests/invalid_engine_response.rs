@@ -11,9 +11,9 @@ use tokio::{
 };
 
 use super::*;
-use crate::runtime::docker::{
-    Config as DockerConfig,
-    tests::{FakeTls, VERSION},
+use crate::runtime::{
+    docker::{Config as DockerConfig, tests::VERSION},
+    host::probe::fixtures::FakeTls,
 };
 
 /// Invalid responses: a description, the bytes, and the expected start of the error's cause.

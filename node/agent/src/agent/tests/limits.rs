@@ -124,11 +124,10 @@ async fn resize_is_deferred_until_node_has_capacity() {
     sim.running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_resize_follows_resize_policy() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(resize_follows_resize_policy);
+async fn resize_follows_resize_policy(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let pod = |cpu: &str, memory: &str| {
         let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
         let resources = json!({"limits": {"cpu": cpu, "memory": memory}, "requests": {"cpu": cpu, "memory": memory}});
@@ -150,9 +149,12 @@ async fn docker_resize_follows_resize_policy() {
         "a CPU resize must not restart the container"
     );
     assert_eq!(after["allocatedResources"], json!({"cpu": "1", "memory": "64Mi"}));
-    let id = after["containerID"].as_str().unwrap().strip_prefix("docker://").unwrap().to_owned();
-    let host = engine.client().await.inspect_container(&id, None).await.unwrap().host_config.unwrap();
-    assert_eq!((host.cpu_shares, host.cpu_quota, host.memory), (Some(1024), Some(100_000), Some(64 << 20)));
+    let id = container_id(&store, "resized");
+    assert_eq!(engine.enforced_limits(&id).await, [100_000, 64 << 20]);
+    if let Some(docker) = engine.as_docker() {
+        let host = docker.client().await.inspect_container(&id, None).await.unwrap().host_config.unwrap();
+        assert_eq!((host.cpu_shares, host.cpu_quota, host.memory), (Some(1024), Some(100_000), Some(64 << 20)));
+    }
 
     store.patch("resized", &pod("1", "96Mi"));
     store.until("the container restarts", |store| restarts(store, "resized") == 1).await;
@@ -161,11 +163,10 @@ async fn docker_resize_follows_resize_policy() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_oom_kill_is_reported() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(oom_kill_is_reported);
+async fn oom_kill_is_reported(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     // The shell allocates twice the limit, and would exit with 0 if the limit were not enforced.
     let script = "kept=$(busybox head -c 67108864 /dev/zero | busybox tr '\\0' x)";
     let limits = json!({"limits": {"memory": "32Mi"}});
@@ -181,11 +182,10 @@ async fn docker_oom_kill_is_reported() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_oom_kill_of_a_child_process_produces_an_event() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(oom_kill_of_a_child_process_produces_an_event);
+async fn oom_kill_of_a_child_process_produces_an_event(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let child = "(kept=$(busybox head -c 67108864 /dev/zero | busybox tr '\\0' x))";
     let script = format!("{child}; while :; do busybox sleep 0.1; done");
     let limits = json!({"limits": {"memory": "32Mi"}});
@@ -199,13 +199,15 @@ async fn docker_oom_kill_of_a_child_process_produces_an_event() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_pod_over_empty_dir_limit_is_evicted() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(pod_over_empty_dir_limit_is_evicted);
+async fn pod_over_empty_dir_limit_is_evicted(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
-    let script =
-        "busybox dd if=/dev/zero of=/data/all bs=1M count=20 2> /dev/null; while :; do busybox sleep 0.1; done";
+    let running = engine.start_agent(&store);
+    // The file's path has 7,500 bytes. The shell cannot enter such a directory, so it is built from the bottom.
+    let script = "cd /data; name=$(busybox printf %0250d 0); busybox mkdir new; \
+        busybox dd if=/dev/zero of=new/all bs=1M count=20 2> /dev/null; \
+        for level in $(busybox seq 30); do busybox mv new $name; busybox mkdir new; busybox mv $name new; done; \
+        while :; do busybox sleep 0.1; done";
     let container = json!({"name": "c", "image": engine.image, "command": ["/bin/sh", "-c", script],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
     let data = json!({"name": "data", "emptyDir": {"sizeLimit": "10Mi"}});

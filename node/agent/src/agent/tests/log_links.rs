@@ -3,19 +3,16 @@
 use std::fs;
 
 use super::*;
-use crate::runtime::docker::tests::FakeTls;
 
-#[tokio::test]
-async fn docker_logs_are_linked_in_kubelet_layout() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(logs_are_linked_in_kubelet_layout);
+async fn logs_are_linked_in_kubelet_layout(mut engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let container = json!({"name": "main", "image": engine.image, "command": ["/bin/sh", "-c", "echo good day"]});
     store.pod("talker", json!({"restartPolicy": "Never", "containers": [container]}));
     store.until("the pod finishes", |store| store.status("talker").unwrap()["phase"] == "Succeeded").await;
-    let status = store.status("talker").unwrap();
-    let id = status["containerStatuses"][0]["containerID"].as_str().unwrap().strip_prefix("docker://").unwrap();
-    let root = &engine.config.logs;
+    let id = container_id(&store, "talker");
+    let root = &engine.config.logs.clone();
     let assert_linked = || {
         for link in
             [format!("pods/shop_talker_{}/main/0.log", uid("talker")), format!("containers/talker_shop_main-{id}.log")]
@@ -28,11 +25,11 @@ async fn docker_logs_are_linked_in_kubelet_layout() {
     // An earlier release leaves containers without links.
     running.stop().await;
     fs::remove_dir_all(root).unwrap();
-    let upgraded = Arc::new(Docker::new(engine.config.clone(), Arc::new(FakeTls)));
-    upgraded.list().await.unwrap();
+    engine.restart();
+    engine.runtime.list().await.unwrap();
     assert_linked();
 
-    let running = RunningAgent::start(upgraded, &store, Arc::new(TestClock::new()));
+    let running = engine.start_agent(&store);
     store.delete("talker", 1);
     store.until("the pod is removed", |store| store.status("talker").is_none()).await;
     assert_eq!(["pods", "containers"].map(|name| fs::read_dir(root.join(name)).unwrap().count()), [0, 0]);

@@ -2,11 +2,10 @@
 
 use super::*;
 
-#[tokio::test]
-async fn docker_pod_binds_ipv6_loopback() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(pod_binds_ipv6_loopback);
+async fn pod_binds_ipv6_loopback(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     // With `Default`, the engine sets up the pod's network instead of the sandbox.
     for (name, policy) in [("own", "ClusterFirst"), ("engine", "Default")] {
         let script = "busybox httpd -p '[::1]:8080' -h / && busybox wget -q -O /dev/null 'http://[::1]:8080/bin/sh' \

@@ -95,11 +95,10 @@ async fn shutdown_does_not_wait_for_an_unavailable_runtime() {
     sim.running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_job_that_exits_cleanly_on_shutdown_has_not_succeeded() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(job_that_exits_cleanly_on_shutdown_has_not_succeeded);
+async fn job_that_exits_cleanly_on_shutdown_has_not_succeeded(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     for (name, policy) in [("once", "Never"), ("again", "OnFailure")] {
         let container = json!({"name": "job", "image": engine.image, "command": ["/bin/sh", "-c", SERVE],
             "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}});
@@ -113,7 +112,7 @@ async fn docker_job_that_exits_cleanly_on_shutdown_has_not_succeeded() {
     running.stop().await;
     *store.partitioned.lock().unwrap() = false;
 
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     store.until("the pod fails", |store| store.status("once").unwrap()["phase"] == "Failed").await;
     let ended = &store.status("once").unwrap()["containerStatuses"][0]["state"]["terminated"];
     assert_eq!(ended["exitCode"], 143);

@@ -36,11 +36,10 @@ fn database(image: &str, name: &str) -> Value {
     })
 }
 
-#[tokio::test]
-async fn docker_volume_data_persists_until_deleted() {
-    let engine = TestEngine::start().await;
-    let (clock, store) = (Arc::new(TestClock::new()), FakeStore::new());
-    let running = RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), &store, clock);
+test_on_both_runtimes!(volume_data_persists_until_deleted);
+async fn volume_data_persists_until_deleted(engine: RealRuntime) {
+    let store = FakeStore::new();
+    let running = engine.start_agent(&store);
     volume(&store, "n1", false);
     for name in ["first", "second"] {
         store.pod(name, database(&engine.image, name));
@@ -133,11 +132,10 @@ async fn slow_volume_removal_runs_once() {
     assert_eq!(facts, [StatusUpdate::VolumeRemoved { volume: "kept".into(), uid: "v".into() }]);
 }
 
-#[tokio::test]
-async fn docker_static_volumes_use_their_directories() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(static_volumes_use_their_directories);
+async fn static_volumes_use_their_directories(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     volume(&store, "n1", false);
     for (source, name) in [("hostPath", "first"), ("local", "second")] {
         let directory = tempfile::tempdir().unwrap();

@@ -3,13 +3,12 @@
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::runtime::docker::tests::serve_cart;
+use crate::runtime::host::probe::fixtures::serve_cart;
 
-#[tokio::test]
-async fn docker_grpc_readiness_probe_checks_service() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(grpc_readiness_probe_checks_service);
+async fn grpc_readiness_probe_checks_service(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     // The image has no gRPC server, so the container relays the probe to one in the test.
     let gateway = engine.config.pod_range.hosts().next().unwrap();
     let listener = TcpListener::bind((gateway, 0)).await.unwrap();

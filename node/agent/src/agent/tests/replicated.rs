@@ -156,11 +156,10 @@ async fn pod_is_removed_without_its_volume_and_the_data_is_left_to_the_daemon() 
     assert!(!updates.iter().any(|update| matches!(update, StatusUpdate::VolumeRemoved { .. })));
 }
 
-#[tokio::test]
-async fn docker_never_creates_the_directory_of_a_replicated_volume() {
-    let engine = TestEngine::start().await;
-    let (clock, store) = (Arc::new(TestClock::new()), FakeStore::new());
-    let running = RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), &store, clock);
+test_on_both_runtimes!(directory_of_a_replicated_volume_is_never_created);
+async fn directory_of_a_replicated_volume_is_never_created(engine: RealRuntime) {
+    let store = FakeStore::new();
+    let running = engine.start_agent(&store);
     let root = tempfile::tempdir().unwrap();
     let mount = mount_at(root.path(), 1);
     volume(&store, "n1", None);

@@ -50,11 +50,10 @@ async fn well_behaved_images_finish_init_and_are_not_root() {
     sim.running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_fs_group_grants_access_to_volumes() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(fs_group_grants_access_to_volumes);
+async fn fs_group_grants_access_to_volumes(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     store.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "site", "namespace": "shop"}, "data": {"greeting": "good day"}}));
     store.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys", "namespace": "shop"}, "data": {"token": "czNjcjN0"}}));
     let sources = json!([
@@ -96,11 +95,10 @@ async fn docker_fs_group_grants_access_to_volumes() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_security_context_is_enforced() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(security_context_is_enforced);
+async fn security_context_is_enforced(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let pod = |script: &str, context: serde_json::Value| {
         let command = ["/bin/sh", "-c", script];
         json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": engine.image, "command": command, "securityContext": context}]})
@@ -136,20 +134,22 @@ async fn docker_security_context_is_enforced() {
         store.status("privileged").unwrap_or_default()["containerStatuses"][0]["state"]["terminated"].clone()
     };
     store.until("the container exits or fails to start", |store| ended(store).is_object()).await;
-    let (ended, is_confined) = (ended(&store), engine.oom_score(-1000) > -1000);
+    let (ended, is_confined) =
+        (ended(&store), engine.as_docker().is_some_and(|docker| docker.oom_score(-1000) > -1000));
     assert!(ended["exitCode"] == 0 || is_confined && ended["reason"] == "ContainerCannotRun", "{ended}");
-    let listed = engine.runtime.list().await.unwrap();
-    let created = listed.iter().find(|seen| seen.pod.name == "privileged" && seen.role != Role::Sandbox).unwrap();
-    let host = engine.client().await.inspect_container(&created.id, None).await.unwrap().host_config.unwrap();
-    assert_eq!(host.privileged, Some(true));
+    if let Some(docker) = engine.as_docker() {
+        let listed = engine.runtime.list().await.unwrap();
+        let created = listed.iter().find(|seen| seen.pod.name == "privileged" && seen.role != Role::Sandbox).unwrap();
+        let host = docker.client().await.inspect_container(&created.id, None).await.unwrap().host_config.unwrap();
+        assert_eq!(host.privileged, Some(true));
+    }
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_seccomp_and_apparmor_profiles_apply() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(seccomp_and_apparmor_profiles_apply);
+async fn seccomp_and_apparmor_profiles_apply(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let no_directories = json!({"defaultAction": "SCMP_ACT_ALLOW",
         "syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]});
     std::fs::create_dir_all(engine.config.seccomp.join("shop")).unwrap();
@@ -194,16 +194,17 @@ async fn docker_seccomp_and_apparmor_profiles_apply() {
     };
     store.until("the pod succeeds or is rejected", |store| has_ended(store, "armoured") || refused(store)).await;
     if !refused(&store) {
-        assert_eq!(log_text(&running.agent, &logs("armoured", "c")).await.trim(), "docker-default (enforce)");
+        let profile = if engine.as_docker().is_some() { "docker-default" } else { "quorate-default" };
+        let current = log_text(&running.agent, &logs("armoured", "c")).await;
+        assert!(current.starts_with(profile) && current.trim().ends_with(" (enforce)"), "{current}");
     }
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_runtime_class_never_falls_back_to_default_runtime() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(runtime_class_never_falls_back_to_default_runtime);
+async fn runtime_class_never_falls_back_to_default_runtime(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     for handler in ["runc", "absent"] {
         store.put(json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": handler}, "handler": handler}));
         let containers = json!([{"name": "web", "image": engine.image, "command": ["/bin/sh", "-c", SERVE]}]);
@@ -217,11 +218,10 @@ async fn docker_runtime_class_never_falls_back_to_default_runtime() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_applies_fqdn_hostname_unmasked_proc_and_strict_groups() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(fqdn_hostname_unmasked_proc_and_strict_groups_apply);
+async fn fqdn_hostname_unmasked_proc_and_strict_groups_apply(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let users = json!({"passwd": "web:x:1000:50::/:\n"});
     let metadata = json!({"name": "users", "namespace": "shop"});
     store.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": users}));
@@ -241,5 +241,21 @@ async fn docker_applies_fqdn_hostname_unmasked_proc_and_strict_groups() {
     );
     store.until("the pod succeeds", |store| store.status("web").unwrap_or_default()["phase"] == "Succeeded").await;
     assert_eq!(log_text(&running.agent, &logs("web", "web")).await, "web.db.shop.svc.cluster.local\n50 70\n0\n");
+    running.stop().await;
+}
+
+test_on_both_runtimes!(secret_with_a_nul_byte_stays_out_of_status_and_events);
+async fn secret_with_a_nul_byte_stays_out_of_status_and_events(engine: RealRuntime) {
+    let store = FakeStore::new();
+    let running = engine.start_agent(&store);
+    store.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys", "namespace": "shop"},
+        "data": {"TOKEN": data_encoding::BASE64.encode(b"s3cr3t\0")}}));
+    let web = json!({"name": "web", "image": engine.image, "command": ["/bin/sh"],
+        "envFrom": [{"secretRef": {"name": "keys"}}]});
+    store.pod("web", json!({"containers": [web]}));
+    let status = |store: &FakeStore| store.status("web").unwrap_or_default().to_string();
+    store.until("the variable is refused", |store| status(store).contains("TOKEN")).await;
+    let visible = format!("{} {:?}", status(&store), store.events());
+    assert!(!visible.contains("s3cr3t"), "{visible}");
     running.stop().await;
 }

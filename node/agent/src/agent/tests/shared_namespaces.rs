@@ -2,11 +2,10 @@
 
 use super::*;
 
-#[tokio::test]
-async fn docker_containers_share_network_hosts_and_pids() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(containers_share_network_hosts_and_pids);
+async fn containers_share_network_hosts_and_pids(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let client_script = "until busybox wget -q -O /dev/null http://127.0.0.1:8080/etc/hosts 2> /dev/null; do \
         busybox sleep 0.1; done; busybox hostname; busybox grep db /etc/hosts | busybox tr '\\t' ' '; pwd; \
         busybox ps | busybox grep -q '[h]ttpd -f' && echo sees the other; echo done; trap 'exit 0' TERM; while :; \

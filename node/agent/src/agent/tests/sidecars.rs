@@ -30,11 +30,10 @@ async fn sidecars_stop_in_reverse_order_within_grace_period() {
     }
 }
 
-#[tokio::test]
-async fn docker_sidecars_start_before_and_stop_after_app() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(sidecars_start_before_and_stop_after_app);
+async fn sidecars_start_before_and_stop_after_app(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let record_dir = tempfile::tempdir().unwrap();
     // Each container records when it has started, which takes a second, and when it receives
     // `SIGTERM`.

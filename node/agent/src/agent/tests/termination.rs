@@ -2,11 +2,10 @@
 
 use super::*;
 
-#[tokio::test]
-async fn docker_missing_executable_fails_run_once_pod() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(missing_executable_fails_run_once_pod);
+async fn missing_executable_fails_run_once_pod(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let pod = |policy: &str| json!({"restartPolicy": policy, "containers": [{"name": "c", "image": engine.image, "command": ["/nothing"]}]});
     store.pod("once", pod("Never"));
     store.until("the pod fails", |store| store.status("once").unwrap_or_default()["phase"] == "Failed").await;

@@ -55,11 +55,10 @@ async fn held_claim_is_used_until_its_pod_has_stopped_and_by_no_new_pod() {
     assert_eq!(agent.pods_using("shop", &claims()).await.unwrap(), ["new"]);
 }
 
-#[tokio::test]
-async fn docker_freeze_stops_writes_and_ends_at_its_limit_and_after_a_crash() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(freeze_stops_writes_and_ends_at_its_limit_and_after_a_crash);
+async fn freeze_stops_writes_and_ends_at_its_limit_and_after_a_crash(engine: RealRuntime) {
     let store = FakeStore::new();
-    let start = || RunningAgent::start(Arc::<Docker>::clone(&engine.runtime), &store, Arc::new(TestClock::new()));
+    let start = || engine.start_agent(&store);
     let running = start();
     volume(&store, "n1", false);
     store.pod("db", writer(&engine.image));
@@ -97,4 +96,47 @@ async fn docker_freeze_stops_writes_and_ends_at_its_limit_and_after_a_crash() {
     let running = start();
     grows().await;
     running.stop().await;
+}
+
+test_on_both_runtimes!(freeze_during_the_start_of_a_command_can_be_undone);
+async fn freeze_during_the_start_of_a_command_can_be_undone(engine: RealRuntime) {
+    let store = FakeStore::new();
+    let running = engine.start_agent(&store);
+    volume(&store, "n1", false);
+    store.pod("db", writer(&engine.image));
+    store.until_ready("db").await;
+    running.stop().await;
+    let listed = engine.runtime.list().await.unwrap();
+    let id = &listed.iter().find(|container| container.is_running_workload()).unwrap().id;
+
+    let probe = crate::runtime::ProbeHandler::Exec { command: ["/bin/sh", "-c", ":"].map(str::to_owned).to_vec() };
+    let check = || engine.runtime.check(id, std::net::Ipv4Addr::UNSPECIFIED, &probe, Duration::from_secs(60));
+    // The delays move the freeze through the steps of the command's start.
+    for delay in (0..120).step_by(8) {
+        let freeze_and_thaw = async {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            engine.runtime.set_freezer(id, FreezerState::Frozen).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            engine.runtime.set_freezer(id, FreezerState::Thawed).await.unwrap();
+        };
+        // A frozen container may refuse the command.
+        let (_result, ()) = tokio::join!(check(), freeze_and_thaw);
+    }
+    // Only frequent freezes catch the short moment in which `execve` waits for the runtime's other threads.
+    for _ in 0..60 {
+        let finished = tokio_util::sync::CancellationToken::new();
+        let command = async {
+            let _guard = finished.clone().drop_guard();
+            check().await
+        };
+        let freezes = async {
+            while !finished.is_cancelled() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+                engine.runtime.set_freezer(id, FreezerState::Frozen).await.unwrap();
+                engine.runtime.set_freezer(id, FreezerState::Thawed).await.unwrap();
+            }
+        };
+        let (_result, ()) = tokio::join!(command, freezes);
+    }
+    assert_eq!(check().await.unwrap().unwrap(), None);
 }

@@ -1,12 +1,11 @@
-//! Tests of volumes as seen from a container on a real Docker engine.
+//! Tests of volumes as seen from a container on a real runtime.
 
 use super::*;
 
-#[tokio::test]
-async fn docker_tmpfs_size_limit_and_config_map_updates_work() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(tmpfs_size_limit_and_config_map_updates_work);
+async fn tmpfs_size_limit_and_config_map_updates_work(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let site = |greeting: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "site", "namespace": "shop"}, "data": {"greeting": greeting}});
     store.put(site("one"));
     store.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "keys", "namespace": "shop"}, "data": {"token": "czNjcjN0"}}));
@@ -39,11 +38,10 @@ async fn docker_tmpfs_size_limit_and_config_map_updates_work() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_sub_path_follows_links_only_inside_volume() {
-    let engine = TestEngine::start().await;
+test_on_both_runtimes!(sub_path_follows_links_only_inside_volume);
+async fn sub_path_follows_links_only_inside_volume(engine: RealRuntime) {
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     let container = |name: &str, script: &str, mount: serde_json::Value| json!({"name": name, "image": engine.image, "command": ["/bin/sh", "-c", script], "volumeMounts": [mount]});
     let pod = |part: &str| {
         let all = json!({"name": "data", "mountPath": "/data"});
@@ -70,13 +68,12 @@ async fn docker_sub_path_follows_links_only_inside_volume() {
     running.stop().await;
 }
 
-#[tokio::test]
-async fn docker_mount_of_the_host_reaches_a_running_pod() {
+test_on_both_runtimes!(mount_of_the_host_reaches_a_running_pod);
+async fn mount_of_the_host_reaches_a_running_pod(engine: RealRuntime) {
     use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-    let engine = TestEngine::start().await;
     let store = FakeStore::new();
-    let running = start_on_docker(&engine, &store);
+    let running = engine.start_agent(&store);
     // Like the kubelet directory, this is a shared mount.
     let dir = tempfile::tempdir().unwrap();
     mount(Some(dir.path()), dir.path(), None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();

@@ -57,6 +57,16 @@ fn images_of_templates_without_replicas_are_referenced() {
 }
 
 #[test]
+fn image_of_a_volume_is_referenced() {
+    let volumes = json!([{"name": "cache", "emptyDir": {}}, {"name": "model", "image": {"reference": "model:1"}}]);
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+        "spec": {"replicas": 0, "template": {"spec": {"volumes": volumes}}}});
+    let referenced = ReferencedImages::from_snapshot(&snapshot(&[deployment]));
+    assert!(referenced.contains(&local_image("sha256:any", "model:1")));
+    assert!(!referenced.contains(&local_image("sha256:any", "model:2")));
+}
+
+#[test]
 fn finished_jobs_and_pods_reference_no_images() {
     let job = |name: &str, condition: &str| {
         let status = json!({"conditions": [{"type": condition, "status": "True"}]});

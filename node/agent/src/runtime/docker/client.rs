@@ -1,6 +1,5 @@
-//! Docker Engine API client: connections, version negotiation, events and uploads.
+//! Docker Engine API client: connections, version negotiation and events.
 
 mod api_version;
 mod connection;
 mod events;
-pub(crate) mod upload_stream;

@@ -1,17 +1,14 @@
-//! Docker containers: conversion from specs, listing, statistics and termination state.
+//! Docker containers: conversion from specs, listing, and the settings of a create request.
 
 pub(crate) mod cache;
-pub(crate) mod cgroup;
 pub(crate) mod convert;
+pub(crate) mod environment;
 pub(crate) mod host_devices;
-pub(crate) mod huge_pages;
+mod huge_pages;
 mod list;
-pub(crate) mod log_links;
-pub(crate) mod marker;
-pub(crate) mod oom_score;
+mod log_links;
 pub(crate) mod options;
 mod primary_group;
+pub(crate) mod recursive_read_only;
 pub(crate) mod security_profile;
 pub(crate) mod selinux;
-pub(crate) mod stats;
-pub(crate) mod termination_message;

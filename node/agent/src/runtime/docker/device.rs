@@ -1,105 +1,18 @@
-//! Device discovery and injection into containers.
-//!
-//! Vendors describe devices in CDI spec files. An engine with native CDI support receives only the
-//! device names. For other engines, the agent applies the container edits itself where possible.
-//! NVIDIA GPUs are also discovered without a spec file.
-//!
-//! Invariant: a device that cannot be injected is not advertised, and the node reports the reason.
+//! Injection of devices into a container's create request.
 
-pub(crate) mod nvidia;
-
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io::{self, Read as _},
-    path::{Path, PathBuf},
-};
+use std::collections::BTreeMap;
 
 use bollard::models::{ContainerCreateBody, DeviceMapping, DeviceRequest, HostConfig, Mount, MountType};
 
-use super::{
-    Docker, blocking, lock,
-    volume::{check_host_path, if_exists},
-};
+use super::{Docker, lock};
 use crate::runtime::{
     ContainerSpec, RuntimeError,
-    cdi::{self, CdiError, CdiSpec, ContainerEdits, kind},
+    cdi::{ContainerEdits, kind},
+    host::{
+        blocking,
+        device::{Injection, create_mount_sources, resolve},
+    },
 };
-
-/// Maximum size of a CDI spec file in bytes.
-const MAX_SPEC_BYTES: u64 = 1 << 20;
-/// Maximum number of spec files read per directory.
-const MAX_SPEC_FILES: usize = 64;
-
-/// The mechanism that injects a device into a container.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) enum Injection {
-    /// The engine's NVIDIA device driver.
-    Nvidia,
-    /// The engine's native CDI support.
-    Engine,
-    /// Container edits applied by the agent.
-    Edits(ContainerEdits),
-}
-
-/// The devices of a machine.
-#[derive(Debug, Default)]
-pub(super) struct Devices {
-    /// Allocatable devices, by `kind=name`.
-    pub(super) offered: BTreeMap<String, Injection>,
-    /// The reason why a device kind is not allocatable.
-    pub(super) withheld: BTreeMap<String, String>,
-    /// Errors found in the spec files.
-    errors: BTreeSet<String>,
-    /// Whether the engine has native CDI support.
-    by_engine: bool,
-}
-
-impl Devices {
-    /// Replaces the devices with a new discovery result. Discovery is periodic, so only new
-    /// problems are logged.
-    pub(super) fn update(&mut self, found: Self) {
-        for why in found.problems().difference(&self.problems()) {
-            tracing::warn!("{why}");
-        }
-        *self = found;
-    }
-
-    fn problems(&self) -> BTreeSet<String> {
-        let withheld =
-            self.withheld.iter().map(|(kind, why)| format!("{kind} devices are unavailable to containers: {why}"));
-        withheld.chain(self.errors.iter().cloned()).collect()
-    }
-}
-
-/// Discovers devices. `engine` lists the engine's CDI directories if it has native support.
-pub(super) fn discover(directories: &[PathBuf], engine: &[String]) -> Devices {
-    let by_engine = !engine.is_empty();
-    let directories = if by_engine { engine.iter().map(PathBuf::from).collect() } else { directories.to_vec() };
-    let mut offered = BTreeMap::new();
-    let mut withheld = BTreeMap::new();
-    let mut errors = BTreeSet::new();
-    for (name, edits) in cdi::devices(directories.iter().map(|directory| specs(directory, &mut errors)).collect()) {
-        match edits.unsupported_feature() {
-            _ if by_engine => _ = offered.insert(name, Injection::Engine),
-            None => _ = offered.insert(name, Injection::Edits(edits)),
-            Some(feature) => {
-                let why = format!("the devices need `{feature}`, which requires Docker 28.3 or later");
-                withheld.insert(kind(&name).to_owned(), why);
-            }
-        }
-    }
-    if !offered.keys().any(|device| kind(device) == nvidia::KIND) {
-        match nvidia::discover() {
-            Ok(gpus) => {
-                offered.extend(gpus.into_iter().map(|id| (format!("{}={id}", nvidia::KIND), Injection::Nvidia)));
-            }
-            Err(error) => _ = withheld.insert(nvidia::KIND.to_owned(), error.to_string()),
-        }
-    }
-    withheld.retain(|of, _| !offered.keys().any(|device| kind(device) == of));
-    Devices { offered, withheld, errors, by_engine }
-}
 
 impl Docker {
     /// Adds a container's devices to its create request.
@@ -128,85 +41,6 @@ impl Docker {
         }
         inject(body, &names, &known)
     }
-}
-
-/// Creates the missing host paths of a plugin's mounts as directories. Plugins rely on that, because the
-/// kubelet's runtimes do it, but the engine refuses such a mount.
-fn create_mount_sources(sources: &BTreeSet<String>) -> Result<(), RuntimeError> {
-    for source in sources {
-        check_host_path(Path::new(source), "").map_err(|error| RuntimeError::Host {
-            what: format!("failed to create {source}, which a device plugin mounts"),
-            because: error.to_string(),
-        })?;
-    }
-    Ok(())
-}
-
-/// Finds the CDI devices that a plugin has named. The specs are read again, because the plugin may
-/// have just written them.
-fn resolve(
-    names: BTreeSet<String>,
-    directories: &[PathBuf],
-    by_engine: bool,
-) -> Result<BTreeMap<String, Injection>, RuntimeError> {
-    if by_engine {
-        return Ok(names.into_iter().map(|name| (name, Injection::Engine)).collect());
-    }
-    let mut errors = BTreeSet::new();
-    let mut declared = cdi::all_names(directories.iter().map(|directory| specs(directory, &mut errors)).collect());
-    let mut resolved = BTreeMap::new();
-    for name in names {
-        let Some(edits) = declared.remove(&name) else {
-            let skipped = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
-            let why = format!("no CDI spec on this node declares the plugin's device {name}{skipped}");
-            return Err(RuntimeError::Rejected(why));
-        };
-        if let Some(feature) = edits.unsupported_feature() {
-            let why = format!("CDI device {name} needs `{feature}`, which requires Docker 28.3 or later");
-            return Err(RuntimeError::Rejected(why));
-        }
-        resolved.insert(name, Injection::Edits(edits));
-    }
-    Ok(resolved)
-}
-
-/// Reads the spec files in a directory. Invalid files are skipped and recorded in `errors`.
-fn specs(directory: &Path, errors: &mut BTreeSet<String>) -> Vec<CdiSpec> {
-    let listed = || -> io::Result<Vec<PathBuf>> {
-        let entries = if_exists(fs::read_dir(directory))?.into_iter().flatten();
-        let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-        paths.retain(|path| path.extension().is_some_and(|extension| extension == "json" || extension == "yaml"));
-        paths.sort();
-        Ok(paths)
-    };
-    let paths = listed().unwrap_or_else(|error| {
-        errors.insert(format!("failed to list CDI specs in {}: {error}", directory.display()));
-        Vec::new()
-    });
-    if paths.len() > MAX_SPEC_FILES {
-        let directory = directory.display();
-        errors.insert(format!("only the first {MAX_SPEC_FILES} CDI specs in {directory} are read"));
-    }
-    let mut specs = Vec::new();
-    for path in paths.iter().take(MAX_SPEC_FILES) {
-        match read(path) {
-            Ok(spec) => specs.push(spec),
-            Err(error) => _ = errors.insert(format!("skipping invalid CDI spec: {error}")),
-        }
-    }
-    specs
-}
-
-fn read(path: &Path) -> Result<CdiSpec, CdiError> {
-    let name = path.display().to_string();
-    let unreadable = |source| CdiError::Read { file: name.clone(), source };
-    let file = File::open(path).map_err(unreadable)?;
-    let mut text = String::new();
-    file.take(MAX_SPEC_BYTES + 1).read_to_string(&mut text).map_err(unreadable)?;
-    if text.len() as u64 > MAX_SPEC_BYTES {
-        return Err(CdiError::TooLarge { file: name, limit: MAX_SPEC_BYTES });
-    }
-    cdi::parse_spec(&text, &name)
 }
 
 /// Adds the named devices to a container's create request.
@@ -277,9 +111,12 @@ fn inject(
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::runtime::host::device::{Devices, discover};
 
     fn injected_body(names: &[&str], known: &BTreeMap<String, Injection>) -> Value {
         let mut body =
@@ -287,19 +124,6 @@ mod tests {
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         inject(&mut body, &names, known).unwrap();
         serde_json::to_value(body).unwrap()
-    }
-
-    #[test]
-    fn missing_mount_source_of_a_plugin_becomes_a_directory() {
-        let directory = tempfile::tempdir().unwrap();
-        let (missing, file) = (directory.path().join("a/b"), directory.path().join("library"));
-        fs::write(&file, "kept").unwrap();
-        create_mount_sources(&BTreeSet::from([missing.display().to_string(), file.display().to_string()])).unwrap();
-        assert!(missing.is_dir());
-        assert_eq!(fs::read_to_string(&file).unwrap(), "kept");
-
-        let error = create_mount_sources(&BTreeSet::from([file.join("below").display().to_string()])).unwrap_err();
-        assert!(error.to_string().contains("which a device plugin mounts"), "{error}");
     }
 
     #[test]

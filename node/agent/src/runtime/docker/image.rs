@@ -9,8 +9,8 @@ mod durability;
 mod layers;
 pub(super) mod ledger;
 pub(crate) mod ownership_tag;
+mod partial;
 mod pull_progress;
-mod suspects;
 mod verify;
 
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
@@ -38,12 +38,12 @@ use self::{
 };
 pub(super) use self::{durability::DurabilityState, verify::VerificationState};
 use super::{
-    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, client::upload_stream, container::convert, diagnose, ignore_not_found,
-    lock, timeout, volume::disk_usage,
+    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert, diagnose, ignore_not_found, lock, storage, timeout,
 };
 use crate::runtime::{
     Archive, Credentials, DiskSpace, Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, RuntimeError,
     archive::{self, ArchivedImage},
+    host::{upload_stream, volume::disk_usage},
 };
 
 /// Timeout for an image import or export, sized for slow links. A stalled sender times out much
@@ -142,7 +142,7 @@ impl Docker {
         credentials: &[Credentials],
         progress_sender: &watch::Sender<PullProgress>,
     ) -> Result<LayerOrigin, RuntimeError> {
-        let by_containerd = self.storage_info().await.is_ok_and(|info| disk_usage::uses_containerd_store(&info));
+        let by_containerd = self.storage_info().await.is_ok_and(|info| storage::uses_containerd_store(&info));
         let mut first_error = None;
         for credentials in credentials.iter().map(Some).chain([None]) {
             match self.pull_with(reference, credentials, progress_sender, LayerTracker::new(by_containerd)).await {
@@ -336,7 +336,7 @@ impl Docker {
     pub(super) async fn image_disk(&self) -> Result<DiskSpace, RuntimeError> {
         let info = self.storage_info().await?;
         super::blocking(move || {
-            let images = disk_usage::image_dir(&info, Path::new(CONTAINERD_ROOT));
+            let images = storage::image_dir(&info, Path::new(CONTAINERD_ROOT));
             disk_usage::space_at(&images).map_err(|error| RuntimeError::Host {
                 what: format!("failed to read the disk usage of {}", images.display()),
                 because: error.to_string(),

@@ -15,9 +15,9 @@ use futures_util::future::join_all;
 
 use super::{
     Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert::CLUSTER, ignore_not_found, image::ledger,
-    sandbox::setup::SANDBOX_REPOSITORY, volume,
+    sandbox::setup::SANDBOX_REPOSITORY,
 };
-use crate::runtime::{OWNERSHIP_TAG_REPOSITORY, Runtime as _, RuntimeError};
+use crate::runtime::{OWNERSHIP_TAG_REPOSITORY, Runtime as _, RuntimeError, host::volume};
 
 /// Time that containers have to exit before a reset kills them. It is Kubernetes' default.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -158,7 +158,7 @@ fn remove_unfinished_copies(volumes: &Path) -> io::Result<()> {
         volume::submounts::detach(|mount_point| mount_point.starts_with(&work))?;
         let displaced = volume::if_exists(fs::read_dir(work.join("displaced")))?;
         if displaced.is_none_or(|mut entries| entries.next().is_none()) {
-            fs::remove_dir_all(&work)?;
+            quorate_fs::tree::remove(&work)?;
         }
     }
     for directory in [works, volumes.join(volume::COPY_MARKERS)] {

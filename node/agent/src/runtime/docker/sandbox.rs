@@ -11,17 +11,13 @@
 //! Invariant: no container joins a sandbox before that reports its network as ready. Until then,
 //! the container would be in the host network.
 
-mod etc_hosts;
-mod ipv6;
 mod netns;
 mod probe;
-mod resolv_conf;
-mod resolver_redirect;
 pub(crate) mod setup;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    fs, io,
+    io,
     net::Ipv4Addr,
     path::Path,
     sync::{
@@ -42,15 +38,18 @@ use procfs::process::{Process, all_processes};
 use tokio::time::Instant;
 
 use super::{
-    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, blocking,
+    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT,
     container::{
         cache::Observation,
         convert::{self, SandboxNetwork},
-        stats,
     },
-    lock, timeout, volume,
+    lock, timeout,
 };
-use crate::runtime::{LogOptions, Runtime as _, RuntimeError, SandboxSpec, ipam, name};
+use crate::runtime::{
+    LogOptions, Runtime as _, RuntimeError, SandboxSpec,
+    host::{blocking, etc_hosts, node_file, stats},
+    ipam, name,
+};
 
 /// The line that a sandbox prints once it runs and its network is ready. Any other output is an error message.
 const READY: &str = "ready";
@@ -99,18 +98,7 @@ impl Drop for AddressReservation<'_> {
 impl Docker {
     /// Starts a sandbox. When this returns, the pod's containers may join it.
     pub(super) async fn launch_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
-        let mut sandbox = sandbox.clone();
-        if let Some(dns) = sandbox.dns.as_mut().filter(|dns| dns.inherit_from_node) {
-            resolv_conf::merge_node_config(dns, &read_node_file(resolv_conf::FILE).await?, sandbox.host_network);
-        }
-        if let Some(dns) = sandbox.dns.as_mut().filter(|dns| dns.append_node_searches) {
-            resolv_conf::add_searches(dns, &read_node_file(resolv_conf::FILE).await?);
-        }
-        if sandbox.host_network && !sandbox.hosts.is_empty() {
-            // The engine copies the node's hosts entries only for pods that specify none.
-            let node = read_node_file(etc_hosts::FILE).await?;
-            sandbox.hosts.splice(..0, etc_hosts::entries(&node));
-        }
+        let mut sandbox = node_file::with_node_settings(sandbox).await?;
         let decides_on_ipv6 = sandbox.sysctls.contains_key("net.ipv6.conf.all.disable_ipv6");
         if !sandbox.host_network && !decides_on_ipv6 && Path::new(IPV6_SYSCTLS).exists() {
             // Both kinds of network setup disable IPv6 on all interfaces before they apply the
@@ -389,21 +377,6 @@ impl Docker {
     }
 }
 
-/// Reads one of the node's name resolution files. Returns an empty string if it does not exist.
-async fn read_node_file(file: &'static str) -> Result<String, RuntimeError> {
-    blocking(move || {
-        read_lossy(Path::new(file))
-            .map_err(|error| RuntimeError::Host { what: format!("failed to read {file}"), because: error.to_string() })
-    })
-    .await
-}
-
-/// Reads a hand-edited file lossily, so that a comment in another encoding does not block pods.
-fn read_lossy(file: &Path) -> io::Result<String> {
-    let written = volume::if_exists(fs::read(file))?.unwrap_or_default();
-    Ok(String::from_utf8_lossy(&written).into_owned())
-}
-
 /// Returns whether a sandbox has dropped its capabilities, its last step before printing `ready`.
 /// The log alone is unreliable, because operators truncate logs to free space.
 fn has_dropped_capabilities(sandbox: &ContainerInspectResponse) -> bool {
@@ -436,17 +409,4 @@ fn address_of(sandbox: &ContainerSummary) -> Option<Ipv4Addr> {
 /// Returns whether the sandbox has exited and so holds no network.
 fn has_exited(sandbox: &ContainerSummary) -> bool {
     matches!(sandbox.state, Some(ContainerSummaryStateEnum::EXITED | ContainerSummaryStateEnum::DEAD))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hosts_file_with_non_utf8_comment_is_parsed() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        fs::write(file.path(), b"127.0.1.1 n1 # caf\xe9\n").unwrap();
-        let node = read_lossy(file.path()).unwrap();
-        assert_eq!(etc_hosts::entries(&node).collect::<Vec<_>>(), [("n1".to_owned(), "127.0.1.1".to_owned())]);
-    }
 }

@@ -1,6 +1,4 @@
-//! Exec, attach, copy and port forwarding on Docker.
+//! Exec, attach and copy on Docker.
 
 mod copy;
-mod copy_owner;
 pub(crate) mod exec;
-mod port_forward;

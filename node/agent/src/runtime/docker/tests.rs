@@ -6,7 +6,6 @@
 use std::{
     cell::Cell,
     future::ready,
-    io,
     os::unix::process::parent_id,
     path::Path,
     sync::{
@@ -16,31 +15,25 @@ use std::{
     time::Duration,
 };
 
-use async_trait::async_trait;
 use bollard::{
     Docker as Client,
     query_parameters::{ListContainersOptionsBuilder, RemoveImageOptions},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use hyper::{HeaderMap, Response};
 use quorate_proto::ids::ClusterId;
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream, UnixListener, UnixStream},
+    net::{UnixListener, UnixStream},
     sync::watch,
 };
 
-use super::{
-    Config, Docker,
-    container::{convert, stats},
-    image::ownership_tag,
-    sandbox::setup::scratch,
-};
+use super::{Config, Docker, container::convert, image::ownership_tag, sandbox::setup::scratch};
 use crate::runtime::{
-    Container, ContainerSpec, Credentials, OWNERSHIP_TAG_REPOSITORY, Port, PullProgress, RunState, Runtime as _, Tls,
-    archive, conformance::sandbox_spec,
+    Container, ContainerSpec, Credentials, OWNERSHIP_TAG_REPOSITORY, PullProgress, RunState, Runtime as _, archive,
+    conformance::sandbox_spec,
+    host::{probe::fixtures::FakeTls, stats},
 };
 
 mod copy;
@@ -55,40 +48,6 @@ const SOCKET: &str = "/var/run/docker.sock";
 const BUSYBOX: &str = "/usr/bin/busybox";
 /// The `/version` response of Docker 20.10.
 pub(crate) const VERSION: &str = r#"{"ApiVersion": "1.41", "MinAPIVersion": "1.12"}"#;
-
-/// Fake TLS that sends a marker and continues in plaintext.
-pub(crate) struct FakeTls;
-
-#[async_trait]
-impl Tls for FakeTls {
-    async fn encrypt(&self, mut stream: TcpStream, _host: &str) -> io::Result<Port> {
-        stream.write_all(b"TLS ").await?;
-        Ok(Box::new(stream))
-    }
-}
-
-/// Serves gRPC health checks that report `cart` as serving and any other service as unknown.
-pub(crate) async fn serve_cart(listener: TcpListener) {
-    loop {
-        // The client may disconnect at any time.
-        let Ok(mut connection) = h2::server::handshake(listener.accept().await.unwrap().0).await else { continue };
-        while let Some(Ok((request, mut respond))) = connection.accept().await {
-            assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
-            let mut body = request.into_body();
-            let payload = body.data().await.unwrap().unwrap();
-            let mut status = HeaderMap::new();
-            let mut response = respond.send_response(Response::new(()), false).unwrap();
-            if payload.ends_with(b"cart") {
-                response.send_data(Bytes::from_static(b"\0\0\0\0\x02\x08\x01"), false).unwrap();
-                status.insert("grpc-status", "0".parse().unwrap());
-            } else {
-                status.insert("grpc-status", "5".parse().unwrap());
-                status.insert("grpc-message", "unknown service".parse().unwrap());
-            }
-            response.send_trailers(status).unwrap();
-        }
-    }
-}
 
 fn docker(config: Config) -> Docker {
     Docker::new(config, Arc::new(FakeTls))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Behaviour, Simulated};
 use crate::runtime::AvailableResources;
-use crate::runtime::{FailureCause, RuntimeError};
+use crate::runtime::{FailureCause, RuntimeError, RuntimeFeatures};
 
 impl Simulated {
     /// Sets the behaviour of an image's containers from their next start. Probe results and
@@ -64,6 +64,17 @@ impl Simulated {
     #[cfg(test)]
     pub(crate) fn last_spec(&self, pod: &str) -> Option<crate::runtime::ContainerSpec> {
         self.rows().specs.iter().rfind(|spec| spec.pod == pod).cloned()
+    }
+
+    /// Returns the spec of the sandbox that was last started for a pod.
+    #[cfg(test)]
+    pub(crate) fn last_sandbox_spec(&self, pod: &str) -> Option<crate::runtime::SandboxSpec> {
+        self.rows().sandbox_specs.iter().rfind(|spec| spec.pod.name == pod).cloned()
+    }
+
+    /// Sets the optional pod features that the machine supports. By default it has none, like Docker.
+    pub fn set_features(&self, features: RuntimeFeatures) {
+        self.rows().features = features;
     }
 
     /// Sets the machine's architecture. The agent picks it up when it starts.

@@ -9,17 +9,18 @@ use std::{
     time::Duration,
 };
 
+use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use crate::runtime::{
-    DiskSpace, FailureCause, Image, LocalImage, RuntimeError,
+    Archive, DiskSpace, FailureCause, Image, LocalImage, RuntimeError,
     archive::{self, ArchivedImage},
 };
 
 /// Size of every image in bytes.
 pub(super) const SIZE: u64 = 100 << 20;
 /// Maximum size of an imported archive in bytes, because it is buffered in memory.
-pub(super) const MAX_ARCHIVE: usize = 256 << 20;
+const MAX_ARCHIVE: usize = 256 << 20;
 /// Default size of the image disk.
 const DISK: u64 = 1 << 40;
 
@@ -44,6 +45,19 @@ pub fn save_for(image: &str, architectures: &[&str]) -> Vec<u8> {
 fn architecture(content: &str) -> String {
     let configuration: Value = serde_json::from_str(content).unwrap_or_default();
     configuration["architecture"].as_str().unwrap_or_default().to_owned()
+}
+
+/// Buffers a complete archive.
+pub(super) async fn collect_archive(mut archive: Archive) -> Result<Vec<u8>, RuntimeError> {
+    let mut buffer = Vec::new();
+    while let Some(piece) = archive.next().await {
+        buffer.extend_from_slice(&piece?);
+        if buffer.len() > MAX_ARCHIVE {
+            let because = format!("archive exceeds the simulated runtime's limit of {MAX_ARCHIVE} bytes");
+            return Err(RuntimeError::Rejected(because));
+        }
+    }
+    Ok(buffer)
 }
 
 #[derive(Default)]

@@ -57,7 +57,7 @@ impl ActionExecutor {
         }
         let image = self.resolve_unpinned(request).await?;
         // During a long pull, another architecture may have pinned another release.
-        let first = self.images.pins(request.pod, &request.container.name, &request.container.image).first;
+        let first = self.images.pins(request.pod, request.pin_name, request.image).first;
         match first.filter(|first| source.can_pin && first.source.is_some() && first.source != image.source) {
             Some(first) => self.follow_first_pin(request, &first).await,
             None => self.propose(request, as_pin(request, &image), image, None).await,
@@ -129,7 +129,7 @@ impl ActionExecutor {
     /// Resolves the name through the loaded images, or else locally or through its registry.
     async fn resolve_unpinned(&self, request: ImageRequest<'_>) -> Result<Image, ActionError> {
         let Some(loaded) = &request.source.loaded else { return self.resolve_by_name(request).await };
-        let (name, machine) = (&request.container.image, &request.source.machine);
+        let (name, machine) = (request.image, &request.source.machine);
         let Some(id) = loaded.id_for(machine) else {
             let message = format!(
                 "image {name:?} is loaded only for {}, and this node is {machine}; load an archive for {machine} \
@@ -138,7 +138,7 @@ impl ActionExecutor {
             );
             return Err(pull_failure(request, RuntimeError::Rejected(message), false));
         };
-        let variant = TemplateImage { name: name.clone(), id: id.to_owned(), source: None };
+        let variant = TemplateImage { name: name.to_owned(), id: id.to_owned(), source: None };
         self.get_pinned(request, &variant).await
     }
 
@@ -156,7 +156,7 @@ impl ActionExecutor {
             return Ok(image);
         }
         self.images.record_present(&image.id);
-        let pinned = self.images.pin_image(request.pod, &request.container.name, own.clone(), gone).await;
+        let pinned = self.images.pin_image(request.pod, request.pin_name, own.clone(), gone).await;
         if pinned.id == own.id {
             return Ok(image);
         }
@@ -165,7 +165,7 @@ impl ActionExecutor {
 }
 
 fn as_pin(request: ImageRequest<'_>, image: &Image) -> TemplateImage {
-    TemplateImage { name: request.container.image.clone(), id: image.id.clone(), source: image.source.clone() }
+    TemplateImage { name: request.image.to_owned(), id: image.id.clone(), source: image.source.clone() }
 }
 
 #[cfg(test)]

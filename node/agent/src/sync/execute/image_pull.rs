@@ -1,4 +1,4 @@
-//! Image pulls for containers, with Kubernetes' events.
+//! Image pulls for containers and image volumes, with Kubernetes' events.
 //!
 //! An image that is pinned for the pod's template is obtained by ID: locally, from its registry or
 //! from another node. [`super::image_choice`] decides which image that is. Known pull errors get a hint.
@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_objects::image::volume_pin_name;
 use quorate_proto::{limits::backoff::Backoff, rpc::image::TemplateImage};
 use tokio::{
     sync::{SemaphorePermit, watch},
@@ -24,7 +25,7 @@ use crate::{
     sync::{
         backoff::go_duration,
         execute::{ActionError, ActionExecutor},
-        runtime_spec::{ImageSource, PullPolicy},
+        runtime_spec::{ContainerImages, ImageSource, PullPolicy, VolumeImage},
     },
 };
 
@@ -38,11 +39,14 @@ const LOCAL_IMAGE_HINT: &str = "to use the local image with this name, set `imag
 const INITIAL_PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(300);
 
-/// A request to make a container's image available on this node.
+/// A request to make an image available on this node.
 #[derive(Clone, Copy)]
 pub(crate) struct ImageRequest<'a> {
     pub(crate) pod: &'a PodRef,
-    pub(crate) container: &'a ContainerSpec,
+    /// The name under which the template pins the image.
+    pub(crate) pin_name: &'a str,
+    /// The image as the pod names it.
+    pub(crate) image: &'a str,
     pub(crate) source: &'a ImageSource,
     /// The `fieldPath` of the events.
     pub(crate) field: &'a str,
@@ -77,10 +81,57 @@ struct PullPermit<'a> {
 }
 
 impl ActionExecutor {
+    /// Ensures that a container's images are on this node, and puts their IDs into its spec.
+    pub(super) async fn ensure_images(
+        &self,
+        pod: &PodRef,
+        container: &mut ContainerSpec,
+        images: &ContainerImages,
+        field: &str,
+    ) -> Result<(), ActionError> {
+        let request =
+            ImageRequest { pod, pin_name: &container.name, image: &container.image, source: &images.own, field };
+        container.image_id = self.ensure_image(request).await?;
+        let is_restart = container.attempt > 0;
+        for volume in &images.volumes {
+            let obtained = Box::pin(self.ensure_volume_image(pod, volume, is_restart)).await;
+            let id = obtained.map_err(|failure| name_volume(failure, &volume.volume))?;
+            for mount in container.image_mounts.iter_mut().filter(|mount| volume.targets.contains(&mount.target)) {
+                mount.image_id.clone_from(&id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Ensures that a volume's image is on this node and returns its ID.
+    async fn ensure_volume_image(
+        &self,
+        pod: &PodRef,
+        volume: &VolumeImage,
+        is_restart: bool,
+    ) -> Result<String, ActionError> {
+        let mut source = volume.source.clone();
+        if is_restart {
+            // The status does not record a volume's image. Without this, an isolated node could not
+            // restart a container whose volume has the policy `Always`.
+            let local = self.runtime.image(&volume.reference).await.map_err(ActionError::without_event)?;
+            source.last = local.map(|image| image.id);
+        }
+        let pin_name = volume_pin_name(&volume.volume);
+        let field = format!("spec.volumes{{{}}}", volume.volume);
+        self.ensure_image(ImageRequest {
+            pod,
+            pin_name: &pin_name,
+            image: &volume.reference,
+            source: &source,
+            field: &field,
+        })
+        .await
+    }
+
     /// Ensures that the image is on this node and returns its ID.
-    pub(super) async fn ensure_image(&self, request: ImageRequest<'_>) -> Result<String, ActionError> {
-        let ImageRequest { container, field, .. } = request;
-        let name = &container.image;
+    async fn ensure_image(&self, request: ImageRequest<'_>) -> Result<String, ActionError> {
+        let ImageRequest { image: name, field, .. } = request;
         if let Some(error) = name_problem(name) {
             let message = format!(
                 "invalid image name {name:?}: {error}; use a name such as `web:1` or \
@@ -96,7 +147,7 @@ impl ActionExecutor {
 
     /// Resolves the image by name, locally or from its registry.
     pub(super) async fn resolve_by_name(&self, request: ImageRequest<'_>) -> Result<Image, ActionError> {
-        let name = &request.container.image;
+        let name = request.image;
         if request.source.policy != PullPolicy::Always
             && let Some(image) = self.runtime.image(name).await.map_err(ActionError::without_event)?
         {
@@ -128,7 +179,7 @@ impl ActionExecutor {
     ) -> Result<Option<Image>, ActionError> {
         let unreachable = pull_cause(error) == Some(FailureCause::RegistryUnreachable);
         let Some(id) = request.source.last.as_ref().filter(|_| unreachable) else { return Ok(None) };
-        let name = &request.container.image;
+        let name = request.image;
         // Try the name first, because that lookup includes the registry digest. It is used only if
         // the name still refers to the same image.
         let by_name = self.runtime.image(name).await.map_err(ActionError::without_event)?;
@@ -150,7 +201,7 @@ impl ActionExecutor {
     async fn has_run(&self, request: ImageRequest<'_>, id: &str) -> Result<bool, ActionError> {
         let containers = self.runtime.list().await.map_err(ActionError::without_event)?;
         let mut own = containers.iter().filter(|container| container.pod == *request.pod);
-        Ok(own.any(|container| container.image == request.container.image && container.image_id == id))
+        Ok(own.any(|container| container.image == request.image && container.image_id == id))
     }
 
     /// Obtains a pinned image, or fails.
@@ -174,8 +225,8 @@ impl ActionExecutor {
         // Try the name first, because it usually refers to the pinned image. The ID also finds an
         // image for which this engine reports another ID, and the registry digest also finds one
         // that has another ID on this platform.
-        for reference in [&request.container.image, &pinned.id].into_iter().chain(&pinned.source) {
-            let same = pinned.source.as_ref() == Some(reference) || pinned.id == *reference;
+        for reference in [request.image, &pinned.id].into_iter().chain(pinned.source.as_deref()) {
+            let same = pinned.source.as_deref() == Some(reference) || pinned.id == reference;
             let found = self.runtime.image(reference).await.map_err(ActionError::without_event)?;
             if let Some(image) = found.filter(|image| same || image.id == pinned.id) {
                 self.record_present(request).await;
@@ -225,13 +276,13 @@ impl ActionExecutor {
                 done = &mut fetching => return done,
                 () = sleep(interval.next_delay()) => {}
             }
-            let message = format!("Pulling image {:?}: {}", request.container.image, format_progress(fetched()));
+            let message = format!("Pulling image {:?}: {}", request.image, format_progress(fetched()));
             self.record_event(request.pod, Event::normal("Pulling", message).with_field_path(request.field)).await;
         }
     }
 
     async fn record_present(&self, request: ImageRequest<'_>) {
-        let message = format!("Container image {:?} already present on machine", request.container.image);
+        let message = format!("Container image {:?} already present on machine", request.image);
         self.record_event(request.pod, Event::normal("Pulled", message).with_field_path(request.field)).await;
     }
 
@@ -247,7 +298,7 @@ impl ActionExecutor {
     }
 
     async fn record_pulling(&self, request: ImageRequest<'_>) {
-        let message = format!("Pulling image {:?}", request.container.image);
+        let message = format!("Pulling image {:?}", request.image);
         self.record_event(request.pod, Event::normal("Pulling", message).with_field_path(request.field)).await;
         if !request.source.pull.warnings.is_empty() {
             let unusable = request.source.pull.warnings.join("; ");
@@ -259,7 +310,7 @@ impl ActionExecutor {
     async fn record_pulled(&self, request: ImageRequest<'_>, image: &Image, from: &str, pull_permit: &PullPermit<'_>) {
         let message = format!(
             "Successfully pulled image {:?}{from} in {} ({} including waiting). Image size: {} bytes.",
-            request.container.image,
+            request.image,
             go_duration(pull_permit.granted_at.elapsed()),
             go_duration(pull_permit.queued_at.elapsed()),
             image.size
@@ -268,13 +319,21 @@ impl ActionExecutor {
     }
 }
 
+/// Says in a container's status that the image which failed is not its own.
+fn name_volume(mut failure: ActionError, volume: &str) -> ActionError {
+    if let RuntimeError::Rejected(message) = &mut failure.error {
+        *message = format!("image volume `{volume}`: {message}");
+    }
+    failure
+}
+
 fn format_progress(PullProgress { bytes, layers, complete }: PullProgress) -> String {
     let of_layers = if layers > 0 { format!(", {complete} of {layers} layers") } else { String::new() };
     format!("{} MiB so far{of_layers}", bytes >> 20)
 }
 
 fn never_pull_error(request: ImageRequest<'_>) -> ActionError {
-    let name = &request.container.image;
+    let name = request.image;
     let message = format!(
         "Container image {name:?} is not present with pull policy of Never; import it with `quorate image load`, or \
          change `imagePullPolicy`"
@@ -291,8 +350,9 @@ pub(super) fn pull_failure(request: ImageRequest<'_>, error: RuntimeError, exist
         RuntimeError::Unavailable { .. } => error,
         error => RuntimeError::Rejected(with_hints(&error, &request.source.pull.warnings, exists_locally)),
     };
-    let event = Event::warning("Failed", format!("Failed to pull image {:?}: {error}", request.container.image));
-    ActionError::new(WaitingReason::ErrImagePull, error, event.with_field_path(request.field))
+    let event = Event::warning("Failed", format!("Failed to pull image {:?}: {error}", request.image));
+    let reason = WaitingReason::ErrImagePull { image: request.image.to_owned() };
+    ActionError::new(reason, error, event.with_field_path(request.field))
 }
 
 /// Builds the error for a pinned image that neither the registry nor another node provided.
@@ -319,7 +379,7 @@ fn pinned_image_error(
             } else {
                 "import it again with `quorate image load`"
             };
-            let name = &request.container.image;
+            let name = request.image;
             with_cause(missing.cause(), format!("image {name:?} is pinned to {}, but {missing}; {hint}", pinned.id))
         }
     }

@@ -107,7 +107,7 @@ pub(super) fn wait_for_new_volume(
     location: PodLocation<'_>,
 ) -> Option<Waiting> {
     let paths = &memory.mounted.as_ref()?.paths;
-    let name = volume_names(container).find(|name| !paths.contains_key(*name))?;
+    let name = volume_names(container).find(|name| !paths.contains_key(*name) && !bound.is_image_volume(name))?;
     let volume = bound.used_volumes().find(|volume| volume.name == name)?;
     let why = match runtime_spec::resolve_volume(bound, snapshot, location, volume) {
         Ok(_) => memory.mount_waiting.clone().unwrap_or_else(|| Waiting::new(WaitingReason::ContainerCreating, "")),

@@ -13,7 +13,7 @@ use quorate_objects::{
 use super::error::ContainerConfigError;
 use crate::{
     pod::{BoundPod, env},
-    runtime::{HostDevice, Mount, Propagation, RecursiveReadOnly, Relabel},
+    runtime::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadOnly, Relabel},
     volume::persistent,
 };
 
@@ -26,8 +26,8 @@ pub(super) struct PodVolumes<'a> {
 }
 
 impl PodVolumes<'_> {
-    /// Returns a container's mounts. `variables` is its environment, and `has_level` is set if the pod
-    /// chooses its SELinux level.
+    /// Returns a container's mounts, except those of image volumes. `variables` is its environment, and
+    /// `has_level` is set if the pod chooses its SELinux level.
     pub(super) fn mounts(
         &self,
         container: &Container,
@@ -35,7 +35,7 @@ impl PodVolumes<'_> {
         has_level: bool,
     ) -> Result<Vec<Mount>, ContainerConfigError> {
         let mut mounts = Vec::new();
-        for mount in container.volume_mounts.iter().flatten() {
+        for mount in container.volume_mounts.iter().flatten().filter(|mount| !self.bound.is_image_volume(&mount.name)) {
             let (volume, source) = self.find("volumeMounts", &mount.name)?;
             if self.is_block(volume) {
                 return Err(ContainerConfigError::BlockVolumeMounted { volume: mount.name.clone() });
@@ -60,6 +60,20 @@ impl PodVolumes<'_> {
                 },
                 relabel: self.relabel(volume, has_level),
             });
+        }
+        Ok(mounts)
+    }
+
+    /// Returns a container's mounts of image volumes. They get their image IDs once the images are present.
+    pub(super) fn image_mounts(
+        &self,
+        container: &Container,
+        variables: &BTreeMap<String, String>,
+    ) -> Result<Vec<ImageMount>, ContainerConfigError> {
+        let mut mounts = Vec::new();
+        for mount in container.volume_mounts.iter().flatten().filter(|mount| self.bound.is_image_volume(&mount.name)) {
+            let sub_path = resolve_sub_path(mount, variables)?;
+            mounts.push(ImageMount { image_id: String::new(), sub_path, target: mount.mount_path.clone() });
         }
         Ok(mounts)
     }

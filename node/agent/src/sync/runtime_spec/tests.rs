@@ -156,8 +156,7 @@ fn subdomain_sets_pod_domain() {
 
 #[test]
 fn latest_or_untagged_image_defaults_to_always() {
-    let policy =
-        |image: &str| pull_policy(&serde_json::from_value::<Container>(json!({"name": "c", "image": image})).unwrap());
+    let policy = |image: &str| images::pull_policy(None, image);
     for image in ["web", "web:latest", "registry:5000/web"] {
         assert_eq!(policy(image), PullPolicy::Always, "{image}");
     }

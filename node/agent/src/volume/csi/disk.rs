@@ -29,7 +29,7 @@ use quorate_plugins::csi::{
 pub(super) use self::{error::DiskError, host::Host};
 use self::{resolve::DISK_ATTRIBUTE, san::San};
 use super::{error::CsiError, layout};
-use crate::runtime::{VolumeExtent, docker::volume::stats};
+use crate::runtime::{VolumeExtent, host::volume::stats};
 
 /// Stages and publishes the volumes of all built-in drivers. Every call is idempotent.
 #[derive(Debug)]

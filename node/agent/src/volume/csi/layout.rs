@@ -24,7 +24,7 @@ use super::{
 };
 use crate::runtime::{
     CsiVolume,
-    docker::{self, volume::submounts::is_mount_point},
+    host::{self, volume::submounts::is_mount_point},
 };
 
 const DIRECTORY_MODE: u32 = 0o750;
@@ -242,11 +242,11 @@ pub(super) fn boot_identity() -> Result<String, CsiError> {
     Ok(format!("{}/{}", kernel.trim(), init.starttime))
 }
 
-/// Runs [`docker::blocking`] for work that fails with a [`CsiError`].
+/// Runs [`host::blocking`] for work that fails with a [`CsiError`].
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, CsiError> + Send + 'static,
 ) -> Result<T, CsiError> {
-    docker::blocking(move || Ok(work())).await.map_err(|error| CsiError::Io {
+    host::blocking(move || Ok(work())).await.map_err(|error| CsiError::Io {
         action: "access",
         path: "the kubelet directory".to_owned(),
         because: error.to_string(),

@@ -19,7 +19,7 @@ use tokio::{process::Command, time::timeout};
 use super::error::bounded;
 use crate::runtime::{
     FsGroup,
-    docker::volume::fs_group::{self, GroupAccess},
+    host::volume::fs_group::{self, GroupAccess},
 };
 
 /// Timeout of one attempt. A large volume can take days, and the next attempt starts over.

@@ -19,13 +19,12 @@ use bollard::{
 use quorate_proto::clock::Timestamp;
 
 use crate::runtime::{
-    CPU_PERIOD, Container, ContainerSpec, Credentials, Limits, PodRef, Role, RunState, RuntimeError, RuntimeInfo,
-    SANDBOX_OOM_SCORE, SandboxSpec,
-    docker::{
-        Config,
+    CPU_PERIOD, Container, ContainerSpec, Credentials, Limits, PodRef, RESERVED_CPU, Role, RunState, RuntimeError,
+    RuntimeInfo, SANDBOX_OOM_SCORE, SandboxSpec,
+    docker::{Config, container::recursive_read_only, sandbox::setup},
+    host::{
         device::{Devices, nvidia},
-        sandbox::setup,
-        volume::recursive_read_only,
+        etc_hosts,
     },
 };
 
@@ -66,8 +65,6 @@ const POD_CONTAINER: &str = "POD";
 const SANDBOX_STOP_TIMEOUT: i64 = 10;
 /// The minimum CPU shares, since a sandbox is idle.
 const SANDBOX_CPU_SHARES: i64 = 2;
-/// Millicores that are reserved for the operating system, the engine and the daemon.
-const RESERVED_CPU: u32 = 100;
 /// Log rotation options. By default, the engine does not limit log size.
 const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
 
@@ -189,16 +186,10 @@ pub(crate) fn sandbox_body(
     }
 }
 
-/// Returns the pod's own `/etc/hosts` entries. The FQDN comes first, because `hostname -f` returns
-/// the first name.
+/// Returns the pod's own `/etc/hosts` entries in the engine's notation.
 fn own_hosts_entries(sandbox: &SandboxSpec, config: &Config, address: Ipv4Addr) -> Vec<String> {
-    let name = &sandbox.hostname;
-    let full = sandbox.domain.as_ref().map_or_else(String::new, |domain| format!("{name}.{domain} "));
-    // Docker also lists the first label. In a Kubernetes pod `web.v2-0`, that would hide the Service `web`.
-    let resolves_as_docker = sandbox.dns.as_ref().is_some_and(|dns| dns.docker_resolver.is_some());
-    let labels = name.split_once('.').filter(|_| resolves_as_docker);
-    let short = labels.map_or_else(String::new, |(short, _)| format!(" {short}"));
-    config.dual_stack.addresses(address).map(|address| format!("{full}{name}{short}:{address}")).collect()
+    let entries = etc_hosts::own_entries(sandbox, &config.dual_stack, address);
+    entries.iter().map(|(names, address)| format!("{names}:{address}")).collect()
 }
 
 /// Returns the sandbox's network arguments, which `node/agent/pause/network.rs` parses.
@@ -534,6 +525,7 @@ pub(crate) fn info(info: SystemInfo, storage: u64, huge_pages: BTreeMap<u64, u64
         storage,
         devices: devices.offered.keys().cloned().collect(),
         withheld: devices.withheld.clone(),
+        features: Default::default(),
     }
 }
 
@@ -597,6 +589,9 @@ mod tests {
             sysctls: sysctls.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             share_processes: false,
             selinux: crate::runtime::SeLinuxLabel::default(),
+            user_namespace: false,
+            pod_limits: None,
+            cluster_dns: None,
         };
         let created = |spec: &SandboxSpec, network| {
             let body = sandbox_body(spec, network, &config(), 0);

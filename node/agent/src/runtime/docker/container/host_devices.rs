@@ -4,25 +4,9 @@
 //! whose path is taken. A volume at `/dev/sdb` would be the node's own disk, so such a container gets
 //! bind mounts instead.
 
-use std::{fs, os::unix::fs::FileTypeExt as _};
-
 use bollard::models::{ContainerCreateBody, DeviceMapping, Mount, MountType};
 
-use crate::runtime::{ContainerSpec, HostDevice, RuntimeError};
-
-/// Checks that each source is a device, a link to one, or a directory of devices. A bind mount would
-/// accept the empty file that remains where a CSI driver's mount was lost.
-pub(crate) fn check(devices: &[HostDevice]) -> Result<(), RuntimeError> {
-    for HostDevice { source, target, .. } in devices {
-        let failed =
-            |because: String| RuntimeError::Host { what: format!("failed to provide {source} as {target}"), because };
-        let kind = fs::metadata(source).map_err(|error| failed(error.to_string()))?.file_type();
-        if !(kind.is_block_device() || kind.is_char_device() || kind.is_dir()) {
-            return Err(failed("it is not a device".to_owned()));
-        }
-    }
-    Ok(())
-}
+use crate::runtime::{ContainerSpec, HostDevice};
 
 /// Adds a container's devices to its create request.
 pub(crate) fn apply(body: &mut ContainerCreateBody, container: &ContainerSpec) {
@@ -66,13 +50,5 @@ mod tests {
         let mapping = json!({"PathOnHost": "/v", "PathInContainer": "/dev/sdb", "CgroupPermissions": "r"});
         assert_eq!(host_config(false), json!({"Devices": [mapping]}));
         assert_eq!(host_config(true), json!({"Mounts": [{"Type": "bind", "Source": "/v", "Target": "/dev/sdb"}]}));
-    }
-
-    #[test]
-    fn regular_file_is_not_a_device() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let error = check(&[device(&file.path().display().to_string())]).unwrap_err();
-        assert!(error.to_string().ends_with("as /dev/sdb: it is not a device"), "{error}");
-        assert_eq!(check(&[device("/dev/null")]), Ok(()));
     }
 }

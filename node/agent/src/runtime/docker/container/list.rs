@@ -15,17 +15,16 @@ use tokio::time::Instant;
 use super::{
     cache::{CacheEntry, Refresh},
     convert,
-    marker::Marker,
-    termination_message,
 };
 use crate::runtime::{
     Container, Role, RunState, Runtime as _, RuntimeError,
-    docker::{Docker, QUERY_TIMEOUT, blocking, lock, sandbox, timeout},
+    docker::{Docker, QUERY_TIMEOUT, lock, sandbox, timeout},
+    host::{
+        blocking,
+        marker::{INTERRUPTED_EXIT, Marker},
+        termination_message,
+    },
 };
-
-/// The exit code and message of a container that exited with code 0 during a node shutdown.
-const INTERRUPTED_EXIT: (i32, &str) =
-    (143, "container was stopped because the node shut down: exit code 0 does not indicate completion");
 
 impl Docker {
     /// Returns the current state of this cluster's containers.

@@ -1,65 +1,33 @@
 //! Seccomp and AppArmor profiles of containers, and the masking of `/proc`.
 //!
-//! The engine takes the content of a seccomp profile, so the node's profiles are read here. For
+//! The engine takes the content of a seccomp profile, so the agent reads the node's profiles. For
 //! AppArmor, it takes the name of a profile that the kernel must have loaded. Without AppArmor, the
 //! engine would silently start the container unconfined.
 //!
 //! Invariant: a container that specifies a profile is confined by it or does not start. As in
 //! Kubernetes, a privileged container is exempt from seccomp.
 
-use std::{
-    fs::{self, File},
-    io::{self, Read as _},
-    path::Path,
-};
+use std::path::Path;
 
 use bollard::models::ContainerCreateBody;
 
-use crate::runtime::{ContainerSpec, RuntimeError, SecurityProfile, docker::volume::if_exists};
-
-/// Maximum size of a seccomp profile. Docker's default is 14 KiB.
-const MAX_PROFILE_BYTES: u64 = 1 << 20;
-/// Lists the loaded AppArmor profiles, one per line: `docker-default (enforce)`.
-const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
-/// Engines treat AppArmor as unavailable without this program (containerd `pkg/apparmor`).
-const PARSER: &str = "/sbin/apparmor_parser";
+use crate::runtime::{
+    ContainerSpec, RuntimeError, SecurityProfile,
+    host::security_profile::{loaded_apparmor, read_seccomp},
+};
 
 /// Returns a container's `--security-opt` values. `dir` holds the node's seccomp profiles.
 pub(crate) fn options(container: &ContainerSpec, dir: &Path) -> Result<Vec<String>, RuntimeError> {
     let seccomp = match &container.seccomp {
         None | Some(SecurityProfile::RuntimeDefault) => None,
         Some(SecurityProfile::Unconfined) => Some("seccomp=unconfined".to_owned()),
-        Some(SecurityProfile::Localhost(name)) => Some(format!("seccomp={}", read(&dir.join(name))?)),
+        Some(SecurityProfile::Localhost(name)) => Some(format!("seccomp={}", read_seccomp(&dir.join(name))?)),
     };
     let apparmor = match &container.apparmor {
         None => None,
-        Some(profile) => apparmor(profile, loaded()?.as_deref()).map_err(RuntimeError::Rejected)?,
+        Some(profile) => apparmor(profile, loaded_apparmor()?.as_deref()).map_err(RuntimeError::Rejected)?,
     };
     Ok(seccomp.into_iter().chain(apparmor).collect())
-}
-
-fn read(path: &Path) -> Result<String, RuntimeError> {
-    let read = || {
-        let mut text = String::new();
-        File::open(path)?.take(MAX_PROFILE_BYTES + 1).read_to_string(&mut text)?;
-        if text.len() as u64 > MAX_PROFILE_BYTES {
-            return Err(io::Error::other(format!("file exceeds {MAX_PROFILE_BYTES} bytes")));
-        }
-        Ok(text)
-    };
-    read().map_err(|error| RuntimeError::Host {
-        what: format!("failed to read seccomp profile {}", path.display()),
-        because: error.to_string(),
-    })
-}
-
-/// Returns the list of loaded AppArmor profiles, or `None` if the engine does not use AppArmor.
-fn loaded() -> Result<Option<String>, RuntimeError> {
-    if !Path::new(PARSER).exists() {
-        return Ok(None);
-    }
-    if_exists(fs::read_to_string(LOADED))
-        .map_err(|error| RuntimeError::Host { what: format!("failed to read {LOADED}"), because: error.to_string() })
 }
 
 /// Returns the option for an AppArmor profile. The engine's default needs none.
@@ -90,6 +58,8 @@ pub(crate) fn apply_proc_mount(body: &mut ContainerCreateBody, container: &Conta
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -11,8 +11,7 @@ use std::{fs, sync::atomic::Ordering};
 use bollard::models::{ContainerCreateBody, HostConfig, SystemInfo};
 
 use crate::runtime::{
-    ContainerSpec, Mount, Propagation, Relabel, RuntimeError, SeLinuxLabel,
-    docker::{Docker, blocking},
+    ContainerSpec, Mount, Propagation, Relabel, RuntimeError, SeLinuxLabel, docker::Docker, host::blocking,
 };
 
 /// Returns whether the engine labels its containers.

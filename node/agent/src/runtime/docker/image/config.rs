@@ -1,41 +1,19 @@
 //! Conversion of an image's configuration from the engine's format (pure).
 
 use bollard::models;
-use quorate_proto::rpc::image_config::{HealthCheck, ImageConfig};
+use quorate_proto::rpc::image_config::ImageConfig;
 
-const NANOS_PER_MILLI: u64 = 1_000_000;
+use crate::runtime::host::image_config;
 
 /// Extracts the instructions that a Compose project depends on.
 pub(super) fn convert(config: models::ImageConfig) -> ImageConfig {
-    ImageConfig {
-        volumes: sorted(config.volumes),
-        exposed_ports: sorted(config.exposed_ports),
-        health_check: config.healthcheck.map(health_check),
-    }
-}
-
-/// Sorts the keys of one of the engine's sets, which arrive in any order.
-fn sorted(keys: Option<Vec<String>>) -> Vec<String> {
-    let mut keys = keys.unwrap_or_default();
-    keys.sort();
-    keys
-}
-
-fn health_check(check: models::HealthConfig) -> HealthCheck {
-    let millis = |nanos: Option<i64>| {
-        let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok());
-        nanos.unwrap_or_default().div_ceil(NANOS_PER_MILLI)
-    };
-    HealthCheck {
-        test: check.test.unwrap_or_default(),
-        interval_millis: millis(check.interval),
-        timeout_millis: millis(check.timeout),
-        retries: check.retries.and_then(|retries| u32::try_from(retries).ok()).unwrap_or_default(),
-    }
+    // The model serializes to the image's own format, and has no value that JSON lacks.
+    image_config::convert(&serde_json::to_value(config).unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::rpc::image_config::HealthCheck;
     use serde_json::json;
 
     use super::*;

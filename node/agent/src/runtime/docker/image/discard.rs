@@ -16,10 +16,8 @@ use bollard::{
 use super::{layers::count_stored, verify::LayerOrigin};
 use crate::runtime::{
     LocalImage, OWNERSHIP_TAG_REPOSITORY, RuntimeError,
-    docker::{
-        Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert, diagnose, ignore_not_found, lock,
-        volume::disk_usage,
-    },
+    docker::{Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert, diagnose, ignore_not_found, lock, storage},
+    image::count_shared,
 };
 
 /// What keeps a damaged image from being removed.
@@ -71,7 +69,7 @@ impl Docker {
     pub(super) async fn clear_damaged_layers(&self, images: &[Vec<String>]) -> Result<ClearedLayers, RuntimeError> {
         let mut cleared = ClearedLayers { obstacles: Vec::new(), origin: LayerOrigin::Trusted };
         for layers in images {
-            if layers.is_empty() || disk_usage::uses_containerd_store(&self.storage_info().await?) {
+            if layers.is_empty() || storage::uses_containerd_store(&self.storage_info().await?) {
                 cleared.origin = LayerOrigin::Unknown;
                 continue;
             }
@@ -123,7 +121,7 @@ impl Docker {
     }
 
     /// Returns the digests of an image's layers, or `None` if the engine cannot inspect it.
-    pub(super) async fn layers_of(&self, reference: &str) -> Result<Option<Vec<String>>, RuntimeError> {
+    pub(crate) async fn layers_of(&self, reference: &str) -> Result<Option<Vec<String>>, RuntimeError> {
         match self.inspect_image(reference).await {
             Ok(found) => Ok(Some(found.and_then(|image| image.root_fs?.layers).unwrap_or_default())),
             Err(error) if diagnose::is_image_damage(&error) => Ok(None),
@@ -186,12 +184,6 @@ impl Docker {
     }
 }
 
-/// Returns the number of layers that the engine shares between two images. A layer is shared only
-/// if all layers below it are.
-pub(super) fn count_shared(one: &[String], other: &[String]) -> usize {
-    one.iter().zip(other).take_while(|(one, other)| one == other).count()
-}
-
 /// Returns whether a damaged image may be removed: it is this cluster's, or a registry has served it
 /// under each of its names. A transfer that was interrupted before the ownership tag leaves the latter.
 fn is_replaceable(image: &LocalImage) -> bool {
@@ -214,14 +206,6 @@ fn is_disposable(container: &ContainerSummary, cluster: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn layer_is_shared_only_above_shared_layers() {
-        let layers = |digests: &str| digests.chars().map(String::from).collect::<Vec<_>>();
-        for (other, expected) in [("abc", 3), ("abcd", 3), ("ab", 2), ("axc", 1), ("xbc", 0), ("", 0)] {
-            assert_eq!(count_shared(&layers("abc"), &layers(other)), expected, "{other}");
-        }
-    }
 
     #[test]
     fn locally_named_image_is_not_replaceable() {

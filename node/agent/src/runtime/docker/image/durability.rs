@@ -19,7 +19,8 @@ use super::{
 };
 use crate::runtime::{
     FailureCause, LocalImage, RuntimeError,
-    docker::{Docker, blocking, node_stats},
+    docker::{Docker, storage},
+    host::blocking,
 };
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -101,7 +102,7 @@ impl Docker {
     pub(crate) async fn sync_image_store(&self) -> Result<(), RuntimeError> {
         let engine = self.storage_info().await?;
         blocking(move || {
-            let dirs = node_stats::engine_data_dirs(&engine, Path::new(CONTAINERD_ROOT));
+            let dirs = storage::engine_data_dirs(&engine, Path::new(CONTAINERD_ROOT));
             sync_file_systems(&dirs).map_err(|error| storage_error("failed to sync the image store", &error))
         })
         .await

@@ -22,7 +22,8 @@ use serde_json::json;
 use crate::runtime::{
     RuntimeError,
     archive::{self, MAX_LAYERS},
-    docker::{Docker, OPERATION_TIMEOUT, blocking, sandbox::setup::scratch},
+    docker::{Docker, OPERATION_TIMEOUT, sandbox::setup::scratch},
+    host::blocking,
 };
 
 /// Returns the directory that has a subdirectory for each layer, named after its chain ID.

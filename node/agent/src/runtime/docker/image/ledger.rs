@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, fs, io, path::Path};
 use quorate_fs::atomic_file;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{LocalImage, docker::volume};
+use crate::runtime::{LocalImage, host::volume};
 
 const FILE: &str = "images.json";
 

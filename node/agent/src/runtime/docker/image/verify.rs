@@ -17,16 +17,12 @@ use futures_util::StreamExt as _;
 use quorate_proto::rpc::image::ImageName;
 use tokio::time::Instant;
 
-use super::{
-    describe,
-    discard::{count_shared, damage_error},
-    durability::Transfer,
-    layers::count_stored,
-    suspects::Suspects,
-};
+use super::{describe, discard::damage_error, durability::Transfer, layers::count_stored};
 use crate::runtime::{
     Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, RuntimeError,
-    docker::{Docker, container::convert, diagnose, lock, volume::disk_usage},
+    docker::{Docker, container::convert, diagnose, lock, storage},
+    image::count_shared,
+    suspects::Suspects,
 };
 
 /// Timeout of a verification, sized for a large image on a slow disk.
@@ -179,13 +175,13 @@ impl Docker {
 
     /// Returns whether a verification is possible and finds the image intact.
     pub(crate) async fn is_proven_intact(&self, id: &str) -> Result<bool, RuntimeError> {
-        let is_verifiable = !disk_usage::uses_containerd_store(&self.storage_info().await?);
+        let is_verifiable = !storage::uses_containerd_store(&self.storage_info().await?);
         Ok(is_verifiable && self.start_export(id).await.is_ok())
     }
 
     /// Starts an export and drops it, if that can verify the image.
     async fn start_export(&self, id: &str) -> Result<(), RuntimeError> {
-        if disk_usage::uses_containerd_store(&self.storage_info().await?) {
+        if storage::uses_containerd_store(&self.storage_info().await?) {
             return Ok(());
         }
         let Some(image) = self.find_image(id).await? else { return Ok(()) };

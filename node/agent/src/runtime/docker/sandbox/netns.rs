@@ -1,49 +1,64 @@
-//! Runs code in the network namespace of a sandbox.
-//!
-//! Invariant: a thread that has entered a pod's network namespace runs one operation and then exits.
+//! Operations in the network namespace of a sandbox, whose process ID the engine reports.
 
-use std::{fs::File, io, thread};
+use std::net::Ipv4Addr;
 
-use nix::sched::{CloneFlags, setns};
-use tokio::{runtime::Handle, sync::oneshot};
-
+use super::setup;
 use crate::runtime::{
-    RuntimeError,
-    docker::{Docker, QUERY_TIMEOUT, container::stats, timeout},
+    Port, RuntimeError,
+    docker::Docker,
+    host::{ipv6, netns::PodNetwork, port_forward, resolver_redirect},
 };
 
 impl Docker {
-    /// Runs `operation` on a thread of its own that has entered the sandbox's network. A socket that
-    /// it opens stays in that network. `what` names the operation in errors.
-    pub(crate) async fn run_in_netns<T: Send + 'static>(
+    /// Returns the ID of a sandbox's process, or 0 if it is not running.
+    async fn sandbox_pid(&self, sandbox: &str) -> Result<i32, RuntimeError> {
+        let pid = self.inspect(sandbox).await?.state.and_then(|state| i32::try_from(state.pid?).ok());
+        Ok(pid.unwrap_or_default())
+    }
+
+    /// Adds the IPv6 address of the sandbox with an IPv4 `address`, and its default route. Removes the
+    /// sandbox if that fails. Does nothing unless the cluster is dual-stack.
+    pub(super) async fn add_ipv6_address(&self, sandbox: &str, address: Ipv4Addr) -> Result<(), RuntimeError> {
+        let dual_stack = &self.config.dual_stack;
+        let (Some(address), Some(range), Some(gateway)) = (
+            dual_stack.to_ipv6(address),
+            dual_stack.to_ipv6_network(self.config.pod_range),
+            setup::gateway(&self.config).and_then(|gateway| dual_stack.to_ipv6(gateway)),
+        ) else {
+            return Ok(());
+        };
+        let configured = match self.sandbox_pid(sandbox).await {
+            Ok(pid) => {
+                ipv6::add_address(sandbox, PodNetwork::of_process(pid), address, range.prefix_len(), gateway).await
+            }
+            Err(error) => Err(error),
+        };
+        if configured.is_err() {
+            self.remove_container(sandbox).await?;
+        }
+        configured
+    }
+
+    /// Makes `server` answer on 127.0.0.11 in a sandbox. A failure is only logged, because the pod's
+    /// `resolv.conf` does not use that address.
+    pub(super) async fn redirect_resolver(&self, sandbox: &str, server: Ipv4Addr) {
+        let redirected = match self.sandbox_pid(sandbox).await {
+            Ok(pid) => resolver_redirect::redirect(sandbox, PodNetwork::of_process(pid), server).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = redirected {
+            tracing::warn!(%error, sandbox, "the pod has no DNS server on 127.0.0.11");
+        }
+    }
+
+    /// Connects to a port from inside a sandbox's network.
+    pub(crate) async fn connect_in_pod(
         &self,
         sandbox: &str,
-        what: String,
-        operation: impl FnOnce() -> io::Result<T> + Send + 'static,
-    ) -> Result<T, RuntimeError> {
-        let pid = self.inspect(sandbox).await?.state.and_then(|state| i32::try_from(state.pid?).ok());
-        let ((done, result), sandbox, runtime) = (oneshot::channel(), sandbox.to_owned(), Handle::current());
-        let run = move || {
-            let _runtime = runtime.enter();
-            // The caller may have been cancelled.
-            let _ = done.send(enter(&sandbox, pid.unwrap_or_default()).and_then(|()| operation()));
-        };
-        let finished = async {
-            thread::Builder::new().name("netns".to_owned()).spawn(run)?;
-            result.await.map_err(io::Error::other)?
-        };
-        let finished =
-            tokio::time::timeout(QUERY_TIMEOUT, finished).await.map_err(|_| timeout(&what, QUERY_TIMEOUT))?;
-        finished.map_err(|error| RuntimeError::Host { what, because: error.to_string() })
+        address: Ipv4Addr,
+        port: u16,
+    ) -> Result<Port, RuntimeError> {
+        let pid = self.sandbox_pid(sandbox).await?;
+        port_forward::connect_in_pod(sandbox, PodNetwork::of_process(pid), address, port).await
     }
-}
-
-/// Moves the current thread into a sandbox's network namespace permanently.
-fn enter(sandbox: &str, pid: i32) -> io::Result<()> {
-    let network = File::open(format!("/proc/{pid}/ns/net"))?;
-    // The PID may have been reused by a process in the host network.
-    if !stats::contains_pid(sandbox, pid) {
-        return Err(io::Error::other("the pod sandbox is no longer running"));
-    }
-    Ok(setns(network, CloneFlags::CLONE_NEWNET)?)
 }

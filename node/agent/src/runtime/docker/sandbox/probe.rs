@@ -106,6 +106,9 @@ impl Docker {
             sysctls: BTreeMap::new(),
             share_processes: false,
             selinux: SeLinuxLabel::default(),
+            user_namespace: false,
+            pod_limits: None,
+            cluster_dns: None,
         }
     }
 }

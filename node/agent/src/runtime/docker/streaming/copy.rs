@@ -5,7 +5,7 @@
 //! Invariant: archives are streamed and never buffered completely. Files that are written to the
 //! mounts of a stopped container are on disk when the upload ends.
 
-use std::{fs::File, io, path::Path, time::Duration};
+use std::{io, path::Path, time::Duration};
 
 use bollard::{
     models::ContainerInspectResponse,
@@ -14,10 +14,14 @@ use bollard::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
 
-use super::copy_owner;
 use crate::runtime::{
     RuntimeError,
-    docker::{Docker, blocking, convert_error},
+    docker::{Docker, convert_error},
+    host::{
+        blocking,
+        copy_owner::{self, Owner},
+        sync::sync_file_system,
+    },
 };
 
 /// Timeout for an upload. It is long because the sender may be slow, and a disconnect ends the
@@ -47,7 +51,7 @@ impl Docker {
         let container = self.inspect(id).await?;
         let path = absolute(path, &container);
         let options = UploadToContainerOptionsBuilder::new().path(&path).build();
-        let archive = match copy_owner::owner(&container).await? {
+        let archive = match owner(&container).await? {
             Some(owner) => copy_owner::with_owner(archive, owner),
             None => archive,
         };
@@ -57,6 +61,15 @@ impl Docker {
         let mounts = mounts_to_sync(&container, Path::new(&path));
         blocking(move || mounts.iter().try_for_each(|mount| sync_file_system(Path::new(mount)))).await
     }
+}
+
+/// Returns the UID and GID of a container's main process. Returns `None` if the container has no
+/// configured user or is not running.
+async fn owner(container: &ContainerInspectResponse) -> Result<Option<Owner>, RuntimeError> {
+    let user = container.config.as_ref().and_then(|config| config.user.as_deref()).unwrap_or_default();
+    let pid = container.state.as_ref().and_then(|state| i32::try_from(state.pid?).ok());
+    let Some(pid) = pid.filter(|pid| !user.is_empty() && *pid > 0) else { return Ok(None) };
+    copy_owner::owner(pid).await
 }
 
 /// Returns the host paths of the mounts that an upload to `directory` may have changed.
@@ -72,18 +85,6 @@ fn mounts_to_sync(container: &ContainerInspectResponse, directory: &Path) -> Vec
         target.is_some_and(|target| target.starts_with(directory) || directory.starts_with(target))
     });
     changed.filter_map(|mount| mount.source.clone()).collect()
-}
-
-fn sync_file_system(mount: &Path) -> Result<(), RuntimeError> {
-    // Opening a device or a FIFO could block or have side effects.
-    if !mount.is_dir() {
-        return Ok(());
-    }
-    let synced = File::open(mount).and_then(|directory| nix::unistd::syncfs(directory).map_err(io::Error::from));
-    synced.map_err(|error| RuntimeError::Host {
-        what: format!("failed to sync {}", mount.display()),
-        because: error.to_string(),
-    })
 }
 
 /// Resolves a path against the container's working directory.

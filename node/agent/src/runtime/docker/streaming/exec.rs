@@ -33,7 +33,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::runtime::{
     Command, Output, Process, ProcessId, RuntimeError,
-    docker::{Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, probe::exec::kill_command, timeout, unavailable},
+    docker::{Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, exec_probe::kill_command, timeout, unavailable},
 };
 
 /// Maximum size of one read of process output.

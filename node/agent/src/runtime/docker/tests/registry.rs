@@ -12,10 +12,11 @@ use bollard::{
     query_parameters::{PushImageOptionsBuilder, RemoveImageOptions},
 };
 use futures_util::StreamExt as _;
+use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::TestEngine;
-use crate::runtime::{Credentials, docker::scratch};
+use crate::runtime::{Credentials, archive, docker::scratch};
 
 /// A password whose standard base64 encoding contains `+` or `/` at any offset.
 pub(crate) const PASSWORD: &str = "s~?>~?>~?>t";
@@ -63,6 +64,24 @@ impl TestRegistry {
         Credentials { registry: self.address.clone(), username: "user".into(), password: PASSWORD.into() }
     }
 
+    /// Uploads an image without files as tag `1` of `name`, and returns its repository. Needs no engine.
+    pub(crate) async fn upload(&self, name: &str) -> String {
+        let url = format!("http://{}/v2/{name}", self.address);
+        let upload_blob = async |media_type: &str, content: &[u8]| {
+            let digest = archive::id(content);
+            let location = send("POST", &format!("{url}/blobs/uploads/"), "application/octet-stream", b"").await;
+            send("PUT", &format!("{location}&digest={digest}"), "application/octet-stream", content).await;
+            json!({"mediaType": media_type, "digest": digest, "size": content.len()})
+        };
+        let layer = upload_blob("application/vnd.oci.image.layer.v1.tar", &[0; 1024]).await;
+        let config = json!({"os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}}).to_string();
+        let config = upload_blob("application/vnd.oci.image.config.v1+json", config.as_bytes()).await;
+        let media_type = "application/vnd.oci.image.manifest.v1+json";
+        let manifest = json!({"schemaVersion": 2, "mediaType": media_type, "config": config, "layers": [layer]});
+        send("PUT", &format!("{url}/manifests/1"), media_type, manifest.to_string().as_bytes()).await;
+        format!("{}/{name}", self.address)
+    }
+
     /// Builds an image that contains `text`, pushes it to this registry and removes it from the
     /// engine.
     pub(crate) async fn publish(&self, engine: &TestEngine, client: &Client, repository: &str, text: &str) {
@@ -81,6 +100,20 @@ impl TestRegistry {
         }
         client.remove_image(&format!("{repository}:1"), None::<RemoveImageOptions>, None).await.unwrap();
     }
+}
+
+/// Sends a request to a test registry, and returns the `Location` of its response.
+async fn send(method: &str, url: &str, content_type: &str, body: &[u8]) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, body).unwrap();
+    let mut curl = tokio::process::Command::new("curl");
+    curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--request", method, url]);
+    curl.args(["--user", &format!("user:{PASSWORD}"), "--header", &format!("Content-Type: {content_type}")]);
+    curl.args(["--data-binary", &format!("@{}", file.path().display()), "--dump-header", "-"]);
+    let output = curl.output().await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let headers = String::from_utf8(output.stdout).unwrap();
+    headers.lines().find_map(|line| line.strip_prefix("Location: ")).unwrap().to_owned()
 }
 
 impl Drop for TestRegistry {

@@ -289,6 +289,9 @@ impl TestNode {
             sysctls: BTreeMap::new(),
             share_processes: false,
             selinux: SeLinuxLabel::default(),
+            user_namespace: false,
+            pod_limits: None,
+            cluster_dns: None,
         };
         self.runtime.start_sandbox(&sandbox).await.unwrap();
         let container = ContainerSpec {

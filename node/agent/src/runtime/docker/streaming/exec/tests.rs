@@ -42,6 +42,9 @@ async fn container(engine: &TestEngine, change: impl FnOnce(&mut ContainerSpec),
         sysctls: std::collections::BTreeMap::new(),
         share_processes: false,
         selinux: crate::runtime::SeLinuxLabel::default(),
+        user_namespace: false,
+        pod_limits: None,
+        cluster_dns: None,
     };
     engine.runtime.start_sandbox(&sandbox).await.unwrap();
     let sandbox = engine.runtime.list().await.unwrap().remove(0).id;

@@ -1,0 +1,88 @@
+//! Overlays of an image's layers: the root file system of a container, and image volumes.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::{
+        fd::AsFd as _,
+        unix::fs::{MetadataExt as _, chown},
+    },
+    path::{Path, PathBuf},
+    thread,
+};
+
+use nix::{
+    mount::MsFlags,
+    sched::{CloneFlags, unshare},
+    unistd::chdir,
+};
+use quorate_image::{
+    root::{Root, handle_path},
+    store::LowerDirectories,
+};
+use rustix::fs::OFlags;
+
+/// The directory in a bundle with the files that the container has written.
+pub(super) const UPPER: &str = "upper";
+
+/// Mounts a writable root at `target`. Its changes go into the bundle.
+pub(super) fn mount(bundle: &Path, target: &Path, lower: &LowerDirectories) -> io::Result<()> {
+    let (upper, work) = (bundle.join(UPPER), bundle.join("work"));
+    fs::create_dir(&upper)?;
+    fs::create_dir(&work)?;
+    // The overlay's root takes its owner and mode from the upper directory.
+    if let Some(top) = lower.names.first() {
+        copy_owner_and_mode(&lower.base.join(top), &upper)?;
+    }
+    // Without `volatile`, unmounting syncs the whole disk. A root is never reused after a crash.
+    let (upper, work) = (option_value(&upper)?, option_value(&work)?);
+    let options = format!("lowerdir={},upperdir={upper},workdir={work},index=off,volatile", lower.option());
+    mount_overlay(&lower.base, target, MsFlags::empty(), &options)
+}
+
+/// Mounts an image's files at `target`, which must be empty. No remount can make them writable.
+pub(super) fn mount_read_only(target: &Path, lower: &LowerDirectories) -> io::Result<()> {
+    let mut options = format!("lowerdir={}", lower.option());
+    // Without an upper directory, an overlay needs two layers.
+    if lower.names.len() == 1 {
+        options = format!("{options}:{}", option_value(target)?);
+    }
+    mount_overlay(&lower.base, target, MsFlags::MS_RDONLY | MsFlags::MS_NOSUID, &options)
+}
+
+/// Returns the host's path, without links, for a path in a mounted image. Links are resolved inside
+/// the image. No process may be able to write to it.
+pub(super) fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
+    let handle = Root::new(File::open(root)?.into()).locate(path.as_bytes(), OFlags::empty())?;
+    let resolved = fs::read_link(handle_path(handle.as_fd()))?;
+    // A lossy conversion for `config.json` could name another file, which may be a link.
+    if resolved.to_str().is_none() {
+        return Err(io::Error::other("it leads to a name that is not UTF-8"));
+    }
+    Ok(resolved)
+}
+
+pub(super) fn copy_owner_and_mode(source: &Path, target: &Path) -> io::Result<()> {
+    let metadata = fs::metadata(source)?;
+    chown(target, Some(metadata.uid()), Some(metadata.gid()))?;
+    fs::set_permissions(target, metadata.permissions())
+}
+
+fn option_value(path: &Path) -> io::Result<&str> {
+    let text = path.to_str().filter(|text| !text.contains([',', ':', '\\']));
+    text.ok_or_else(|| io::Error::other("the runtime's directories must have UTF-8 paths without `,`, `:` or `\\`"))
+}
+
+/// Only relative names fit into the options, so a thread with `base` as its working directory mounts.
+fn mount_overlay(base: &Path, target: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
+    let mount = || {
+        unshare(CloneFlags::CLONE_FS)?;
+        chdir(base)?;
+        // An image may contain device files.
+        nix::mount::mount(Some("overlay"), target, Some("overlay"), flags | MsFlags::MS_NODEV, Some(options))
+    };
+    thread::scope(|scope| {
+        let mounted = thread::Builder::new().name("overlay".to_owned()).spawn_scoped(scope, mount)?.join();
+        mounted.map_err(|_| io::Error::other("the mounting thread panicked"))?.map_err(io::Error::from)
+    })
+}
