@@ -5,7 +5,7 @@
 //! first makes this machine a member of an existing cluster. [`setup`] offers the same steps
 //! separately, for a node that runs as a service.
 //!
-//! Invariant: all preflight checks (the engine, the port, the address ranges) run before anything
+//! Invariant: all preflight checks (the runtime, the port, the address ranges) run before anything
 //! is written, so a failed start leaves only an empty directory.
 
 use std::{
@@ -16,13 +16,6 @@ use std::{
 };
 
 use ipnet::Ipv4Net;
-use quorate_agent::{
-    Runtime,
-    runtime::{
-        docker::{self, Docker},
-        simulated::{self, Simulated},
-    },
-};
 use quorate_apiserver::rest::Frontend;
 use quorate_mesh::{ClusterKey, Identity, UserIdentity};
 use quorate_objects::{
@@ -47,8 +40,6 @@ use crate::{
     cluster_config::ClusterSettings,
     cluster_time::{ClusterClock, last_known},
     data_dir::{self, DataDir, NodeRecord, Seal},
-    local::network::NetworkSetup,
-    local::probe_tls::ProbeTls,
     membership::{
         bootstrap::{self, BootstrapCredentials},
         registration,
@@ -74,6 +65,7 @@ mod node_shutdown;
 pub mod oom_score;
 pub mod rlimit;
 mod run;
+pub mod runtime;
 mod sealed_files;
 mod serving_certificate;
 pub mod setup;
@@ -87,25 +79,14 @@ const NOT_STARTED: &str = "failed to start the daemon";
 /// The summary line of bootstrap errors.
 const NOT_BOOTSTRAPPED: &str = "failed to bootstrap the cluster";
 
-/// Names of the Docker network for pods and of its bridge.
-const NETWORK: &str = "quorate";
+/// The name of the pod bridge.
 const BRIDGE: &str = "quorate0";
-
-/// The MTU of Ethernet.
-const DEFAULT_MTU: u16 = 1500;
-
-/// Memory capacity that a simulated node reports, in bytes.
-const SIMULATED_MEMORY: u64 = 16 << 30;
-
-/// Minimum number of cores that a simulated node reports. Its pods use none, so a small machine must
-/// not keep them pending.
-const SIMULATED_MIN_CPUS: u32 = 8;
 
 /// The container runtime of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Engine {
-    /// A Docker Engine, by the path of its socket.
-    Docker(PathBuf),
+    /// The Docker Engine or the native runtime, on this machine.
+    Host(Box<runtime::RuntimeSettings>),
     /// No runtime. Pods are simulated, and every table marks them as such.
     Simulated,
 }
@@ -191,8 +172,11 @@ pub async fn up(
     on_bootstrap: impl FnOnce(BootstrapCredentials) -> Result<(), ApiError>,
     shutdown: CancellationToken,
 ) -> Result<(), ApiError> {
-    let daemon = Daemon::prepare(settings)?;
+    let mut daemon = Daemon::prepare(settings)?;
     let record = daemon.load_or_bootstrap(on_bootstrap).await?;
+    if !daemon.adopt_runtime(&record, &shutdown).await? {
+        return Ok(());
+    }
     run::run(daemon, record, shutdown).await
 }
 
@@ -207,8 +191,11 @@ pub async fn up(
 /// states otherwise.
 pub async fn join(settings: Settings, token: &str, fresh: bool, shutdown: CancellationToken) -> Result<(), ApiError> {
     let token = parse_token(token)?;
-    let daemon = Daemon::prepare(settings)?;
+    let mut daemon = Daemon::prepare(settings)?;
     let record = daemon.load_or_join(&token, fresh, &shutdown).await?;
+    if !daemon.adopt_runtime(&record, &shutdown).await? {
+        return Ok(());
+    }
     run::run(daemon, record, shutdown).await
 }
 
@@ -218,6 +205,8 @@ struct Daemon {
     data_dir: Arc<DataDir>,
     /// Set once the node has claimed it, and then held across the node's restarts in this process.
     kubelet_dir: OnceLock<kubelet_dir::KubeletDir>,
+    /// Set before the node starts, if it runs real pods.
+    runtime_kind: Option<runtime::RuntimeKind>,
     name: String,
     addresses: Vec<SocketAddr>,
     clock: Arc<dyn Clock>,
@@ -238,6 +227,7 @@ impl Daemon {
         let daemon = Self {
             data_dir: Arc::new(data_dir),
             kubelet_dir: OnceLock::new(),
+            runtime_kind: None,
             name,
             addresses,
             clock: Arc::clone(&cluster_clock) as _,
@@ -263,7 +253,7 @@ impl Daemon {
             }
             return Ok(record);
         }
-        self.check_engine().await?;
+        self.check_runtime().await?;
         let dual_stack = DualStack::new(self.settings.service_range, self.settings.pod_range, self.settings.ipv6);
         self.check_service_range(self.settings.service_range, dual_stack).await?;
         let (record, administrator) = self.bootstrap().await?;
@@ -308,7 +298,12 @@ impl Daemon {
             return Ok(record);
         }
         if !self.settings.witness {
-            self.check_engine().await?;
+            self.check_runtime().await?;
+            // Only the node that is replaced can find its pods in the old runtime. The join discards an
+            // unreadable record.
+            if let Ok(Some(replaced)) = self.data_dir.record() {
+                Box::pin(self.settle_runtime(&replaced)).await?;
+            }
         }
         let record = self.join(token, fresh, shutdown).await?;
         if setup::stored_role(self.data_dir.path()) == NodeRole::Witness {
@@ -358,18 +353,6 @@ impl Daemon {
         Err(ApiError::new(Reason::Conflict, NOT_STARTED, because).hint(hint))
     }
 
-    /// Checks that the container runtime responds, which is required before a machine becomes a
-    /// member.
-    async fn check_engine(&self) -> Result<(), ApiError> {
-        let probe = self.runtime(ClusterId(0), "", self.settings.pod_range, None);
-        probe.info().await.map(drop).map_err(|error| {
-            let ApiError { because, hint, .. } = error.into_api_error(NOT_STARTED);
-            let hint = hint.map_or_else(String::new, |hint| format!("{hint}; "));
-            ApiError::new(Reason::Invalid, NOT_STARTED, because)
-                .hint(format!("{hint}see also --docker and --simulated"))
-        })
-    }
-
     /// Checks that the service range can be routed locally on this machine, in each family of the
     /// cluster. A simulated node needs no route.
     async fn check_service_range(&self, range: Ipv4Net, dual_stack: DualStack) -> Result<(), ApiError> {
@@ -387,45 +370,6 @@ impl Daemon {
     async fn release_volumes(&self) {
         if let Err(error) = release_all(&HostMachine::new(self.data_dir.path())).await {
             tracing::error!(%error, "failed to release the replicated volumes");
-        }
-    }
-
-    /// Creates the container runtime. `network` matters only if it starts real pods.
-    fn runtime(
-        &self,
-        cluster: ClusterId,
-        name: &str,
-        pod_range: Ipv4Net,
-        network: Option<&NetworkSetup>,
-    ) -> Arc<dyn Runtime> {
-        let node = name.to_owned();
-        match &self.settings.engine {
-            Engine::Docker(socket) => {
-                let config = docker::Config {
-                    socket: socket.clone(),
-                    cluster,
-                    node,
-                    dir: self.data_dir.pods(),
-                    network: NETWORK.to_owned(),
-                    bridge: BRIDGE.to_owned(),
-                    pod_range,
-                    dual_stack: network.map_or_else(DualStack::default, |setup| setup.network.dual_stack),
-                    mtu: network.map_or(DEFAULT_MTU, |setup| setup.mtu),
-                    devices: docker::Config::CDI_DIRS.map(PathBuf::from).into(),
-                    seccomp: self.data_dir.seccomp(),
-                    logs: docker::Config::LOG_DIR.into(),
-                };
-                Arc::new(Docker::new(config, Arc::new(ProbeTls(Arc::clone(&self.clock)))))
-            }
-            Engine::Simulated => {
-                let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-                let cpus = u32::try_from(cpus).unwrap_or(u32::MAX).max(SIMULATED_MIN_CPUS);
-                let config = simulated::Config { node, pod_range, cpus, memory: SIMULATED_MEMORY };
-                let runtime = Simulated::new(config, Arc::clone(&self.clock));
-                runtime.assume_well_behaved_images();
-                // The simulated runtime's own tasks share it.
-                Arc::new(Arc::new(runtime))
-            }
         }
     }
 

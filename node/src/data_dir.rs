@@ -16,6 +16,8 @@
 //! view/           a worker's encrypted local copy of its objects
 //! backups/        scheduled backups, which outlive the node
 //! pods/           volumes (quorate-agent)
+//! runtime.json    the container runtime that the node uses, unless an earlier release created the node
+//! runtime/        the native runtime's images and containers (quorate-agent)
 //! audit/          the audit log of the requests that this node served
 //! upgrade/        staged versions of the program, and their packages (launcher.rs)
 //! seccomp/        seccomp profiles for containers, provided by the operator
@@ -56,9 +58,12 @@ use crate::cluster_config::ClusterSettings;
 mod administrator;
 mod completeness;
 mod key_file;
+mod runtime_record;
 
 pub(crate) use completeness::existing_files;
 pub(crate) use key_file::{Seal, SealError, SealedKeys, is_sealed};
+pub use runtime_record::RuntimeKind;
+pub(crate) use runtime_record::{RuntimeRecord, native_dir, read_node_runtime, read_runtime};
 
 /// The file that holds the result of [`DataDir::erased_before`].
 const ERASED_BEFORE: &str = "erased-before";
@@ -300,13 +305,7 @@ impl DataDir {
     /// Returns the directory of pod volumes.
     #[must_use]
     pub(crate) fn pods(&self) -> PathBuf {
-        self.path.join("pods")
-    }
-
-    /// Returns the directory of this node's seccomp profiles, which may not exist.
-    #[must_use]
-    pub(crate) fn seccomp(&self) -> PathBuf {
-        self.path.join("seccomp")
+        pods_dir(&self.path)
     }
 
     /// Returns the staging directory of a restore. While it exists without a record, all other
@@ -500,6 +499,16 @@ impl DataDir {
         let bytes = serde_json::to_vec_pretty(&value).map_err(failed)?;
         write(&path, &bytes)
     }
+}
+
+/// Returns the directory of pod volumes in a data directory.
+pub(crate) fn pods_dir(data: &Path) -> PathBuf {
+    data.join("pods")
+}
+
+/// Returns the directory of the node's seccomp profiles, which may not exist.
+pub(crate) fn seccomp_dir(data: &Path) -> PathBuf {
+    data.join("seccomp")
 }
 
 /// Loads the record in a data directory without locking it. The record is replaced atomically, so a

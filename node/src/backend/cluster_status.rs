@@ -136,7 +136,7 @@ fn count_workers(snapshot: &Snapshot) -> Option<WorkerCounts> {
 fn witness_advice(snapshot: &Snapshot) -> Option<String> {
     (snapshot.members().count() == 2 && snapshot.flagged(Flag::Replica).count() == 2).then(|| {
         "to survive the loss of either node, run `quorate join --witness TOKEN` on a third machine, which needs no \
-         Docker Engine"
+         container runtime"
             .to_owned()
     })
 }

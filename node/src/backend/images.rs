@@ -22,7 +22,7 @@ use futures_util::{
     future::{BoxFuture, join_all},
     stream::{self, BoxStream},
 };
-use quorate_agent::{Agent, ImagePeers, RuntimeError, runtime::Archive};
+use quorate_agent::{Agent, ImageOffer, ImagePeers, RuntimeError};
 use quorate_apiserver::ObjectStore;
 use quorate_objects::{
     image::{can_run, is_loaded},
@@ -45,12 +45,12 @@ use quorate_proto::{
     },
 };
 use tokio::{
-    io::AsyncWriteExt as _,
     sync::{OnceCell, Semaphore},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::protocol::Answer;
 use crate::{
     cache::Snapshots,
     leader::standby_images::ImageFetcher,
@@ -60,6 +60,7 @@ use crate::{
 
 mod catalog;
 mod peers;
+mod protocol;
 mod resolve;
 mod site_backup;
 mod upload;
@@ -169,37 +170,25 @@ impl ImageService {
     ///
     /// # Errors
     /// Fails if the stream breaks.
-    pub(crate) async fn serve_peer(&self, to: NodeId, mut writer: Writer, mut reader: Reader) -> Result<(), LinkError> {
-        let (id, revision): (String, Revision) = peer::receive(&mut reader, cap::CONTROL).await?;
-        let (permit, found) = match self.0.transfers.try_acquire() {
-            Ok(permit) => (Some(permit), self.0.export_for_peer(to, &id, revision).await),
+    pub(crate) async fn serve_peer(&self, to: NodeId, writer: Writer, mut reader: Reader) -> Result<(), LinkError> {
+        let request = protocol::read_request(&mut reader).await?;
+        let Ok(_permit) = self.0.transfers.try_acquire() else {
             // The requester tries another node or retries later.
-            Err(_) => (None, None),
+            return protocol::respond(writer, reader, &request, Answer::Busy).await;
         };
-        let offer = if permit.is_some() { peers::Offer::from_export(found.as_ref()) } else { peers::Offer::Busy };
-        peer::send(&mut writer, &offer, cap::CONTROL).await?;
-        if let Some(Ok(mut archive)) = found {
-            while let Some(piece) = archive.next().await {
-                match piece {
-                    Ok(piece) => {
-                        let sent = timeout(peers::STALL_TIMEOUT, writer.write_all(&piece)).await;
-                        sent.unwrap_or_else(|late| Err(late.into())).map_err(LinkError::Broken)?;
-                    }
-                    // Drop the stream without finishing it, so that the peer cannot mistake a
-                    // partial archive for a complete one.
-                    Err(error) => return Err(LinkError::Broken(std::io::Error::other(error))),
-                }
-            }
-        }
-        drop(permit);
-        writer.shutdown().await.map_err(LinkError::Broken)
+        let answer = match self.0.offer_to_peer(to, &request.id, request.revision).await {
+            Some(Ok(offer)) => Answer::Image(offer),
+            Some(Err(RuntimeError::ArchitectureMismatch { image, machine })) => Answer::Unfit { image, machine },
+            Some(Err(_)) | None => Answer::Nothing,
+        };
+        protocol::respond(writer, reader, &request, answer).await
     }
 }
 
 /// Peer-to-peer image source for the local agent.
 #[async_trait]
 impl ImagePeers for ImageService {
-    async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, Archive), RuntimeError> {
+    async fn image(&self, id: &str, except: &BTreeSet<String>) -> Result<(String, ImageOffer), RuntimeError> {
         let ImageServiceDeps { local_id, links, snapshots, .. } = &self.0.deps;
         let snapshot = Arc::clone(&snapshots.borrow());
         peers::fetch_from_peers(&**links, &snapshot, *local_id, id, except).await
@@ -244,9 +233,14 @@ impl Shared {
         self.deps.agent.get().ok_or_else(starting)
     }
 
-    /// Exports an image for a peer. Returns `None` if the peer is not authorized or this node
+    /// Offers an image to a peer. Returns `None` if the peer is not authorized or this node
     /// cannot serve images yet.
-    async fn export_for_peer(&self, to: NodeId, id: &str, revision: Revision) -> Option<Result<Archive, RuntimeError>> {
+    async fn offer_to_peer(
+        &self,
+        to: NodeId,
+        id: &str,
+        revision: Revision,
+    ) -> Option<Result<ImageOffer, RuntimeError>> {
         let (id, machine) = site_backup::parse_request(id);
         let snapshot = self.deps.objects.snapshot(ReadConsistency::AtLeast(revision)).await.ok()?;
         let name = registration::name_of(&snapshot, to)?;
@@ -255,7 +249,7 @@ impl Shared {
             return None;
         }
         let machine = machine.unwrap_or_else(|| peers::architecture(&snapshot, &name));
-        Some(self.agent().ok()?.images().export(id, machine).await)
+        Some(self.agent().ok()?.images().offer(id, machine).await)
     }
 
     async fn load(&self, request: RequestId, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, ApiError> {

@@ -156,7 +156,7 @@ pub(super) fn release(directory: &Path, data: &Path) -> io::Result<()> {
     for name in DELETED_BY_RESET {
         let Some(real) = if_exists(fs::canonicalize(directory.join(name)))? else { continue };
         submounts::detach(|mount_point| mount_point.starts_with(&real))?;
-        fs::remove_dir_all(directory.join(name))?;
+        quorate_fs::tree::remove(&directory.join(name))?;
     }
     fs::remove_file(lock_path)
 }

@@ -12,7 +12,7 @@ use std::{
 
 use ipnet::IpNet;
 pub use quorate_agent::runtime::docker::maintenance::EngineSettings;
-use quorate_agent::runtime::docker::{self, Docker, maintenance};
+use quorate_agent::runtime::{docker::maintenance, native};
 pub use quorate_network::host::Violation;
 use quorate_network::{
     PodNetwork,
@@ -22,15 +22,18 @@ use quorate_network::{
 use quorate_objects::dual_stack::DualStack;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
-    ids::ClusterId,
     rpc::cluster::NodeRole,
 };
 
-use super::{BRIDGE, DEFAULT_MTU, Engine, NETWORK, Settings, contains_node, kubelet_dir, network, setup};
+use super::{
+    BRIDGE, Engine, Settings, contains_node, kubelet_dir, network,
+    runtime::{RuntimeFactory, RuntimeSettings},
+    setup,
+};
 use crate::{
-    clock::SystemClock,
-    data_dir::{self, DataDir, ORIGINAL_SYSCTLS},
-    local::{ingress, probe_tls::ProbeTls},
+    clock::{SystemClock, SystemRandom},
+    data_dir::{self, DataDir, ORIGINAL_SYSCTLS, pods_dir},
+    local::ingress,
     peer::local_addresses,
 };
 
@@ -122,42 +125,39 @@ pub async fn overlapping_route(range: IpNet) -> Result<Option<String>, ApiError>
     }
 }
 
-/// Queries the settings of the Docker Engine at `socket`.
+/// Queries the settings of the Docker Engine.
 ///
 /// # Errors
 /// Fails if the engine does not respond or cannot run pods.
-pub async fn engine_settings(socket: &Path, settings: &Settings) -> Result<EngineSettings, ApiError> {
-    let queried = engine(socket, settings).engine_settings().await;
+pub async fn engine_settings(settings: &RuntimeSettings, data: &Path) -> Result<EngineSettings, ApiError> {
+    let queried = factory(settings, data).docker().engine_settings().await;
     queried.map_err(|error| error.into_api_error("failed to query the Docker Engine"))
 }
 
-fn engine(socket: &Path, settings: &Settings) -> Docker {
-    let config = docker::Config {
-        socket: socket.to_owned(),
-        cluster: ClusterId(0),
-        node: String::new(),
-        dir: pods_dir(&settings.data),
-        network: NETWORK.to_owned(),
-        bridge: BRIDGE.to_owned(),
-        pod_range: settings.pod_range,
-        dual_stack: DualStack::default(),
-        mtu: DEFAULT_MTU,
-        devices: Vec::new(),
-        seccomp: PathBuf::new(),
-        logs: docker::Config::LOG_DIR.into(),
-    };
-    Docker::new(config, Arc::new(ProbeTls(Arc::new(SystemClock::start()))))
+fn factory(settings: &RuntimeSettings, data: &Path) -> RuntimeFactory {
+    RuntimeFactory::new(settings, data, Arc::new(SystemClock::start()), Arc::new(SystemRandom))
 }
 
-fn pods_dir(data: &Path) -> PathBuf {
-    data.join("pods")
+/// Imports an archive into the native runtime of the node in `data`, without telling the cluster.
+/// Returns the names of its images. Blocks.
+///
+/// # Errors
+/// Fails if the archive is unreadable or invalid, or cannot be stored.
+pub fn import_native_images(data: &Path, archive: &Path) -> Result<Vec<String>, ApiError> {
+    let what = format!("failed to import {}", archive.display());
+    let file = fs::File::open(archive).map_err(|error| ApiError::new(Reason::BadRequest, &what, error.to_string()))?;
+    native::maintenance::import_images(&data_dir::native_dir(data), io::BufReader::new(file))
+        .map_err(|error| error.into_api_error(what))
 }
 
 /// Returns whether a node has used this directory. Other directories are never modified, because
 /// `--data-dir` may be mistyped. A reset that keeps volumes also keeps the lock file.
 fn is_data_dir(data: &Path) -> bool {
-    let is_interrupted = || ["joining.pem", "administrator.pem"].iter().any(|name| data.join(name).exists());
-    let has_files = || contains_node(data) || pods_dir(data).is_dir() || is_interrupted();
+    let is_interrupted =
+        || ["joining.pem", "administrator.pem", "runtime.json"].iter().any(|name| data.join(name).exists());
+    let has_files = || {
+        contains_node(data) || pods_dir(data).is_dir() || data.join("runtime/containers").is_dir() || is_interrupted()
+    };
     data.join("node.json").exists() || (data.join("lock").is_file() && has_files())
 }
 
@@ -172,13 +172,13 @@ pub fn persistent_volumes(data: &Path) -> Result<Vec<String>, ApiError> {
     maintenance::persistent_volumes(&pods_dir(data)).map_err(|error| file_error(&pods_dir(data), &error))
 }
 
-/// Removes a stopped node's containers, mounts, routes, firewall rules and files, and the persistent
-/// volumes in `volumes`. `settings` must hold the cluster's address ranges. Idempotent.
+/// Removes a stopped node's containers, mounts, routes, firewall rules and files, the images of a
+/// native node, and the persistent volumes in `volumes`. `settings` must hold the cluster's address ranges. Idempotent.
 ///
 /// # Errors
 /// Fails if a daemon is running, or if a resource cannot be removed. The node's files are removed
 /// last, so that the reset can be repeated.
-pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -> Result<(), ApiError> {
+pub async fn reset(settings: &Settings, volumes: &[String], skip_docker: bool) -> Result<(), ApiError> {
     let data = &settings.data;
     let running = || {
         ApiError::new(Reason::Conflict, RESET_FAILED, "a daemon is running outside the service")
@@ -192,18 +192,12 @@ pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -
     if data_dir.is_some() {
         ingress::stop_proxies(data);
     }
-    // A witness without an engine has neither containers nor network state.
-    if let Engine::Docker(socket) = &settings.engine
-        && (socket.exists() || setup::stored_role(data) != NodeRole::Witness)
+    // A witness without a runtime has neither containers nor network state.
+    let is_witness = setup::stored_role(data) == NodeRole::Witness;
+    if let Engine::Host(runtime) = &settings.engine
+        && (!is_witness || runtime.docker_socket.exists() || data_dir::native_dir(data).exists())
     {
-        if !skip_engine {
-            engine(socket, settings).remove_all_resources().await.map_err(|error| {
-                error.into_api_error(RESET_FAILED).hint(
-                    "start Docker and disconnect your own containers from the network `quorate`, then run the command \
-                     again; if Docker is uninstalled, add --skip-docker",
-                )
-            })?;
-        }
+        Box::pin(factory(runtime, data).remove_all(data_dir.is_some(), skip_docker, RESET_FAILED)).await?;
         kubelet_dir::release(&settings.kubelet_dir, data).map_err(|error| file_error(&settings.kubelet_dir, &error))?;
         // Only the cluster's ranges matter here, so the node's record may be lost.
         let network = PodNetwork {
@@ -222,6 +216,7 @@ pub async fn reset(settings: &Settings, volumes: &[String], skip_engine: bool) -
     let Some(data_dir) = data_dir else { return Ok(()) };
     maintenance::remove_volumes(&data_dir.pods(), volumes).map_err(|error| error.into_api_error(RESET_FAILED))?;
     data_dir.remove_node().map_err(|error| error.to_api_error(RESET_FAILED))?;
+    data_dir.remove_runtime().map_err(|error| error.to_api_error(RESET_FAILED))?;
     remove_remaining_files(data)
 }
 

@@ -35,7 +35,7 @@ pub(super) struct ShutdownTarget {
 /// Waits for the signal, cancels `signalled`, stops the pods of the node in `target` and cancels
 /// `shutdown`.
 ///
-/// If no agent is running, the engine stops the containers later, each within its stop timeout.
+/// If no agent is running, the Docker Engine or the pods' unit stops the containers later.
 pub(super) async fn on_signal(
     mut signal: Signal,
     target: watch::Receiver<Option<ShutdownTarget>>,

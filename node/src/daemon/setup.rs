@@ -18,7 +18,7 @@ use quorate_proto::{
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
-use super::{Daemon, NOT_STARTED, Settings, check_same_cluster, contains_node, parse_token, run};
+use super::{Daemon, NOT_STARTED, Settings, check_same_cluster, contains_node, parse_token, run, runtime::Selection};
 use crate::{
     data_dir::{self, DataDirError},
     membership::bootstrap::BootstrapCredentials,
@@ -112,6 +112,17 @@ pub async fn enroll(settings: Settings, token: &str, fresh: bool) -> Result<(), 
     daemon.seal_if_requested().await
 }
 
+/// Stores the runtime of the stopped node, after a switch if the settings ask for another. Returns `None`
+/// if there is no node that runs real pods. Idempotent.
+///
+/// # Errors
+/// Fails if the choice cannot be stored, or if the switch is refused or fails.
+pub async fn settle_runtime(settings: Settings) -> Result<Option<Selection>, ApiError> {
+    let daemon = Daemon::prepare(settings)?;
+    let Some(record) = daemon.load_record()? else { return Ok(None) };
+    Box::pin(daemon.settle_runtime(&record)).await
+}
+
 /// Runs the node in the data directory until `shutdown` is cancelled or the node leaves its
 /// cluster.
 ///
@@ -122,7 +133,7 @@ pub async fn resume(settings: Settings, shutdown: CancellationToken) -> Result<(
     if !contains_node(&settings.data) {
         return Err(no_node);
     }
-    let daemon = Daemon::prepare(settings).map_err(ResumeError::Failed)?;
+    let mut daemon = Daemon::prepare(settings).map_err(ResumeError::Failed)?;
     let record = match daemon.data_dir.load_for_start() {
         Ok(Some(record)) => daemon.ensure_not_left(record).map_err(ResumeError::NotANode)?,
         Ok(None) => return Err(no_node),
@@ -133,6 +144,14 @@ pub async fn resume(settings: Settings, shutdown: CancellationToken) -> Result<(
         Reason::BadRequest => ResumeError::NotANode(error),
         _ => ResumeError::Failed(error),
     })?;
+    let is_settled = daemon.adopt_runtime(&record, &shutdown).await.map_err(|error| match error.reason {
+        // Only the operator can stop the pods of the old runtime.
+        Reason::Conflict => ResumeError::NotANode(error),
+        _ => ResumeError::Failed(error),
+    })?;
+    if !is_settled {
+        return Ok(());
+    }
     Box::pin(run::run(daemon, record, shutdown)).await.map_err(ResumeError::Failed)
 }
 

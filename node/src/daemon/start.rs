@@ -282,7 +282,7 @@ pub(super) async fn start(
     debug_assert!(is_first, "each slot is set exactly once");
     spawner.spawn("peer_addresses", |task| mesh::sync_addresses(mesh.clone(), snapshots.clone(), task, stop.clone()));
     let marker = NodeMarker { cluster: record.cluster.cluster_id, name: record.name.clone() };
-    let has_engine = role != NodeRole::Witness && matches!(daemon.settings.engine, Engine::Docker(_));
+    let has_engine = role != NodeRole::Witness && daemon.settings.engine != Engine::Simulated;
     if let Err(error) = node_marker::update(&daemon.settings.socket, has_engine.then_some(&marker)) {
         tracing::warn!(%error, "failed to write the node's marker, so only root's commands recognise this machine");
     }
@@ -350,7 +350,7 @@ async fn prepare(
         local,
         settings: record.cluster.clone(),
         links: Arc::new(MeshTransport::new(Arc::clone(&deferred.mesh))),
-        runtime: daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range, pod_network.as_ref()),
+        runtime: daemon.runtime(record, pod_network.as_ref()),
         simulated,
         parallel_starts: if simulated {
             SIMULATED_PARALLEL_STARTS

@@ -17,6 +17,10 @@ const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// Maximum value of [`WORKERS_VARIABLE`].
 const MAX_WORKERS: usize = 1024;
 
+/// How long an idle thread of the blocking pool lives. Tasks go to the idle threads in turn, so with
+/// Tokio's 10 s, periodic work keeps all threads of a burst alive, each with a heap of its own.
+const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
+
 /// Builds the runtime for a machine with `cores` cores. `TOKIO_WORKER_THREADS` overrides the number
 /// of worker threads.
 ///
@@ -27,6 +31,7 @@ pub fn runtime(cores: usize) -> io::Result<Runtime> {
     let mut builder = Builder::new_multi_thread();
     #[cfg(tokio_unstable)]
     builder.disable_lifo_slot();
+    builder.thread_keep_alive(THREAD_KEEP_ALIVE);
     let runtime = builder.worker_threads(requested.unwrap_or(workers(cores))).enable_all().build()?;
     if requested.is_some() {
         tracing::info!("running {} worker threads, as set by {WORKERS_VARIABLE}", runtime.metrics().num_workers());

@@ -13,7 +13,7 @@ use quorate_objects::{
     meta::quantity::Quantity,
     node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     object::Object,
-    pod::{CONTAINERS_ENDED, NODE_SHUTDOWN, huge_pages},
+    pod::{CONTAINERS_ENDED, NODE_SHUTDOWN, features, huge_pages},
 };
 use quorate_proto::clock::{Timestamp, rfc3339};
 use serde_json::{Value, json};
@@ -98,6 +98,11 @@ pub(crate) fn patch(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Op
         resources["ephemeral-storage"] = format!("{}Ki", storage / 1024).into();
         desired["allocatable"] = resources;
         desired["nodeInfo"] = node_info(own.version, Some(info));
+        // This is Kubernetes' field for the feature. Its absence means `false`, but a node cannot remove it.
+        if info.features.user_namespaces || node.at(&["status", "runtimeHandlers"]).is_some() {
+            let default_handler = json!({"name": "", "features": {"userNamespaces": info.features.user_namespaces}});
+            desired["runtimeHandlers"] = json!([default_handler]);
+        }
         if let Some(devices) = own.devices {
             set_devices(&mut desired, node, devices);
         }
@@ -147,6 +152,13 @@ fn withheld_condition(node: &Object, devices: &DeviceReport, wall: Timestamp) ->
     }
     let reason = if devices.plugin_faults.is_empty() { "RuntimeLacksSupport" } else { DEVICE_PLUGIN_FAULT };
     Some(condition(node, [DEVICES_WITHHELD, "True", reason, &causes.join("; ")], wall))
+}
+
+/// Returns the condition that lists the optional pod features of the node, if it has any.
+fn features_condition(node: &Object, info: &RuntimeInfo, wall: Timestamp) -> Option<Value> {
+    let supported = info.features.supported();
+    (!supported.is_empty())
+        .then(|| condition(node, [features::CONDITION, "True", "Supported", &supported.encode()], wall))
 }
 
 /// Like [`patch`] for a witness, which has no capacity.
@@ -255,12 +267,14 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
             || kind == address_conflict::CONDITION
             || kind == POD_NETWORK_RELAYED
             || kind == daemon_ports::CONDITION
+            || kind == features::CONDITION && own.info.is_some()
             || kind == DEVICES_WITHHELD && own.devices.is_some()
             || (kind == MEMORY_PRESSURE || kind == DISK_PRESSURE) && own.pressure.is_some()
     };
     let others = node.as_node().status().conditions().filter(|condition| !condition.type_().is_some_and(is_replaced));
     others
         .map(|condition| condition.as_json().clone())
+        .chain(own.info.and_then(|info| features_condition(node, info, wall)))
         .chain(withheld)
         .chain(unreachable)
         .chain(in_use)
@@ -304,6 +318,7 @@ mod tests {
             storage: 1 << 40,
             devices: vec![],
             withheld: std::collections::BTreeMap::new(),
+            features: Default::default(),
         }
     }
 
@@ -327,6 +342,29 @@ mod tests {
         let [pool, reduced] = report(RuntimeInfo { huge_pages: [(2 << 20, 1 << 30)].into(), ..info() });
         assert_eq!(pool, Some(1 << 30));
         assert_eq!(report(info()), [None, reduced.map(|bytes| bytes + (1 << 30))]);
+    }
+
+    #[test]
+    fn features_follow_the_runtime_and_survive_a_restart_of_the_daemon() {
+        let native = RuntimeInfo { features: quorate_agent::RuntimeFeatures::ALL, ..info() };
+        let docker = info();
+        let all = "UserNamespacesSupport,ImageVolume,PodLevelResources";
+        let mut node = node();
+        for (info, declared, user_namespaces) in [
+            (Some(&docker), "", None),
+            (Some(&native), all, Some(true)),
+            (None, all, Some(true)),
+            (Some(&docker), "", Some(false)),
+        ] {
+            let own = LocalStatus { info, version: "0.3.0", ..LocalStatus::default() };
+            if let Some(status) = patch(&node, &own, at(0)) {
+                node.merge(&json!({ "status": status }));
+            }
+            assert_eq!(features::PodFeatures::supported_by(&node).encode(), declared);
+            let handler = node.items(&["status", "runtimeHandlers"]).first();
+            assert_eq!(handler.and_then(|handler| handler["features"]["userNamespaces"].as_bool()), user_namespaces);
+            assert_eq!(patch(&node, &own, at(1)), None);
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a node that joined with a worker token becomes a member only on an explicit request.
 
-use std::time::Duration;
+use std::{cell::LazyCell, time::Duration};
 
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
@@ -15,6 +15,7 @@ use quorate_objects::{
         self, ISSUER, JOINED_VERSION, NodeRole, PROMOTION, PROMOTION_ALLOWED, PROMOTION_REQUESTED, PUBLIC_KEY,
     },
     object::Object,
+    pod::features::{self, FeatureUse},
     release::Release,
     snapshot::{Snapshot, Stored},
 };
@@ -91,6 +92,17 @@ pub(crate) fn check_supported(what: &str, snapshot: &Snapshot) -> Result<(), Api
     })
 }
 
+/// Fails if a node of `release` may not become a member. As the leader, a release before 0.3 would
+/// bind any pod to an old node, which would run it without its user namespace or its limits.
+fn check_knows_pod_features(what: &str, release: Option<Release>, snapshot: &Snapshot) -> Result<(), ApiError> {
+    if release.is_none_or(|release| release >= Release::V0_3) {
+        return Ok(());
+    }
+    let Some(FeatureUse { object, feature }) = features::find_use(snapshot) else { return Ok(()) };
+    let because = format!("{object} uses {}, which a member before release 0.3 would ignore", feature.setting());
+    Err(ApiError::new(Reason::Conflict, what, because).hint("upgrade the machine first"))
+}
+
 /// Fails while the Raft `group` has a node that was deleted or demoted. It still receives the log, in
 /// which a rotation stores the new cluster key under the old one.
 pub(crate) fn check_removals_complete(snapshot: &Snapshot, group: &[NodeId]) -> Result<(), ApiError> {
@@ -124,6 +136,7 @@ pub(crate) fn admit(
         if workers_only || has_roles || is_rotating {
             return refuse("release 0.1 supports no workers, witnesses or CA rotation", "upgrade this machine");
         }
+        check_knows_pod_features(JOIN_FAILED, Release::parse(build), snapshot)?;
         return Ok(Privileges { old_version: Some(build.chars().take(32).collect()), ..Privileges::default() });
     }
     let is_full = snapshot.members().count() >= MAX_MEMBERS && old_member(snapshot).is_none();
@@ -135,7 +148,9 @@ pub(crate) fn admit(
         NodeRole::Member if is_full => (NodeRole::Worker, true),
         role => (role, false),
     };
-    if role != NodeRole::Member {
+    if role == NodeRole::Member {
+        check_knows_pod_features(JOIN_FAILED, Release::parse(build), snapshot)?;
+    } else {
         check_supported(JOIN_FAILED, snapshot)?;
     }
     Ok(Privileges { role, is_promotable, ..Privileges::default() })
@@ -154,10 +169,15 @@ fn find<'a>(what: &str, snapshot: &'a Snapshot, name: &str) -> Result<&'a Stored
 /// Plans the promotion of a worker. The transaction is empty for a member.
 ///
 /// # Errors
-/// Fails if the node does not exist or is a witness.
+/// Fails if the node does not exist, is a witness, or runs a release that would ignore a pod's settings.
 pub fn promote(snapshot: &Snapshot, name: &str) -> Result<Txn, ApiError> {
-    let node = find(&format!("failed to promote node {name}"), snapshot, name)?;
-    Ok(if node_role::role(&node.object) == NodeRole::Member { Txn::new() } else { request_promotion(node) })
+    let what = format!("failed to promote node {name}");
+    let node = find(&what, snapshot, name)?;
+    if node_role::role(&node.object) == NodeRole::Member {
+        return Ok(Txn::new());
+    }
+    check_knows_pod_features(&what, node_role::release(&node.object), snapshot)?;
+    Ok(request_promotion(node))
 }
 
 fn request_promotion(node: &Stored) -> Txn {
@@ -201,9 +221,14 @@ pub(crate) fn replace_lost_member(snapshot: &Snapshot, wall: Timestamp) -> Optio
         ready.filter(|node| !node_leave::is_leaving(&node.object))
     };
     let with = |state| workers().filter(move |node| node.object.annotation(PROMOTION) == Some(state));
-    let candidate = with(PROMOTION_ALLOWED).find(|node| !node_role::is_metered(&node.object))?;
-    (members + with(PROMOTION_REQUESTED).count() < MAX_MEMBERS)
-        .then(|| (candidate.key.name(), request_promotion(candidate)))
+    if members + with(PROMOTION_REQUESTED).count() >= MAX_MEMBERS {
+        return None;
+    }
+    let needs_release_0_3 = LazyCell::new(|| features::find_use(snapshot).is_some());
+    let is_too_old = |node: &Object| node_role::runs_before(node, Release::V0_3) && *needs_release_0_3;
+    let candidate =
+        with(PROMOTION_ALLOWED).find(|node| !node_role::is_metered(&node.object) && !is_too_old(&node.object))?;
+    Some((candidate.key.name(), request_promotion(candidate)))
 }
 
 #[cfg(test)]
@@ -259,6 +284,25 @@ mod tests {
         assert_eq!(name, "b");
         cluster.snapshot.commit(&txn).unwrap();
         assert_eq!(replace_lost_member(&cluster.snapshot, at(300)), None, "one loss promotes one worker");
+    }
+
+    #[test]
+    fn old_release_cannot_become_a_member_while_a_pod_uses_a_feature() {
+        let mut cluster = with_members(1);
+        add(&mut cluster, "old", &Privileges { role: NodeRole::Worker, is_promotable: true, ..Privileges::default() });
+        cluster.patch_node("old", &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.2.0"}}}));
+        assert!(replace_lost_member(&cluster.snapshot, at(0)).is_some());
+
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "namespace": "shop"},
+            "spec": {"hostUsers": false}});
+        let key = quorate_objects::kinds::PODS.key(Some("shop"), "web").unwrap();
+        cluster.snapshot.commit(&Txn::new().put(key, Object::from_value(pod).unwrap().to_document())).unwrap();
+        let refusal = "pod shop/web uses `hostUsers: false`, which a member before release 0.3 would ignore";
+        assert_eq!(join(&cluster, None, NodeRole::Member, "0.2.0").unwrap_err(), refusal);
+        assert_eq!(promote(&cluster.snapshot, "old").unwrap_err().because, refusal);
+        assert_eq!(replace_lost_member(&cluster.snapshot, at(0)), None);
+        assert!(join(&cluster, Some("worker"), NodeRole::Member, "0.2.0").is_ok());
+        assert!(join(&cluster, None, NodeRole::Member, "0.3.0").is_ok());
     }
 
     #[test]

@@ -225,6 +225,7 @@ fn restore_from(
     let data_dir = DataDir::open(&target.data).map_err(|error| data_dir_error(&error))?;
     ensure_unused(target)?;
     if target.fresh {
+        data_dir.preserve_runtime().map_err(|error| data_dir_error(&error))?;
         data_dir.remove_node().map_err(|error| data_dir_error(&error))?;
     }
     let staging = data_dir.restoring();

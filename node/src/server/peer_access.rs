@@ -45,7 +45,8 @@ pub(super) fn check_request(role: NodeRole, request: &Request) -> Result<(), Api
         Reason::Forbidden,
         format!("request from a {role} is forbidden"),
         "it may only report its own status",
-    ))
+    )
+    .hint("connect to a member; a node that has just left the cluster is no longer one"))
 }
 
 /// Removes from a response what a node may not read. `role` is `None` for a user.

@@ -127,7 +127,7 @@ function addNode() {
     verb: "Create a join token",
     body: () => line
       ? [h("p", null, "Run this command on the new machine. It is shown only once."), h("pre.output.join", null, line), h("div", null, button("Copy", copy))]
-      : h("p", null, "The new machine needs Quorate and a Docker Engine. A join token admits one machine, and expires after one hour."),
+      : h("p", null, "The new machine needs Quorate, with crun, runc or a Docker Engine. A join token admits one machine, and expires after one hour."),
     async run(signal) {
       const token = (await command({ joinToken: {} }, signal)).trim();
       // A shell would expand the brackets of an IPv6 address.

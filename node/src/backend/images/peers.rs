@@ -9,9 +9,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bytes::BytesMut;
-use futures_util::{StreamExt as _, stream};
-use quorate_agent::{RuntimeError, runtime::Archive};
+use quorate_agent::{ImageOffer, RuntimeError};
 use quorate_control::standby_images;
 use quorate_objects::{
     image::{is_loaded, template_owner},
@@ -20,77 +18,38 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_offload::offload;
-use quorate_proto::{codec::cap, ids::NodeId, kv::txn::Revision};
-use serde::{Deserialize, Serialize};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    time::timeout,
-};
+use quorate_proto::{ids::NodeId, kv::txn::Revision};
+use tokio::time::timeout;
 
+use super::protocol::{self, Answer};
 use crate::{
     membership::registration,
-    peer::{self, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader},
+    peer::{self, ConnectionClass, LinkError, PeerTransport, StreamHeader},
 };
 
-/// Timeout for a peer to respond with an `Offer`.
+/// Timeout for a peer to answer a request.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Idle timeout of a transfer. It is long because an engine packs the entire image before it sends
-/// the first byte. It also applies to a receiver that stops reading, because other nodes may be
-/// waiting for the permit.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Number of workers that are asked for an image. A worker serves only loaded images.
 const MAX_WORKERS_TRIED: usize = 8;
-/// Read buffer size in bytes.
-const READ_CHUNK_SIZE: usize = 64 << 10;
 
-/// A peer's response to an image request. This is a wire type, so append new variants only. The
-/// first two variants encode like the `bool` that older nodes use. Such a node fails to decode any
-/// other variant and tries the next peer.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Offer {
-    /// The peer does not serve the image.
-    Nothing,
-    /// The archive follows.
-    Archive,
-    /// The peer has the image, but not for the requester's architecture.
-    Unfit { image: String, machine: String },
-    /// The peer is serving too many other transfers. It may have the image.
-    Busy,
-}
-
-impl Offer {
-    /// Builds the offer for an export result. `found` is `None` if the requester is not authorized.
-    pub(super) fn from_export(found: Option<&Result<Archive, RuntimeError>>) -> Self {
-        match found {
-            Some(Ok(_)) => Self::Archive,
-            Some(Err(RuntimeError::ArchitectureMismatch { image, machine })) => {
-                Self::Unfit { image: image.clone(), machine: machine.clone() }
-            }
-            Some(Err(_)) | None => Self::Nothing,
-        }
-    }
-}
-
-/// Fetches an image by ID from any node that has it and is not in `except`. Returns the node's name
-/// and the archive.
+/// Requests an image by ID from any node that has it and is not in `except`. Returns the node's name
+/// and its offer.
 pub(super) async fn fetch_from_peers(
     links: &dyn PeerTransport,
     snapshot: &Snapshot,
     own: NodeId,
     id: &str,
     except: &BTreeSet<String>,
-) -> Result<(String, Archive), RuntimeError> {
+) -> Result<(String, ImageOffer), RuntimeError> {
     let mut missing = RuntimeError::NotFound("no reachable node has the image".to_owned());
     let mut busy = None;
     let members = registration::live_members(snapshot, own);
     for (name, node) in candidates(snapshot, own, id).into_iter().filter(|(name, _)| !except.contains(name)) {
         match timeout(OFFER_TIMEOUT, request_image(links, node, id, snapshot.revision())).await {
-            Ok(Ok((Offer::Archive, reader))) => return Ok((name, archive_stream(reader))),
-            Ok(Ok((Offer::Unfit { image, machine }, _))) => {
-                missing = RuntimeError::ArchitectureMismatch { image, machine }
-            }
-            Ok(Ok((Offer::Busy, _))) => busy = Some(format!("node {name} is busy with other transfers")),
-            Ok(Ok((Offer::Nothing, _))) => {}
+            Ok(Ok(Answer::Image(offer))) => return Ok((name, offer)),
+            Ok(Ok(Answer::Unfit { image, machine })) => missing = RuntimeError::ArchitectureMismatch { image, machine },
+            Ok(Ok(Answer::Busy)) => busy = Some(format!("node {name} is busy with other transfers")),
+            Ok(Ok(Answer::Nothing)) => {}
             Ok(Err(error)) => tracing::debug!(%name, %error, "failed to request image from peer"),
             // A member verifies an unconfirmed image before it offers it, so it may have this one. If it
             // has failed instead, it soon stops being a candidate.
@@ -126,35 +85,9 @@ pub(super) async fn request_image(
     node: NodeId,
     id: &str,
     revision: Revision,
-) -> Result<(Offer, Reader), LinkError> {
-    let (mut writer, mut reader) = peer::open(links, node, ConnectionClass::Data, StreamHeader::Image).await?;
-    peer::send(&mut writer, &(id, revision), cap::CONTROL).await?;
-    writer.shutdown().await.map_err(LinkError::Broken)?;
-    Ok((peer::receive(&mut reader, cap::CONTROL).await?, reader))
-}
-
-/// Streams the archive that follows an offer.
-pub(super) fn archive_stream(reader: Reader) -> Archive {
-    let pieces = stream::unfold(Some(reader), async |reader| {
-        let mut reader = reader?;
-        let piece = match timeout(STALL_TIMEOUT, read(&mut reader)).await {
-            Ok(Ok(piece)) if piece.is_empty() => return None,
-            Ok(Ok(piece)) => Ok(piece.freeze()),
-            Ok(Err(error)) => Err(RuntimeError::Rejected(format!("transfer interrupted: {error}"))),
-            Err(_) => {
-                Err(RuntimeError::Timeout { what: "the next chunk".to_owned(), seconds: STALL_TIMEOUT.as_secs() })
-            }
-        };
-        let rest = piece.is_ok().then_some(reader);
-        Some((piece, rest))
-    });
-    pieces.boxed()
-}
-
-async fn read(reader: &mut Reader) -> std::io::Result<BytesMut> {
-    let mut piece = BytesMut::with_capacity(READ_CHUNK_SIZE);
-    reader.read_buf(&mut piece).await?;
-    Ok(piece)
+) -> Result<Answer, LinkError> {
+    let (writer, reader) = peer::open(links, node, ConnectionClass::Data, StreamHeader::Image).await?;
+    protocol::request(writer, reader, id, revision).await
 }
 
 /// Returns the architecture that a node reported, or an empty string.
@@ -187,7 +120,7 @@ fn is_standby(snapshot: &Snapshot, node: &str, id: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use quorate_objects::{kinds::Kind, object::Object};
-    use quorate_proto::{codec, kv::txn::Txn};
+    use quorate_proto::kv::txn::Txn;
     use serde_json::{Value, json};
 
     use super::*;
@@ -230,20 +163,6 @@ mod tests {
         assert_eq!(may("n1"), [true, false, true, false]);
         assert_eq!(may("n2"), [false, true, true, false]);
         assert_eq!(may("n3"), [false, false, true, false]);
-    }
-
-    #[test]
-    fn offer_is_wire_compatible_with_bool() {
-        let sent = |offer: &Offer| codec::encode(offer, cap::CONTROL).unwrap();
-        let read = |offer: &Offer| codec::decode::<bool>(&sent(offer), cap::CONTROL).ok();
-        let unfit = Offer::Unfit { image: "amd64".into(), machine: "arm64".into() };
-        assert_eq!([&Offer::Nothing, &Offer::Archive, &unfit].map(read), [Some(false), Some(true), None]);
-        for (flag, offer) in [(false, Offer::Nothing), (true, Offer::Archive)] {
-            assert_eq!(sent(&offer), codec::encode(&flag, cap::CONTROL).unwrap());
-        }
-        let found: Result<Archive, _> =
-            Err(RuntimeError::ArchitectureMismatch { image: "amd64".into(), machine: "arm64".into() });
-        assert_eq!(codec::decode::<Offer>(&sent(&Offer::from_export(Some(&found))), cap::CONTROL).unwrap(), unfit);
     }
 
     #[test]

@@ -7,13 +7,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use quorate_agent::{ImageManager, RuntimeError, runtime::Archive};
+use quorate_agent::{
+    ImageManager, RuntimeError,
+    runtime::{Archive, LayerSelection},
+};
 use tokio::time::timeout;
 
-use super::{
-    ImageService,
-    peers::{self, Offer},
-};
+use super::{ImageService, peers, protocol::Answer};
 use crate::{
     membership::registration,
     volumes::site::images::{ArchiveSource, ImageArchives},
@@ -57,11 +57,12 @@ impl ImageArchives for ImageService {
             }
             let request = peers::request_image(&*deps.links, host, &requested, snapshot.revision());
             match timeout(OFFER_TIMEOUT, request).await {
-                Ok(Ok((Offer::Archive, reader))) => {
-                    return Ok(ArchiveSource { node, archive: peers::archive_stream(reader) });
+                Ok(Ok(Answer::Image(offer))) => {
+                    // A backup has every layer, in a form that either runtime can restore.
+                    return Ok(ArchiveSource { node, archive: offer.accept(LayerSelection::default()) });
                 }
-                Ok(Ok((Offer::Nothing | Offer::Unfit { .. }, _))) => {}
-                Ok(Ok((Offer::Busy, _))) => undecided = Some(format!("node {node} is busy with other transfers")),
+                Ok(Ok(Answer::Nothing | Answer::Unfit { .. })) => {}
+                Ok(Ok(Answer::Busy)) => undecided = Some(format!("node {node} is busy with other transfers")),
                 Ok(Err(error)) => undecided = Some(format!("node {node}: {error}")),
                 Err(_) => undecided = Some(format!("node {node} did not answer in time")),
             }

@@ -35,7 +35,7 @@ pub(crate) async fn find_original(daemon: &Daemon, record: &NodeRecord) -> Optio
 pub(crate) async fn run_inactive(daemon: &Daemon, record: &NodeRecord, error: ApiError, shutdown: &CancellationToken) {
     tracing::error!(because = error.because, hint = error.hint, "node no longer participates in the cluster");
     crate::local::ingress::stop_proxies(daemon.data_dir.path());
-    let runtime = daemon.runtime(record.cluster.cluster_id, &record.name, record.pod_range, None);
+    let runtime = daemon.runtime(record, None);
     let reject = async {
         reject_local_requests(daemon, error).await;
         shutdown.cancelled().await;
