@@ -2,12 +2,12 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo check test test-long deny test-vm test-vm-replicated test-upgrade nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build package install fmt lint clean help
+.PHONY: demo check test test-long deny test-vm test-vm-replicated test-upgrade nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build hot-functions package install fmt lint clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
 
-demo: install ## Run the shop on three hosts on this machine, then kill the leader's host; needs root
+demo: install ## Run the shop on three hosts on this machine, then kill the leader's host; needs root; takes RUNTIME=native
 	@tools/demo
 
 FEATURES := --features quorate-bench/daemons
@@ -19,6 +19,7 @@ check: lint nextest ## Formatting, clippy, unit tests and scenarios; needs neith
 
 test: install lint build-tests ## `check`, plus simulations and tests of real processes, Docker and hosts; needs root
 	@tools/install test
+	tools/test-apt
 	tools/unpack-debian-13 prometheus promtool >/dev/null
 	tools/engine
 	. tools/env
@@ -36,7 +37,7 @@ deny: ## Check the dependencies for banned crates and licences
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked --debug cargo-deny --version 0.19.0
 	cargo deny check --hide-inclusion-graph bans licenses
 
-test-vm: ## Install the x86-64 .deb, or DEB=path, in a Debian VM and reboot it; needs root; ONLY=upgrade runs one group
+test-vm: ## Install the x86-64 .deb, or DEB=path, in Debian VMs and reboot them; needs root; ONLY=native runs one group; KEEP_GOING=1
 	@deb="$(DEB)"
 	if [ -z "$$deb" ]; then deb=$$(echo "$$(tools/package x86_64-unknown-linux-gnu)"/quorate_*_amd64.deb); fi
 	tools/vm/test "$$deb"
@@ -93,7 +94,7 @@ chaos-hosts: install build-tests
 	. tools/env
 	MINUTES=$(MINUTES) SEED=$(SEED) $(NEXTEST) --test e2e --profile chaos --run-ignored only --no-capture
 
-conformance: install ## Run the Kubernetes conformance suite on three hosts, or the tests that match FOCUS=regex; needs root
+conformance: install ## Run the Kubernetes conformance suite on three hosts, or the tests that match FOCUS=regex; needs root; takes RUNTIME=native
 	@tools/conformance/test "$${FOCUS:-}"
 
 bench-api: install ## Benchmark the API against kube-apiserver: 10 minutes
@@ -117,8 +118,8 @@ bench-schedule: install ## Benchmark the scheduler on 100, 1,000 and 5,000 simul
 	@. tools/env
 	cargo run --release -p quorate-bench --bin bench-schedule
 
-bench-deploy: install ## Benchmark deployments against Docker Swarm: up to 40 minutes, or 5 with QUICK=1
-	@tools/bench-deploy $(if $(QUICK),--quick)
+bench-deploy: install ## Benchmark deployments with both runtimes against Docker Swarm and crun, or less with QUICK=1, ONLY=one,many or SUBJECTS=native; needs root
+	@tools/bench-deploy $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) $(if $(SUBJECTS),--subjects $(SUBJECTS)) $(ARGS)
 
 bench-network: install ## Benchmark the pod network, Services, Ingress and DNS, or ONLY=local,dns: 6 minutes; needs root
 	@tools/install network
@@ -135,19 +136,27 @@ build: install ## Build the release binary
 	cargo build --release -p quorate --bin quorate
 	echo "$$CARGO_TARGET_DIR/release/quorate"
 
+hot-functions: install ## Record which functions a node runs, for the layout of the release binary; needs root
+	@tools/hot-functions/record
+
 package: ## Build a .deb and a tarball for x86-64 and arm64, or for ARCH=x86_64 or aarch64
 	@tools/package $(addsuffix -unknown-linux-gnu,$(ARCH))
 
 install: ## Install missing packages
 	@tools/install
 
+# Build scripts compile these, so cargo does not know them.
+PROGRAMS := node/agent/pause/main.rs node/monitor/program/main.rs
+
 fmt: ## Format the code
 	@cargo fmt --all
+	rustfmt --edition 2024 $(PROGRAMS)
 
 lint: ## Check formatting and run clippy
 	@tools/install build
 	. tools/env
 	cargo fmt --all --check
+	rustfmt --edition 2024 --check $(PROGRAMS)
 	cargo clippy --workspace --all-targets --all-features -- -D warnings
 
 clean: ## Remove build output, except the compiled RocksDB

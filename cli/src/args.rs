@@ -24,6 +24,7 @@ mod parse;
 #[cfg(test)]
 mod reference;
 mod rollout;
+mod runtime;
 mod service;
 pub(crate) mod site;
 mod streaming;
@@ -44,7 +45,7 @@ use quorate_proto::clock::Timestamp;
 
 pub(crate) use self::backup::{Backup, BackupKey, BackupSchedule, Cut, Recover, Restore, SaveBackup};
 pub(crate) use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret};
-pub(crate) use self::dev::{Dev, DevInit, DevKill, DevStart, DevTarget, DevUp};
+pub(crate) use self::dev::{Dev, DevInit, DevKill, DevStart, DevTarget, DevUp, HostRuntime};
 pub(crate) use self::drain::{Drain, Label, Leave, Rebalance, Taint};
 pub(crate) use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};
 pub(crate) use self::explain::{ClientPod, Explain, ExplainCommand};
@@ -60,6 +61,7 @@ pub(crate) use self::node::{Join, Node, NodeCommand, RoleChange, Up, WaitFlags};
 pub(crate) use self::notify::{Notify, ReceiverFormat, SetReceiver};
 pub(crate) use self::parse::parse;
 pub(crate) use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
+pub(crate) use self::runtime::RuntimeOptions;
 pub(crate) use self::service::{Daemon, FlagValues, IngressProxy, Init, LogFormat, Reset, WithExplicit};
 pub(crate) use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward};
 pub(crate) use self::top::{SortResource, Top, TopNodes, TopPods};
@@ -124,7 +126,7 @@ pub(crate) enum Verb {
     Up(Up),
     /// Run this machine's existing node with the flags in its config file, as the service does
     Daemon(Daemon),
-    /// Check this machine's Docker Engine, cgroups, ports, firewall, clock, MTU and disk
+    /// Check this machine's container runtime, cgroups, ports, firewall, clock, MTU and disk
     Doctor(Daemon),
     /// Remove the node, its containers and its service from this machine
     Reset(Reset),
@@ -284,6 +286,9 @@ pub(crate) enum Verb {
     /// Run the Ingress proxy for the daemon that is connected to the standard input
     #[command(hide = true)]
     IngressProxy(IngressProxy),
+    /// Pull an image for the daemon that is connected to the standard input
+    #[command(hide = true)]
+    PullImage,
     /// Apply a pod's group to a volume for the daemon that is connected to the standard input
     #[command(hide = true)]
     FsGroup {

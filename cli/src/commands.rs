@@ -41,6 +41,7 @@ pub(crate) mod notify;
 pub(crate) mod patch;
 pub(crate) mod port_forward;
 pub(crate) mod problems;
+pub(crate) mod pull_image;
 pub(crate) mod rebalance;
 pub(crate) mod recover;
 pub(crate) mod reset;

@@ -1,12 +1,13 @@
 //! `quorate dev`: a multi-host development cluster on one machine.
 //!
-//! Each host has its own network namespace, address, hostname, disk, Docker Engine and PID namespace.
+//! Each host has its own network namespace, address, hostname, disk, container runtime and PID namespace.
 //! It runs this binary as a real machine would: `quorate up` on the first host and `quorate join` on
 //! the others. With `--simulated`, hosts are plain processes on loopback and pods are simulated.
 //!
 //! Every resource is discovered by name or from kernel state. After a crash at any point,
 //! `quorate dev down` can remove what is left and `quorate dev up` can repair it.
 
+mod cgroup_view;
 mod clock;
 mod cluster;
 mod disk;
@@ -27,12 +28,16 @@ mod up;
 
 use std::{path::Path, process::Stdio, time::Duration};
 
+use quorate_node::daemon::maintenance;
 use quorate_proto::error::{ApiError, Reason};
-use tokio::time::Instant;
+use tokio::{task::spawn_blocking, time::Instant};
 
-use self::{state_dir::StateDir, topology::Topology};
+use self::{
+    state_dir::StateDir,
+    topology::{Host, Topology},
+};
 use crate::{
-    args::{Dev, DevTarget},
+    args::{Dev, DevTarget, HostRuntime},
     error::CliError,
     output::Console,
 };
@@ -91,16 +96,37 @@ async fn load(archives: &[std::path::PathBuf], console: &mut Console<'_>) -> Res
         let path = archive.display().to_string();
         for host in topology.hosts(&state_dir.base) {
             let what = format!("failed to load {path} on {}", host.name);
-            let engine = format!("unix://{}", host.socket().display());
-            let output = shell::run(&what, "docker", &["--host", &engine, "load", "--quiet", "--input", &path]).await?;
-            // The engine does not sync the layers that it unpacks.
-            disk::sync(&host, &what)?;
-            for line in output.lines() {
-                writeln!(console.out, "{}: {}", host.name, line.trim())?;
+            let lines = match host.runtime {
+                HostRuntime::Docker => load_into_engine(&host, &path, &what).await?,
+                HostRuntime::Native => load_into_store(&host, archive, &what).await?,
+            };
+            for line in lines {
+                writeln!(console.out, "{}: {line}", host.name)?;
             }
         }
     }
     Ok(())
+}
+
+/// Loads an archive into a host's Docker Engine, and returns a line for each image.
+async fn load_into_engine(host: &Host, archive: &str, what: &str) -> Result<Vec<String>, ApiError> {
+    let engine = format!("unix://{}", host.socket().display());
+    let output = shell::run(what, "docker", &["--host", &engine, "load", "--quiet", "--input", archive]).await?;
+    // The engine does not sync the layers that it unpacks.
+    disk::sync(host, what)?;
+    Ok(output.lines().map(|line| line.trim().to_owned()).collect())
+}
+
+/// Loads an archive into a native host's image store, and returns a line for each image.
+async fn load_into_store(host: &Host, archive: &Path, what: &str) -> Result<Vec<String>, ApiError> {
+    let (data, archive) = (host.data(), archive.to_owned());
+    let imported = spawn_blocking(move || maintenance::import_native_images(&data, &archive)).await;
+    let imported = imported.map_err(|error| ApiError::new(Reason::Internal, what, error.to_string()))?;
+    let names = imported.map_err(|mut error| {
+        what.clone_into(&mut error.what);
+        error
+    })?;
+    Ok(names.iter().map(|name| format!("Loaded image: {name}")).collect())
 }
 
 async fn exec(name: &str, command: Vec<String>) -> Result<(), CliError> {
@@ -109,7 +135,7 @@ async fn exec(name: &str, command: Vec<String>) -> Result<(), CliError> {
     let host = state_dir.host(&topology, name, &what)?;
     let words = host::nsenter_command(&host)?;
     let (program, rest) = words.split_first().ok_or(CliError::Exit(1))?;
-    // Point the Docker CLI at this host's engine.
+    // Point the Docker CLI at this host's engine. On a native host, that keeps it from the machine's own.
     let status = tokio::process::Command::new(program)
         .args(rest)
         .args(&command)

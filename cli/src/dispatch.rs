@@ -25,8 +25,8 @@ use crate::{
         apply::{self, WriteMode},
         attach, autolock, backup, ca, check, compose, context, copy, cordon, create, daemon, dashboard, delete,
         describe, diff, doctor, drain, edit, events, exec, explain, get, image, ingress_proxy, init, kinds, kubeconfig,
-        kv, label, leave, login, logs, manual, node, notify, patch, port_forward, problems, rebalance, recover, reset,
-        rollout, scale, set, site, status, taint, token, top, up, upgrade, user, version, volume, wait,
+        kv, label, leave, login, logs, manual, node, notify, patch, port_forward, problems, pull_image, rebalance,
+        recover, reset, rollout, scale, set, site, status, taint, token, top, up, upgrade, user, version, volume, wait,
     },
     config::{self, Config},
     dev,
@@ -79,6 +79,7 @@ fn execute(arguments: Arguments) -> Result<(), CliError> {
         Verb::Man { directory } => manual::man(&directory),
         Verb::DevInit(init) => Ok(dev::init::run(&init)?),
         Verb::IngressProxy(proxy) => ingress_proxy::run(proxy),
+        Verb::PullImage => pull_image::run(),
         Verb::FsGroup { always, group, directory } => {
             let Err(error) = quorate_node::apply_fs_group(&directory, group, always) else { return Ok(()) };
             // The daemon puts this line into a message of its own.
@@ -246,6 +247,7 @@ pub(crate) async fn client_command(
         | Verb::Join(_)
         | Verb::DevInit(_)
         | Verb::IngressProxy(_)
+        | Verb::PullImage
         | Verb::FsGroup { .. }
         | Verb::ReleaseVolumes
         | Verb::VolumeRelay { .. }

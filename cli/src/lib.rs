@@ -12,6 +12,8 @@ mod confirmation;
 mod dev;
 mod dispatch;
 mod error;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod in_process;
 mod interrupt;
 mod log_rate_limit;

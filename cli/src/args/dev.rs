@@ -4,8 +4,28 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+/// The container runtime of a dev host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum HostRuntime {
+    #[default]
+    Docker,
+    Native,
+}
+
+impl HostRuntime {
+    /// Returns the value of `--runtime`.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Docker => "docker",
+            Self::Native => "native",
+        }
+    }
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Dev {
@@ -15,7 +35,7 @@ pub(crate) enum Dev {
     Down(DevTarget),
     /// Show hosts, processes, addresses, the leader and memory usage
     Status(DevTarget),
-    /// Load image archives (docker save) into every host's Docker Engine
+    /// Load image archives (docker save) into every host's container runtime
     Load {
         /// Image archives
         #[arg(required = true, value_name = "ARCHIVE")]
@@ -59,6 +79,10 @@ pub(crate) struct DevUp {
     /// Pass this `--pod-network` to the daemons that start from now on [default: the current mode]
     #[arg(long, value_name = "MODE", value_parser = ["tunnel", "direct", "relay"], conflicts_with = "simulated")]
     pub(crate) pod_network: Option<String>,
+    /// Container runtime of all hosts, or one for each, as in docker,native,native. The last also
+    /// applies to further hosts [default: docker, or the current runtimes]
+    #[arg(long, value_name = "RUNTIME", value_delimiter = ',', conflicts_with = "simulated")]
+    pub(crate) runtime: Vec<HostRuntime>,
     /// Also give the hosts, pods and Services of a new cluster IPv6 addresses
     #[arg(long, conflicts_with = "simulated")]
     pub(crate) dual_stack: bool,
@@ -99,4 +123,6 @@ pub(crate) struct DevStart {
 pub(crate) struct DevInit {
     /// Host name
     pub(crate) host: String,
+    /// The host's container runtime
+    pub(crate) runtime: HostRuntime,
 }

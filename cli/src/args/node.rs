@@ -8,7 +8,7 @@ use quorate_node::{cluster_config::MAX_VOTERS, daemon::kubelet_dir};
 use quorate_objects::pod::sysctl::SysctlPattern;
 
 use super::{
-    LogFormat, PODS, PodNetwork, SERVICES, WithExplicit, user,
+    LogFormat, PODS, PodNetwork, RuntimeOptions, SERVICES, WithExplicit, user,
     values::{duration, host_port, voters},
 };
 
@@ -36,14 +36,13 @@ pub(crate) struct Node {
     /// Set the node's name, which is fixed once it is a member [default: the hostname]
     #[arg(long, value_name = "NAME")]
     pub(crate) name: Option<String>,
-    /// Connect to the Docker Engine at this socket
-    #[arg(long, value_name = "URL", default_value = "unix:///var/run/docker.sock")]
-    pub(crate) docker: String,
+    #[command(flatten)]
+    pub(crate) containers: RuntimeOptions,
     /// Send pod traffic to other nodes through an encrypted `tunnel`, by unencrypted `direct` routes on
     /// the LAN, or through a userspace `relay`
     #[arg(long, value_name = "MODE", default_value = "tunnel", hide_possible_values = true)]
     pub(crate) pod_network: PodNetwork,
-    /// Simulate pods instead of running them; requires neither Docker nor root
+    /// Simulate pods instead of running them; requires neither a container runtime nor root
     #[arg(long)]
     pub(crate) simulated: bool,
     /// Keep the node's keys sealed on disk; a passphrase or a member unlocks them at each start
@@ -109,7 +108,7 @@ pub(crate) struct Join {
     /// Discard this machine's previous node identity and join as a new node
     #[arg(long)]
     pub(crate) fresh: bool,
-    /// Join as a witness, which votes but runs no pods, cannot read Secrets and needs no Docker
+    /// Join as a witness, which votes but runs no pods, cannot read Secrets and needs no container runtime
     #[arg(long)]
     pub(crate) witness: bool,
     /// Run the node as a systemd service instead of in the foreground, and return when it is Ready

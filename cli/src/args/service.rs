@@ -88,6 +88,9 @@ pub(crate) struct Reset {
     /// unix:///var/run/docker.sock]
     #[arg(long, value_name = "URL")]
     pub(crate) docker: Option<String>,
+    /// Remove the native runtime's sockets in this directory
+    #[arg(long, value_name = "DIR", hide = true)]
+    pub(crate) runtime_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

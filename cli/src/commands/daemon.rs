@@ -28,10 +28,11 @@ pub(crate) fn run(arguments: &Daemon) -> Result<(), CliError> {
 }
 
 fn configure(arguments: &Daemon) -> Result<Settings, CliError> {
-    let flags = ConfigFile::read(arguments.config.as_deref())?.resolve(&arguments.flags.explicit)?;
+    let file = ConfigFile::read(arguments.config.as_deref())?;
+    let flags = file.resolve(&arguments.flags.explicit)?;
     up::init_logging(&flags.node)?;
     let passphrase = daemon_passphrase(&flags.node, false)?;
-    Ok(Settings { passphrase, ..up::bootstrap_settings(flags)? })
+    Ok(Settings { passphrase, ..up::file_settings(&file, flags)? })
 }
 
 fn resume(settings: Settings) -> Result<(), CliError> {

@@ -1,14 +1,15 @@
 //! `quorate doctor`: check whether this machine can be a node, or why its node is unhealthy.
 //!
-//! This module gathers the facts, and `checks`, `firewall` and `plugins` evaluate them. The only
-//! change to the machine is an unnamed temporary file that measures the disk. Warnings do not
-//! affect the exit code.
+//! This module gathers the facts, and `checks`, `firewall` and `plugins` evaluate them. It changes
+//! only temporary files and mounts, which test the disk and the kernel. Warnings do not affect
+//! the exit code.
 
 mod checks;
 mod data_programs;
 mod finding;
 mod firewall;
 mod kubelet_api;
+mod native;
 mod plugins;
 mod replication;
 
@@ -29,6 +30,7 @@ use nix::{
 };
 use quorate_node::daemon::{
     Engine, PodNetworkMode, Settings, kubelet_dir, maintenance,
+    runtime::{self, RuntimeKind, RuntimeSettings, requirements},
     setup::{self, StoredNode},
 };
 use quorate_proto::rpc::{Request, Response, cluster::NodeRole, cluster_status::ClusterHealth};
@@ -80,9 +82,10 @@ pub(crate) async fn run(arguments: &Daemon, console: &mut Console<'_>) -> Result
 }
 
 fn load_settings(config: Option<&Path>, explicit: &FlagValues) -> Result<Settings, CliError> {
-    let flags = ConfigFile::read(config)?.resolve(explicit)?;
+    let file = ConfigFile::read(config)?;
+    let flags = file.resolve(explicit)?;
     up::parse_log_filter(&flags.node.log)?;
-    up::bootstrap_settings(flags)
+    up::file_settings(&file, flags)
 }
 
 async fn check_machine(settings: &Settings) -> Vec<Finding> {
@@ -103,11 +106,9 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
     let is_member = node.as_ref().is_some_and(|node| !node.left);
     findings.push(check_service(is_member).await);
     if node.as_ref().is_some_and(|node| node.role == NodeRole::Witness) {
-        findings.push(Finding::ok("docker", "a witness runs no pods and needs no Docker Engine"));
-    } else if let Engine::Docker(socket) = &settings.engine {
-        findings.extend(checks::docker(maintenance::engine_settings(socket, settings).await));
-        let [unified, legacy] = ["/sys/fs/cgroup/cgroup.controllers", "/proc/cgroups"].map(fs::read_to_string);
-        findings.push(checks::cgroups(unified.ok().as_deref(), &legacy.unwrap_or_default()));
+        findings.push(Finding::ok("docker", "a witness runs no pods and needs no container runtime"));
+    } else if let Engine::Host(runtime) = &settings.engine {
+        findings.extend(Box::pin(check_runtime(runtime, &settings.data)).await);
         findings.extend(check_ranges(settings, node.as_ref()).await);
         if is_running && is_member {
             findings.extend(checks::host(Box::pin(maintenance::host_violations(settings)).await));
@@ -143,6 +144,30 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
     findings.extend(checks::mtu(maintenance::routed_interfaces(), maintenance::pod_mtu(settings).await));
     findings.extend(checks::disk(&settings.data, measure_disk(&settings.data)));
     findings
+}
+
+/// Checks the runtime that the node uses, or that it would use with these settings.
+async fn check_runtime(settings: &RuntimeSettings, data: &Path) -> Vec<Finding> {
+    let selection = match runtime::select(settings, data, CHECK_FAILED) {
+        Ok(selection) => selection,
+        Err(error) => return vec![Finding::error("runtime", error)],
+    };
+    match selection.kind {
+        RuntimeKind::Docker => {
+            let mut findings = checks::docker(maintenance::engine_settings(settings, data).await);
+            findings.push(checks::cgroups(requirements::machine_cgroups(&[])));
+            findings
+        }
+        RuntimeKind::Native => {
+            let mut findings: Vec<_> =
+                requirements::inspect(settings, data).into_iter().map(native::requirement).collect();
+            // The probes need what the requirements do, and would only repeat a failure.
+            if findings.iter().all(|finding| finding.level != Level::Failure) {
+                findings.push(native::features(requirements::optional_features(settings, data)));
+            }
+            findings
+        }
+    }
 }
 
 /// Returns the alarms of the local node and the leader, such as clock skew between members.

@@ -12,8 +12,9 @@ use nix::unistd::geteuid;
 use quorate_node::{
     clock::SystemClock,
     daemon::{
-        Settings,
+        Engine, Settings,
         autolock::is_sealed,
+        runtime::{self, Basis, Selection},
         setup::{self, StoredNode},
     },
 };
@@ -237,8 +238,9 @@ impl Plan {
             *path = std::path::absolute(&*path)?.into();
         }
         let current = ConfigFile::read(None)?;
-        let file = current.with_flags(&explicit)?;
-        let flags = file.resolve(&explicit)?;
+        let flags = current.with_flags(&explicit)?.resolve(&explicit)?;
+        let saved = current.flags_to_save(&explicit, flags.node.containers.runtime.map(Into::into));
+        let file = current.with_flags(&saved)?;
         up::parse_log_filter(&flags.node.log)?;
         let mut node_flags = flags.node.clone();
         if reads_stdin {
@@ -259,7 +261,18 @@ impl Plan {
         let local_units = (!unit.is_installed).then(|| systemd.render_local_units()).transpose()?;
         let existing = if fresh { None } else { setup::stored_node(&settings.data, what)? };
         let keeps_running = unit.is_running && existing.as_ref().is_some_and(|node| !node.left);
-        let changed = current.changed_keys(&explicit);
+        let runs_pods = existing.as_ref().is_some_and(|node| node.role != NodeRole::Witness);
+        if let Engine::Host(requested) = &settings.engine
+            && keeps_running
+            && runs_pods
+            && runtime::select(requested, &settings.data, what)?.basis == Basis::Switch
+        {
+            let because = "this machine is a running node with the other container runtime".to_owned();
+            let hint = "drain the node, stop its pods and the daemon by sending SIGUSR1 to it, and run this command \
+                again; see docs/operating/runtimes.md";
+            return Err(conflict(because, hint.to_owned()).into());
+        }
+        let changed = current.changed_keys(&saved);
         if keeps_running && !changed.is_empty() {
             let because =
                 format!("this machine is already a running node with another value of {}", changed.join(", "));
@@ -298,6 +311,15 @@ impl Plan {
 
     /// Saves the configuration, starts the service and waits until the node is Ready.
     pub(super) async fn start(&self, timeout: Duration, console: &mut Console<'_>) -> Result<(), CliError> {
+        // This comes first, so that a refused switch leaves the config file unchanged.
+        if !self.keeps_running {
+            let progress = Progress::spinner("Setting up the container runtime");
+            let selection = Box::pin(setup::settle_runtime(self.settings.clone())).await?;
+            drop(progress);
+            if let Some(notice) = selection.and_then(Selection::notice) {
+                writeln!(console.out, "{notice}")?;
+            }
+        }
         self.file.write()?;
         self.systemd.install(self.local_units.as_ref(), &[&self.settings.data, &self.settings.kubelet_dir]).await?;
         let progress = Progress::spinner("Starting the node");

@@ -20,7 +20,7 @@ use quorate_node::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::cluster::NodeRole,
+    rpc::{cluster::NodeRole, nodes::NodeMarker},
 };
 
 use self::copies::Copies;
@@ -37,7 +37,7 @@ use crate::{
     },
 };
 
-/// Releases the replicated volumes of a machine that shuts down, and keeps their files.
+/// Releases the replicated volumes of a machine whose daemon has stopped, and keeps their files.
 pub(crate) async fn release_volumes() -> Result<(), CliError> {
     let settings = up::bootstrap_settings(ConfigFile::read(None)?.resolve(&FlagValues::new())?)?;
     if UnixStream::connect(&settings.socket).is_ok() {
@@ -61,6 +61,7 @@ pub(crate) async fn run(
     explicit.extend(arguments.data_dir.iter().map(|path| (DATA_DIR.to_owned(), vec![path.into()])));
     explicit.extend(arguments.kubelet_dir.iter().map(|path| (KUBELET_DIR.to_owned(), vec![path.into()])));
     explicit.extend(arguments.docker.iter().map(|url| ("docker".to_owned(), vec![url.into()])));
+    explicit.extend(arguments.runtime_dir.iter().map(|path| ("runtime-dir".to_owned(), vec![path.into()])));
     let file = ConfigFile::read(None)?;
     let mut settings = up::bootstrap_settings(file.resolve(&explicit)?)?;
     init::require_same_data_dir(RESET_FAILED, &file, &settings.data)?;
@@ -103,9 +104,12 @@ pub(crate) async fn run(
     if let Some(systemd) = &systemd {
         systemd.uninstall().await?;
     }
-    systemd::remove_file_and_empty_parent(file.path()).map_err(|error| {
-        ApiError::new(Reason::Internal, RESET_FAILED, format!("{}: {error}", file.path().display()))
-    })?;
+    // With the marker, `quorate compose` would still take this machine for the node.
+    let marker = settings.socket.with_file_name(NodeMarker::FILE_NAME);
+    for path in [marker.as_path(), file.path()] {
+        systemd::remove_file_and_empty_parent(path)
+            .map_err(|error| ApiError::new(Reason::Internal, RESET_FAILED, format!("{}: {error}", path.display())))?;
+    }
     if let Some(node) = &node {
         remove_contexts(contexts, &node.cluster.to_string())?;
     }

@@ -12,6 +12,7 @@ use quorate_node::{
     cluster_config::MAX_VOTERS,
     daemon::{
         self, Engine, Settings, rlimit,
+        runtime::RuntimeSettings,
         setup::{self, ResumeError},
         tokio_runtime,
     },
@@ -19,12 +20,13 @@ use quorate_node::{
 };
 use quorate_objects::dual_stack::Ipv6Ranges;
 use quorate_proto::error::{ApiError, Reason};
+use quorate_pull::REGISTRIES_FILE;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing_subscriber::{EnvFilter, filter::ParseError, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 
 use super::autolock::daemon_passphrase;
 use crate::{
-    args::{FlagValues, Global, Join, LogFormat, Node, Up},
+    args::{FlagValues, Global, Join, LogFormat, Node, RuntimeOptions, Up},
     config::{self, Config, Context},
     error::CliError,
     log_rate_limit::RaftWarningLimit,
@@ -156,7 +158,8 @@ fn supported_listen_address(listen: SocketAddr) -> SocketAddr {
 fn settings(node: Node) -> Result<Settings, CliError> {
     let socket = socket(&node);
     let ingress_arguments = ingress_arguments(&node);
-    let engine = if node.simulated { Engine::Simulated } else { Engine::Docker(engine_socket(&node.docker)?) };
+    let engine =
+        if node.simulated { Engine::Simulated } else { Engine::Host(Box::new(runtime_settings(node.containers)?)) };
     Ok(Settings {
         data: node.data_dir,
         kubelet_dir: node.kubelet_dir,
@@ -182,6 +185,27 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         view_filter: None,
         ingress_arguments,
     })
+}
+
+fn runtime_settings(options: RuntimeOptions) -> Result<RuntimeSettings, CliError> {
+    Ok(RuntimeSettings {
+        requested: options.runtime.map(Into::into),
+        docker_socket: engine_socket(&options.docker)?,
+        oci_runtime: options.oci_runtime,
+        handlers: options.runtime_handler.into_iter().map(|handler| (handler.name, handler.program)).collect(),
+        run_dir: options.runtime_dir,
+        cgroup_parent: options.cgroup_parent,
+        registries: Path::new(config_file::DEFAULT_PATH).with_file_name(REGISTRIES_FILE),
+    })
+}
+
+/// Builds the settings of a daemon that reads a config file. Its registry settings are beside that.
+pub(super) fn file_settings(file: &ConfigFile, flags: Up) -> Result<Settings, CliError> {
+    let mut settings = bootstrap_settings(flags)?;
+    if let Engine::Host(runtime) = &mut settings.engine {
+        runtime.registries = std::path::absolute(file.path())?.with_file_name(REGISTRIES_FILE);
+    }
+    Ok(settings)
 }
 
 /// Returns the arguments that run the Ingress proxy with the daemon's log settings.

@@ -4,7 +4,7 @@
 //! removed too. Removal is idempotent. The state directory is deleted last, so an interrupted run
 //! can be repeated.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use nix::mount::{MntFlags, umount2};
 use quorate_proto::error::{ApiError, Reason};
@@ -17,7 +17,7 @@ use super::{
     state_dir::StateDir,
     topology::{self, Host},
 };
-use crate::{config::Config, error::CliError, output::Console};
+use crate::{args::HostRuntime, config::Config, error::CliError, output::Console};
 
 const DOWN_FAILED: &str = "failed to remove the dev cluster";
 
@@ -53,13 +53,9 @@ pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<
         })?;
     }
     remove_context(contexts, if simulated { topology::SIMULATED_CONTEXT } else { topology::CONTEXT })?;
-    match fs::remove_dir_all(&state_dir.base) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            let because = format!("{}: {error}", state_dir.base.display());
-            return Err(ApiError::new(Reason::Internal, DOWN_FAILED, because).into());
-        }
-        _ => {}
-    }
+    quorate_fs::tree::remove(&state_dir.base).map_err(|error| {
+        ApiError::new(Reason::Internal, DOWN_FAILED, format!("{}: {error}", state_dir.base.display()))
+    })?;
     drop(lock);
     let what = if found.hosts.is_empty() { found.others } else { found.hosts };
     writeln!(console.out, "Removed the cluster: {} ({})", what.join(", "), format_elapsed(started))?;
@@ -101,6 +97,7 @@ fn host_from_name(name: &str, state_dir: &StateDir) -> Host {
         link: topology::link(name),
         address: std::net::Ipv4Addr::UNSPECIFIED,
         directory: state_dir.base.join(name),
+        runtime: HostRuntime::default(),
     }
 }
 

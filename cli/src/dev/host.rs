@@ -18,8 +18,9 @@ use tokio::{
 
 use super::{
     init, processes, shell,
-    topology::{CONTROL_GROUP, Host, Topology},
+    topology::{Host, Topology},
 };
+use crate::args::HostRuntime;
 
 /// Time for a Docker Engine to become responsive.
 const ENGINE_READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,6 +75,7 @@ pub(crate) async fn power_on(host: &Host) -> Result<(), ApiError> {
         program()?.display().to_string(),
         "dev-init".to_owned(),
         host.name.clone(),
+        host.runtime.name().to_owned(),
     ];
     shell::start(&format!("failed to start {}", host.name), &words, &[], &host.log("init"))?;
     let deadline = Instant::now() + INIT_TIMEOUT;
@@ -92,8 +94,11 @@ pub(crate) async fn power_on(host: &Host) -> Result<(), ApiError> {
     }
 }
 
-/// Starts the host's Docker Engine and waits until it responds.
+/// Starts the host's Docker Engine, if it has one, and waits until it responds.
 pub(crate) async fn start_engine(host: &Host) -> Result<(), ApiError> {
+    if host.runtime == HostRuntime::Native {
+        return Ok(());
+    }
     let failed = |because: &str| {
         failed(host, format!("{because}; {}", shell::tail(&host.log("docker"))))
             .hint(format!("the full log is in {}", host.log("docker").display()))
@@ -105,7 +110,7 @@ pub(crate) async fn start_engine(host: &Host) -> Result<(), ApiError> {
         fs::write(&settings, "{}\n").map_err(|error| failed(&format!("{}: {error}", settings.display())))?;
         let mut words = nsenter_command(host)?;
         words.extend(["dockerd", "--exec-opt", "native.cgroupdriver=cgroupfs", "--cgroup-parent"].map(str::to_owned));
-        words.push(format!("/{CONTROL_GROUP}/{}", host.name));
+        words.push(host.cgroup_parent());
         for (flag, path) in [("--config-file", &settings), ("--data-root", &host.directory.join("docker"))] {
             words.extend([flag.to_owned(), path.display().to_string()]);
         }

@@ -18,8 +18,8 @@ use nix::{
 use quorate_proto::error::{ApiError, Reason};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{kubelet_dir, state_dir::REAL_BASE};
-use crate::args::DevInit;
+use super::{cgroup_view, kubelet_dir, state_dir::REAL_BASE};
+use crate::args::{DevInit, HostRuntime};
 
 /// The file that the init process creates last, relative to its root directory. Unlike `/run/lock`,
 /// it does not exist in the machine's own `/run`, which is visible until the private one is mounted.
@@ -33,12 +33,12 @@ pub(crate) fn run(arguments: &DevInit) -> Result<(), ApiError> {
     if std::process::id() != 1 {
         return Err(failed(io::Error::other("not running as PID 1 of a PID namespace")));
     }
-    prepare(&arguments.host).map_err(failed)?;
+    prepare(&arguments.host, arguments.runtime).map_err(failed)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     runtime.block_on(reap()).map_err(failed)
 }
 
-fn prepare(host: &str) -> io::Result<()> {
+fn prepare(host: &str, runtime: HostRuntime) -> io::Result<()> {
     sethostname(host)?;
     // With systemd-resolved or NetworkManager, this is a symlink into `/run`.
     let resolver = fs::canonicalize("/etc/resolv.conf").ok();
@@ -49,6 +49,9 @@ fn prepare(host: &str) -> io::Result<()> {
     fs::create_dir_all("/var/log")?;
     mount(Some("tmpfs"), "/var/log", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;
     kubelet_dir::mount_own(Path::new(REAL_BASE), host)?;
+    if runtime == HostRuntime::Native {
+        cgroup_view::hide_unified_hierarchy()?;
+    }
     // As under systemd, mounts propagate between the host and its containers. `unshare` has made
     // every mount private, so each gets a new peer group, and nothing propagates to the machine.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>)?;

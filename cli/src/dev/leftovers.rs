@@ -14,7 +14,7 @@ use super::{
 };
 
 /// The cgroup mount point. It holds several hierarchies in cgroup v1 and one in v2.
-const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+pub(super) const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// All dev cluster resources found on this machine.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     processes,
-    shell::{ip, run},
+    shell::{ip, is_installed, run},
     topology::{BRIDGE, Host, Topology},
 };
 
@@ -61,8 +61,10 @@ pub(crate) async fn create(topology: &Topology) -> Result<(), ApiError> {
     if let Some(address) = topology.ipv6(topology.gateway()) {
         ip(NETWORK_FAILED, &format!("addr replace {address} dev {BRIDGE} nodad")).await?;
     }
+    let path = std::env::var_os("PATH").unwrap_or_default();
     for program in &FIREWALLS[..if topology.dual_stack { 2 } else { 1 }] {
-        if run(NETWORK_FAILED, program, &rule("-C")).await.is_err() {
+        // Native hosts do not need iptables, and a machine without it has no Docker rules.
+        if is_installed(&path, program) && run(NETWORK_FAILED, program, &rule("-C")).await.is_err() {
             run(NETWORK_FAILED, program, &rule("-I")).await?;
         }
     }

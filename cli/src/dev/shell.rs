@@ -30,6 +30,11 @@ pub(crate) async fn run<Word: AsRef<OsStr>>(what: &str, program: &str, words: &[
     Err(ApiError::new(Reason::Internal, what, because))
 }
 
+/// Returns whether a directory in `path`, which is a value of `PATH`, has a program.
+pub(crate) fn is_installed(path: &OsStr, program: &str) -> bool {
+    std::env::split_paths(path).any(|directory| directory.join(program).is_file())
+}
+
 /// Runs `ip` with space-separated arguments.
 pub(crate) async fn ip(what: &str, words: &str) -> Result<String, ApiError> {
     run(what, "ip", &words.split(' ').collect::<Vec<_>>()).await

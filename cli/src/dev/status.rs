@@ -17,6 +17,7 @@ use super::{
     topology::Topology,
 };
 use crate::{
+    args::HostRuntime,
     commands,
     error::CliError,
     output::{Console, TableWriter},
@@ -51,7 +52,11 @@ pub(crate) async fn run(state_dir: &StateDir, contexts: &Path, console: &mut Con
     let mut detached = Vec::new();
     for host in &hosts {
         let found = processes::find(host, topology.simulated);
-        let engine = if topology.simulated { "(simulated)".to_owned() } else { pid(&found.engine) };
+        let engine = match host.runtime {
+            _ if topology.simulated => "(simulated)".to_owned(),
+            HostRuntime::Native => "(native)".to_owned(),
+            HostRuntime::Docker => pid(&found.engine),
+        };
         let on = if topology.simulated { found.daemon.is_some() } else { found.init.is_some() };
         if found.detached {
             detached.push(host.name.clone());

@@ -14,6 +14,8 @@ use ipnet::Ipv4Net;
 use quorate_proto::error::{ApiError, Reason};
 use serde::{Deserialize, Serialize};
 
+use crate::args::HostRuntime;
+
 /// The bridge that connects the hosts.
 pub(crate) const BRIDGE: &str = "qdev0";
 
@@ -67,6 +69,9 @@ pub(crate) struct Topology {
     /// Whether hosts, pods and Services also have IPv6 addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dual_stack: bool,
+    /// The runtime of each host. The last also applies to further hosts. Empty if all use Docker.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    runtimes: Vec<HostRuntime>,
 }
 
 /// One host of the dev cluster.
@@ -82,6 +87,8 @@ pub(crate) struct Host {
     pub(crate) address: Ipv4Addr,
     /// The directory for all of the host's state.
     pub(crate) directory: PathBuf,
+    /// The container runtime, unless the cluster is simulated.
+    pub(crate) runtime: HostRuntime,
 }
 
 impl Topology {
@@ -109,6 +116,7 @@ impl Topology {
                 simulated,
                 pod_network: None,
                 dual_stack: false,
+                runtimes: Vec::new(),
             });
         };
         if existing.range != range {
@@ -128,6 +136,36 @@ impl Topology {
         Ok(Self { nodes, simulated, ..existing.clone() })
     }
 
+    /// Gives the hosts the `requested` runtimes. An empty request changes nothing.
+    ///
+    /// # Errors
+    /// Fails if there are more runtimes than hosts, or if a host of the `existing` cluster has another one.
+    pub(crate) fn set_runtimes(&mut self, requested: &[HostRuntime], existing: Option<&Self>) -> Result<(), ApiError> {
+        let what = "failed to create the dev cluster";
+        if requested.is_empty() {
+            return Ok(());
+        }
+        if requested.len() > usize::from(self.nodes) {
+            let because = format!("--runtime lists {} runtimes for {} hosts", requested.len(), self.nodes);
+            return Err(ApiError::new(Reason::Invalid, what, because).hint("list fewer, or raise --nodes"));
+        }
+        // Earlier releases can still read the topology of a cluster that has only Docker.
+        self.runtimes = if requested.contains(&HostRuntime::Native) { requested.to_vec() } else { Vec::new() };
+        let Some(existing) = existing else { return Ok(()) };
+        let Some(number) = (1..=existing.nodes).find(|number| existing.runtime(*number) != self.runtime(*number))
+        else {
+            return Ok(());
+        };
+        let current: Vec<_> = (1..=existing.nodes).map(|number| existing.runtime(number).name()).collect();
+        let because = format!("n{number} already uses the runtime {}", existing.runtime(number).name());
+        Err(ApiError::new(Reason::Conflict, what, because)
+            .hint(format!("begin the list with {}, or run `quorate dev down` first", current.join(","))))
+    }
+
+    fn runtime(&self, number: u8) -> HostRuntime {
+        self.runtimes.iter().take(usize::from(number)).next_back().copied().unwrap_or_default()
+    }
+
     /// Returns all hosts. The first one bootstraps the cluster.
     pub(crate) fn hosts(&self, base: &Path) -> Vec<Host> {
         (1..=self.nodes).map(|number| self.host(number, base)).collect()
@@ -140,6 +178,7 @@ impl Topology {
             link: link(&name),
             address: Ipv4Addr::from_bits(self.range.network().to_bits() + u32::from(number)),
             directory: base.join(&name),
+            runtime: self.runtime(number),
             name,
         }
     }
@@ -210,6 +249,11 @@ impl Host {
         self.directory.join("docker.sock")
     }
 
+    /// Returns the parent cgroup of the host's containers.
+    pub(crate) fn cgroup_parent(&self) -> String {
+        format!("/{CONTROL_GROUP}/{}", self.name)
+    }
+
     /// Returns the log file of one of the host's processes.
     pub(crate) fn log(&self, process: &str) -> PathBuf {
         self.directory.join(format!("{process}.log"))
@@ -234,6 +278,10 @@ impl Host {
         arguments.extend(topology.pod_network.iter().flat_map(|mode| ["--pod-network".to_owned(), mode.clone()]));
         if topology.simulated {
             arguments.push("--simulated".to_owned());
+        } else if self.runtime == HostRuntime::Native {
+            // The host has its own `/run`, so the runtime's directory there needs no flag.
+            arguments.extend(["--runtime", "native", "--cgroup-parent"].map(str::to_owned));
+            arguments.push(self.cgroup_parent());
         } else {
             arguments.extend(["--docker".to_owned(), format!("unix://{}", self.socket().display())]);
         }
@@ -304,6 +352,32 @@ mod tests {
             Topology::new(Some(3), Some("10.98.0.0/16".parse().unwrap()), false, None),
         ];
         insta::assert_snapshot!(rejected.map(|rejected| rejected.unwrap_err().to_string()).join("\n"));
+    }
+
+    #[test]
+    fn last_runtime_applies_to_further_hosts_and_none_changes() {
+        use HostRuntime::{Docker, Native};
+        let runtimes = |topology: &Topology| -> Vec<HostRuntime> {
+            topology.hosts(Path::new("/")).iter().map(|host| host.runtime).collect()
+        };
+        let mut mixed = topology_with(3);
+        mixed.set_runtimes(&[Docker, Native], None).unwrap();
+        let mut grown = Topology::new(Some(4), None, false, Some(&mixed)).unwrap();
+        assert_eq!(runtimes(&grown), [Docker, Native, Native, Native]);
+        grown.set_runtimes(&[Docker, Native, Native, Docker], Some(&mixed)).unwrap();
+        assert_eq!(runtimes(&grown), [Docker, Native, Native, Docker]);
+        let arguments = grown.hosts(Path::new("/"))[1].daemon_args(&grown).join(" ");
+        assert!(arguments.ends_with("--runtime native --cgroup-parent /quorate-dev/n2"), "{arguments}");
+
+        let changed = grown.set_runtimes(&[Native], Some(&mixed)).unwrap_err().to_string();
+        assert!(changed.contains("n1 already uses the runtime docker"), "{changed}");
+        assert!(changed.contains("begin the list with docker,native,native"), "{changed}");
+        let too_many = topology_with(1).set_runtimes(&[Docker, Native], None).unwrap_err();
+        assert_eq!(too_many.because, "--runtime lists 2 runtimes for 1 hosts");
+
+        let mut docker = topology_with(3);
+        docker.set_runtimes(&[Docker], None).unwrap();
+        assert!(!toml::to_string(&docker).unwrap().contains("runtimes"));
     }
 
     #[test]

@@ -17,44 +17,61 @@ use super::{
     state_dir::StateDir,
     topology::{Host, Topology},
 };
-use crate::{args::DevUp, commands::token, config::Config, error::CliError, output::Console};
+use crate::{
+    args::{DevUp, HostRuntime},
+    commands::token,
+    config::Config,
+    error::CliError,
+    output::Console,
+};
 
 pub(super) const UP_FAILED: &str = "failed to create the dev cluster";
 
 /// Lifetime of the join token.
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);
 
-/// Programs that real hosts require, with their Debian packages.
-const REQUIRED_TOOLS: [(&str, &str); 7] = [
-    ("ip", "iproute2"),
-    ("iptables", "iptables"),
-    ("nsenter", "util-linux"),
-    ("unshare", "util-linux"),
-    ("setsid", "util-linux"),
-    ("dockerd", "docker.io"),
-    ("docker", "docker.io"),
+/// A program that real hosts require.
+struct Tool {
+    /// The program, followed by any that can replace it.
+    names: &'static [&'static str],
+    /// Its Debian package.
+    package: &'static str,
+    /// `None` if every host requires it.
+    runtime: Option<HostRuntime>,
+}
+
+const REQUIRED_TOOLS: [Tool; 9] = [
+    Tool { names: &["ip"], package: "iproute2", runtime: None },
+    Tool { names: &["iptables"], package: "iptables", runtime: Some(HostRuntime::Docker) },
+    Tool { names: &["nsenter"], package: "util-linux", runtime: None },
+    Tool { names: &["unshare"], package: "util-linux", runtime: None },
+    Tool { names: &["setsid"], package: "util-linux", runtime: None },
+    Tool { names: &["dockerd"], package: "docker.io", runtime: Some(HostRuntime::Docker) },
+    Tool { names: &["docker"], package: "docker.io", runtime: Some(HostRuntime::Docker) },
+    Tool { names: &["crun", "runc"], package: "crun", runtime: Some(HostRuntime::Native) },
+    Tool { names: &["nft"], package: "nftables", runtime: Some(HostRuntime::Native) },
 ];
 
 pub(crate) async fn run(arguments: &DevUp, contexts: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
     let started = Instant::now();
     let state_dir = StateDir::new(arguments.which.simulated, UP_FAILED)?;
-    if !state_dir.simulated {
-        check_tools(std::env::var_os("PATH").unwrap_or_default().as_os_str())?;
-    }
     let existing = state_dir.read_topology(UP_FAILED)?;
     let mut topology = Topology::new(arguments.nodes, arguments.range, state_dir.simulated, existing.as_ref())?;
+    topology.set_runtimes(&arguments.runtime, existing.as_ref())?;
     topology.pod_network = arguments.pod_network.clone().or(topology.pod_network);
     if arguments.dual_stack && existing.is_some_and(|existing| !existing.dual_stack) {
         let error = ApiError::new(Reason::Conflict, UP_FAILED, "a cluster without IPv6 already exists");
         return Err(error.hint("run `quorate dev down` to remove it").into());
     }
     topology.dual_stack |= arguments.dual_stack;
+    let hosts = topology.hosts(&state_dir.base);
     if !state_dir.simulated {
+        let runtimes: Vec<_> = hosts.iter().map(|host| host.runtime).collect();
+        check_tools(std::env::var_os("PATH").unwrap_or_default().as_os_str(), &runtimes)?;
         topology.check_routes(&shell::ip(UP_FAILED, "-4 route").await?)?;
     }
     let _lock = state_dir.lock(UP_FAILED)?;
     state_dir.write(&topology, UP_FAILED)?;
-    let hosts = topology.hosts(&state_dir.base);
     for host in &hosts {
         disk::attach(host).await?;
         host::create_directory(host)?;
@@ -69,21 +86,24 @@ pub(crate) async fn run(arguments: &DevUp, contexts: &Path, console: &mut Consol
     Ok(())
 }
 
-fn check_tools(path: &std::ffi::OsStr) -> Result<(), ApiError> {
-    let existing = |tool: &str| std::env::split_paths(path).any(|directory| directory.join(tool).is_file());
-    let missing: Vec<_> = REQUIRED_TOOLS.iter().filter(|(tool, _)| !existing(tool)).collect();
+fn check_tools(path: &std::ffi::OsStr, runtimes: &[HostRuntime]) -> Result<(), ApiError> {
+    let is_required = |tool: &&Tool| tool.runtime.is_none_or(|runtime| runtimes.contains(&runtime));
+    let is_missing = |tool: &&Tool| !tool.names.iter().any(|name| shell::is_installed(path, name));
+    let missing: Vec<_> = REQUIRED_TOOLS.iter().filter(is_required).filter(is_missing).collect();
     if missing.is_empty() {
         return Ok(());
     }
-    let tools: Vec<_> = missing.iter().map(|(tool, _)| *tool).collect();
-    let mut packages: Vec<_> = missing.iter().map(|(_, package)| *package).collect();
+    let tools: Vec<_> = missing.iter().map(|tool| tool.names.join(" or ")).collect();
+    let mut packages: Vec<_> = missing.iter().map(|tool| tool.package).collect();
     packages.dedup();
+    let needs_only_docker = missing.iter().all(|tool| tool.runtime == Some(HostRuntime::Docker));
+    let alternative = if needs_only_docker { "--runtime native" } else { "--simulated" };
     Err(ApiError::new(
         Reason::NotFound,
         UP_FAILED,
         format!("required programs are not installed: {}", tools.join(", ")),
     )
-    .hint(format!("apt-get install {}, or use --simulated, which needs none of them", packages.join(" "))))
+    .hint(format!("apt-get install {}, or use {alternative}, which needs none of them", packages.join(" "))))
 }
 
 /// Creates the network and starts the init processes and Docker Engines.
@@ -102,13 +122,19 @@ async fn create_hosts(topology: &Topology, hosts: &[Host], console: &mut Console
         network::connect(host, topology).await?;
         host::power_on(host).await?;
     }
-    let missing = hosts.iter().filter(|host| processes::find(host, false).engine.is_none());
+    let (with_docker, native): (Vec<_>, Vec<_>) = hosts.iter().partition(|host| host.runtime == HostRuntime::Docker);
+    let missing = with_docker.iter().filter(|host| processes::find(host, false).engine.is_none());
     let missing: Vec<_> = missing.map(|host| host.name.as_str()).collect();
     if !missing.is_empty() {
         writeln!(console.err, "Starting the Docker Engine on {} ...", missing.join(", "))?;
     }
     try_join_all(hosts.iter().map(host::start_engine)).await?;
-    writeln!(console.err, "  {} hosts, each with its own Docker Engine ({})", topology.nodes, format_elapsed(started))?;
+    let runtimes = match (with_docker.len(), native.len()) {
+        (_, 0) => "each with its own Docker Engine".to_owned(),
+        (0, _) => "each with the native runtime".to_owned(),
+        (docker, native) => format!("{docker} with a Docker Engine and {native} with the native runtime"),
+    };
+    writeln!(console.err, "  {} hosts, {runtimes} ({})", topology.nodes, format_elapsed(started))?;
     Ok(())
 }
 
@@ -178,6 +204,13 @@ mod tests {
         for tool in ["ip", "nsenter", "unshare", "setsid"] {
             std::fs::write(directory.path().join(tool), "").unwrap();
         }
-        insta::assert_snapshot!(check_tools(directory.path().as_os_str()).unwrap_err());
+        let path = directory.path().as_os_str();
+        insta::assert_snapshot!(check_tools(path, &[HostRuntime::Docker]).unwrap_err());
+        let native = check_tools(path, &[HostRuntime::Native]).unwrap_err();
+        assert_eq!(native.because, "required programs are not installed: crun or runc, nft");
+        for tool in ["runc", "nft"] {
+            std::fs::write(directory.path().join(tool), "").unwrap();
+        }
+        assert_eq!(check_tools(path, &[HostRuntime::Native]), Ok(()));
     }
 }

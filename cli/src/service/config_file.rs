@@ -16,6 +16,7 @@ use std::{
 
 use clap::{Arg, ArgAction, Args as _, Command, FromArgMatches as _};
 use quorate_fs::atomic_file;
+use quorate_node::daemon::runtime::RuntimeKind;
 use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
 use toml::{Spanned, Value};
@@ -33,6 +34,9 @@ pub(crate) const KUBELET_DIR: &str = "kubelet-dir";
 
 /// The key of the file with the autolock passphrase.
 pub(crate) const PASSPHRASE_FILE: &str = "autolock-passphrase-file";
+
+/// The key of the container runtime.
+const RUNTIME: &str = "runtime";
 
 /// Maximum file size in bytes.
 const MAX_FILE_SIZE: usize = 64 << 10;
@@ -157,6 +161,19 @@ impl ConfigFile {
         Ok(file)
     }
 
+    /// Returns the flags in `explicit` that a setup saves, given the runtime that it was asked for.
+    ///
+    /// The data directory records the runtime. Release 0.2.0 rejects that key, so it is only updated
+    /// where the operator has set it, and would otherwise switch the node back.
+    pub(crate) fn flags_to_save(&self, explicit: &FlagValues, runtime: Option<RuntimeKind>) -> FlagValues {
+        let mut saved = explicit.clone();
+        saved.remove(RUNTIME);
+        if let Some(runtime) = runtime.filter(|_| self.values.contains_key(RUNTIME)) {
+            saved.insert(RUNTIME.to_owned(), vec![runtime.to_string().into()]);
+        }
+        saved
+    }
+
     /// Writes the file atomically, unless it already has these contents. It contains no secrets.
     ///
     /// # Errors
@@ -210,7 +227,7 @@ fn is_list(flag: &Arg) -> bool {
 
 fn unknown_key_hint(key: &str) -> String {
     let flags = flags();
-    let keys: Vec<_> = flags.get_arguments().filter_map(Arg::get_long).collect();
+    let keys: Vec<_> = flags.get_arguments().filter(|flag| !flag.is_hide_set()).filter_map(Arg::get_long).collect();
     match keys.iter().min_by_key(|known| strsim::damerau_levenshtein(known, key)) {
         Some(nearest) if strsim::damerau_levenshtein(nearest, key) <= 2 => format!("did you mean `{nearest}`?"),
         _ => format!("the keys are {}", keys.join(", ")),
@@ -285,7 +302,7 @@ fn describe(error: &clap::Error) -> String {
 /// Returns the contents of a new file: every key with its description and default, commented out.
 fn template() -> String {
     let mut text = TEMPLATE_HEADER.to_owned();
-    for flag in flags().get_arguments() {
+    for flag in flags().get_arguments().filter(|flag| !flag.is_hide_set()) {
         let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
         if let (Some(key), Some(default)) = (flag.get_long(), toml_value(flag, &default_values(flag))) {
             text.push_str(&format!("\n# {help}\n# {key} = {default}\n"));

@@ -1,7 +1,7 @@
 //! Readiness, status and watchdog notifications to systemd (`sd_notify`).
 //!
 //! The service counts as started once the daemon responds on its local socket, even if it has no
-//! quorum or no Docker Engine. The first machine to boot after an outage has no quorum, and a
+//! quorum or no container runtime. The first machine to boot after an outage has no quorum, and a
 //! restart would not help it. For the same reason, the watchdog checks only that the async runtime
 //! still runs tasks. The node's health is reported as the status text of `systemctl status`.
 

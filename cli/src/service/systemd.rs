@@ -24,6 +24,11 @@ const SHUTDOWN_UNIT: &str = "quorate-shutdown.service";
 const PACKAGED_SHUTDOWN_UNIT: &str = include_str!("../../packaging/quorate-shutdown.service");
 const LOCAL_SHUTDOWN_UNIT: &str = "/etc/systemd/system/quorate-shutdown.service";
 
+/// The unit that holds the cgroups of a native node's pods, in the same three forms. It names no binary.
+const PODS_UNIT: &str = "quorate-pods.service";
+const PACKAGED_PODS_UNIT: &str = include_str!("../../packaging/quorate-pods.service");
+const LOCAL_PODS_UNIT: &str = "/etc/systemd/system/quorate-pods.service";
+
 /// The drop-in that starts the service only after its data and kubelet directories are mounted.
 const MOUNT_DROP_IN: &str = "/etc/systemd/system/quorate.service.d/data-dir.conf";
 
@@ -106,9 +111,15 @@ impl Systemd {
         // The main unit comes after the shutdown unit, because its presence marks both as installed.
         let shutdown_unit = local.map(|units| units.shutdown.as_str());
         let local_unit = local.map(|units| units.main.as_str());
-        for (path, text) in
-            [(LOCAL_SHUTDOWN_UNIT, shutdown_unit), (LOCAL_UNIT, local_unit), (MOUNT_DROP_IN, drop_in.as_deref())]
-        {
+        // The units of an earlier release lack this one.
+        let pods_state = UnitState::parse(&self.systemctl(&["show", "--property=LoadState", PODS_UNIT]).await?);
+        let pods_unit = (!pods_state.is_installed).then_some(PACKAGED_PODS_UNIT);
+        for (path, text) in [
+            (LOCAL_PODS_UNIT, pods_unit),
+            (LOCAL_SHUTDOWN_UNIT, shutdown_unit),
+            (LOCAL_UNIT, local_unit),
+            (MOUNT_DROP_IN, drop_in.as_deref()),
+        ] {
             if let Some(text) = text {
                 write_public_file(Path::new(path), text).map_err(|error| self.file_error(path, &error))?;
             }
@@ -150,7 +161,7 @@ impl Systemd {
         if Path::new(LOCAL_SHUTDOWN_UNIT).exists() {
             self.systemctl(&["stop", SHUTDOWN_UNIT]).await?;
         }
-        for path in [LOCAL_UNIT, LOCAL_SHUTDOWN_UNIT] {
+        for path in [LOCAL_UNIT, LOCAL_SHUTDOWN_UNIT, LOCAL_PODS_UNIT] {
             ignore_missing(fs::remove_file(path)).map_err(|error| self.file_error(path, &error))?;
         }
         self.reload().await

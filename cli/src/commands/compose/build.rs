@@ -158,8 +158,10 @@ fn temporary_file(text: &str) -> io::Result<File> {
 
 fn start(command: &mut Command, input: Stdio) -> Result<Child, ApiError> {
     command.stdin(input).spawn().map_err(|error| {
-        docker_error(format!("failed to run `docker`: {error}"))
-            .hint("install Docker's CLI, or load the image with `quorate image load` and add --no-build")
+        docker_error(format!("failed to run `docker`: {error}")).hint(
+            "building needs Docker on this machine, also if the nodes use the native runtime; run the command where \
+             Docker is installed, or load the image with `quorate image load` and add --no-build",
+        )
     })
 }
 

@@ -10,11 +10,11 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use tar::{Archive, EntryType, Header};
+use tar::{Archive, EntryType, Header, PaxExtensions};
 
 const BLOCK: usize = 512;
 
-/// The largest PAX header that is read, as in Go's parser.
+/// The largest PAX header or GNU long name that is read, as in Go's parser.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 
 /// The prefix of the key of a record whose value is in hexadecimal.
@@ -22,6 +22,9 @@ const ENCODED_PREFIX: &str = "QUORATE.hex.";
 
 /// The offset of the flag that says whether another block of a GNU sparse map follows this one.
 const SPARSE_CONTINUES: usize = 504;
+
+/// The type of the header that `tar --label` writes.
+const GNU_LABEL: u8 = b'V';
 
 /// Opens an archive.
 pub(crate) fn open<R: Read>(from: R) -> Archive<Rewriter<R>> {
@@ -67,6 +70,9 @@ impl<R: Read> Rewriter<R> {
     fn next_headers(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = self.read_up_to(BLOCK as u64)?;
         let header = (bytes.len() == BLOCK).then(|| Header::from_byte_slice(&bytes).clone());
+        if header.as_ref().is_some_and(is_label) {
+            return Ok(Vec::new());
+        }
         let Some((size, header)) = header.and_then(|header| Some((header.entry_size().ok()?, header))) else {
             // This is the end marker, or damage that the parser reports.
             self.unchanged_bytes = u64::MAX;
@@ -76,8 +82,16 @@ impl<R: Read> Rewriter<R> {
         if kind.is_pax_local_extensions() {
             return self.rewrite(size);
         }
-        let is_extension = kind.is_gnu_longname() || kind.is_gnu_longlink() || kind.is_pax_global_extensions();
-        let size = if is_extension { size } else { self.next_size.take().unwrap_or(size) };
+        let is_long_name = kind.is_gnu_longname() || kind.is_gnu_longlink();
+        let is_extension = is_long_name || kind.is_pax_global_extensions();
+        // The parser reads these into memory, whatever their size.
+        if is_extension && size > MAX_HEADER_BYTES {
+            return Err(too_large());
+        }
+        // The parser returns every other header as an entry, which uses up the PAX records before it.
+        let describes_next = is_long_name && (header.as_gnu().is_some() || header.as_ustar().is_some());
+        let pax_size = if describes_next { None } else { self.next_size.take() };
+        let size = if is_extension { size } else { pax_size.unwrap_or(size) };
         self.unchanged_bytes = size.checked_next_multiple_of(BLOCK as u64).unwrap_or(u64::MAX);
         let mut has_map = kind.is_gnu_sparse() && header.as_gnu().is_some_and(tar::GnuHeader::is_extended);
         while has_map && (bytes.len() as u64) < MAX_HEADER_BYTES {
@@ -107,10 +121,8 @@ impl<R: Read> Rewriter<R> {
                 }
                 (_, false) => append_record(&mut records, key, value),
             }
-            if key == "size" {
-                self.next_size = str::from_utf8(value).ok().and_then(|size| size.parse().ok());
-            }
         }
+        self.next_size = size_record(&records);
         append_header(&mut headers, EntryType::XHeader, &records);
         Ok(headers)
     }
@@ -120,6 +132,18 @@ impl<R: Read> Rewriter<R> {
         self.from.by_ref().take(length).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
+}
+
+/// Returns whether a header only names the archive. The parser would fail on its blank size.
+fn is_label(header: &Header) -> bool {
+    header.entry_type().as_byte() == GNU_LABEL && header.as_old().size.iter().all(|byte| *byte == 0)
+}
+
+/// Returns the size that the parser finds in the records. With any other, a header could pass unchecked.
+fn size_record(records: &[u8]) -> Option<u64> {
+    let mut readable = PaxExtensions::new(records).map_while(Result::ok);
+    let record = readable.find(|record| record.key_bytes() == b"size")?;
+    record.value().ok()?.parse().ok()
 }
 
 fn too_large() -> io::Error {
@@ -188,6 +212,27 @@ mod tests {
             assert_eq!(io::read_to_string(first).unwrap(), "text");
             assert_eq!(*entries.next().unwrap().unwrap().path_bytes(), *b"next");
             assert!(entries.next().is_none());
+        }
+    }
+
+    #[test]
+    fn oversized_extension_is_refused_whatever_precedes_it() {
+        let mut repeated_size = Vec::new();
+        append_header(&mut repeated_size, EntryType::XHeader, b"9 size=0\n13 size=9999\n");
+        append_header(&mut repeated_size, EntryType::Regular, b"");
+        let mut unused_size = Vec::new();
+        append_header(&mut unused_size, EntryType::XHeader, b"13 size=9999\n");
+        append_header(&mut unused_size, EntryType::XGlobalHeader, b"");
+        append_header(&mut unused_size, EntryType::Regular, b"");
+        let contents = vec![b'a'; usize::try_from(MAX_HEADER_BYTES).unwrap() + 1];
+        for start in [Vec::new(), repeated_size, unused_size] {
+            for kind in [EntryType::GNULongName, EntryType::GNULongLink, EntryType::XGlobalHeader, EntryType::XHeader] {
+                let mut bytes = start.clone();
+                append_header(&mut bytes, kind, &contents);
+                let mut opened = open(bytes.as_slice());
+                let error = opened.entries().unwrap().find_map(Result::err).unwrap();
+                assert_eq!(error.to_string(), too_large().to_string(), "{kind:?}");
+            }
         }
     }
 

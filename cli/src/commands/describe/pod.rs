@@ -6,7 +6,7 @@ use quorate_objects::{
     accessors::{Container, ContainerState, ContainerStatus, EnvVar, Toleration},
     k8s::api::core::v1::Pod,
     object::Object,
-    pod::resources::QosClass,
+    pod::resources::{QosClass, is_pod_level_set},
     workload::rollout,
 };
 use quorate_proto::clock::Timestamp;
@@ -47,6 +47,7 @@ pub(super) fn describe(pod: &Object, now: Timestamp, lines: &mut DescribeWriter)
     if let Some(owner) = pod.controller() {
         lines.pair(0, "Controlled By", &format!("{}/{}", owner.kind, owner.name));
     }
+    pod_resources(pod, lines);
     containers(pod, lines);
     lines.conditions(pod.at(&["status", "conditions"]), now);
     volumes(pod, lines);
@@ -65,6 +66,7 @@ pub(super) fn template(owner: &Object, lines: &mut DescribeWriter) {
     pod.unset(&["status"]);
     lines.map(0, "Labels", pod.at(&["metadata", "labels"]), "=");
     lines.map(0, "Annotations", pod.at(&["metadata", "annotations"]), ": ");
+    pod_resources(&pod, lines);
     containers(&pod, lines);
     volumes(&pod, lines);
 }
@@ -85,6 +87,22 @@ fn or_none(parts: &[String], separator: &str) -> String {
 
 fn str_field<'a>(value: &'a Value, field: &str) -> &'a str {
     value.get(field).and_then(Value::as_str).unwrap_or_default()
+}
+
+fn pod_resources(pod: &Object, lines: &mut DescribeWriter) {
+    let spec = pod.as_pod().spec();
+    if is_pod_level_set(spec) {
+        lines.line(0, "Resources:");
+        amounts(1, "Limits", spec.limits(), lines);
+        amounts(1, "Requests", spec.requests(), lines);
+    }
+}
+
+fn amounts(depth: usize, heading: &str, amounts: Option<&Value>, lines: &mut DescribeWriter) {
+    if let Some(Value::Object(amounts)) = amounts {
+        let amounts: Vec<_> = amounts.iter().map(|(name, amount)| format!("{name}: {}", scalar(amount))).collect();
+        lines.pair(depth, heading, &or_none(&amounts, "\n"));
+    }
 }
 
 fn containers(pod: &Object, lines: &mut DescribeWriter) {
@@ -131,12 +149,8 @@ fn container(container: Container<'_>, status: Option<ContainerStatus<'_>>, line
         lines.pair(2, "Ready", if status.ready() { "True" } else { "False" });
         lines.pair(2, "Restart Count", &status.restart_count().unwrap_or_default().to_string());
     }
-    for (name, amounts) in [("Limits", container.limits()), ("Requests", container.requests())] {
-        if let Some(Value::Object(amounts)) = amounts {
-            let amounts: Vec<_> = amounts.iter().map(|(name, amount)| format!("{name}: {}", scalar(amount))).collect();
-            lines.pair(2, name, &or_none(&amounts, "\n"));
-        }
-    }
+    amounts(2, "Limits", container.limits(), lines);
+    amounts(2, "Requests", container.requests(), lines);
     for (name, probe) in [
         ("Liveness", container.liveness_probe()),
         ("Readiness", container.readiness_probe()),
@@ -247,6 +261,7 @@ fn volumes(pod: &Object, lines: &mut DescribeWriter) {
                 "emptyDir" => format!("EmptyDir {}", str_field(source, "medium")),
                 "persistentVolumeClaim" => format!("PersistentVolumeClaim {}", str_field(source, "claimName")),
                 "hostPath" => format!("HostPath {}", str_field(source, "path")),
+                "image" => format!("Image {}", str_field(source, "reference")),
                 kind => kind.to_owned(),
             };
             lines.pair(2, "Type", detail.trim_end());

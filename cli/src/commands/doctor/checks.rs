@@ -5,11 +5,12 @@ use std::{io, net::SocketAddr, path::Path, time::Duration};
 use ipnet::IpNet;
 use quorate_node::daemon::{
     maintenance::{EngineSettings, Interface, Violation},
+    runtime::requirements::{Check, Unmet},
     setup::StoredNode,
 };
 use quorate_proto::error::ApiError;
 
-use super::finding::Finding;
+use super::{finding::Finding, native};
 use crate::{
     client::local_node::Health,
     service::systemd::{JOURNAL_HINT, UnitState},
@@ -17,9 +18,6 @@ use crate::{
 
 /// The oldest supported Docker Engine, as major and minor version.
 const MIN_DOCKER_VERSION: (u32, u32) = (20, 10);
-
-/// The cgroup controllers that enforce resource limits.
-const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
 /// The smallest MTU that carries QUIC: 1,200 bytes of payload and the UDP and IPv4 headers.
 const MIN_MTU: u32 = 1228;
@@ -111,28 +109,9 @@ pub(super) fn docker(settings: Result<EngineSettings, ApiError>) -> Vec<Finding>
     [responds].into_iter().chain((!live_restore).then_some(restore)).collect()
 }
 
-/// Checks the cgroup controllers. `unified` is the list of cgroup v2 controllers, and `legacy` is
-/// the table in `/proc/cgroups`, which applies if there is no such list.
-pub(super) fn cgroups(unified: Option<&str>, legacy: &str) -> Finding {
-    let is_available = |name: &str| match unified {
-        Some(controllers) => controllers.split_whitespace().any(|controller| controller == name),
-        // The columns are the name, the hierarchy (0 if not mounted), a count, and 1 if enabled.
-        None => legacy.lines().any(|line| {
-            let columns: Vec<_> = line.split_whitespace().collect();
-            matches!(columns[..], [controller, hierarchy, _, "1"] if controller == name && hierarchy != "0")
-        }),
-    };
-    let missing: Vec<_> = CONTROLLERS.into_iter().filter(|name| !is_available(name)).collect();
-    let version = if unified.is_some() { "cgroup v2" } else { "cgroup v1" };
-    if missing.is_empty() {
-        return Finding::ok("cgroups", format!("{version} has the controllers {}", CONTROLLERS.join(", ")));
-    }
-    let parameters: Vec<_> = missing.iter().map(|name| format!("cgroup_enable={name}")).collect();
-    Finding::failure(
-        "cgroups",
-        format!("{version} lacks the controllers {}, so limits are not enforced", missing.join(", ")),
-        format!("add {} to the kernel command line and reboot; in a container, delegate them", parameters.join(" ")),
-    )
+/// Reports the cgroup controllers of a Docker node.
+pub(super) fn cgroups(outcome: Result<String, Unmet>) -> Finding {
+    native::requirement(Check { group: "cgroups", outcome })
 }
 
 /// Checks an address range. `flag` is the name of the flag that selects it.
@@ -259,6 +238,7 @@ pub(super) fn disk(data: &Path, facts: io::Result<DiskFacts>) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_node::daemon::runtime::requirements;
     use quorate_proto::{error::Reason, ids::ClusterId};
 
     use super::*;
@@ -286,6 +266,7 @@ mod tests {
             let latencies = vec![Duration::from_millis(millis), Duration::from_millis(1)];
             disk(Path::new("/data"), Ok(DiskFacts { latencies, free_bytes, is_in_memory }))
         };
+        let cgroups = |unified, legacy| cgroups(requirements::cgroups(unified, legacy, &[]));
         let old_unit = UnitState { runs_other_command: true, path: "/etc/old".to_owned(), ..UnitState::default() };
         let findings = [
             vec![

@@ -55,7 +55,7 @@ impl Copies {
             check_removal(&mount_point, fs::remove_dir(&mount_point))?;
             if delete {
                 let copy = directory.join(slot.to_string());
-                check_removal(&copy, fs::remove_dir_all(&copy))?;
+                check_removal(&copy, quorate_fs::tree::remove(&copy))?;
             }
         }
         let handler = directory.join("handler");

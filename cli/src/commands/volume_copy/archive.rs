@@ -22,6 +22,12 @@ use crate::commands::copy::{pax, plain_path, with_path};
 /// The prefix of the PAX records that hold extended attributes, such as a program's capabilities.
 const XATTR_PREFIX: &str = "SCHILY.xattr.";
 
+/// The namespaces of Linux's extended attributes. It cannot store others, such as macOS's `com.apple.`.
+const XATTR_NAMESPACES: [&str; 4] = ["security.", "system.", "trusted.", "user."];
+
+/// The type of a directory in an archive of `tar --listed-incremental`. Its contents are a list of names.
+const GNU_LISTED_DIRECTORY: u8 = b'D';
+
 /// The prefix of the PAX records that describe a sparse file, whose entry is not its contents.
 const SPARSE_PREFIX: &str = "GNU.sparse.";
 
@@ -128,6 +134,10 @@ fn append_link(archive: &mut Builder<impl Write>, header: &mut Header, name: &Pa
 
 /// Returns a path of the engine's archive of `DIRECTORY/.` without its leading dot.
 pub(crate) fn relative(path: &Path) -> io::Result<PathBuf> {
+    // The engine would cut the name there, and so use another path than the one that was checked.
+    if path.as_os_str().as_bytes().contains(&0) {
+        return Err(with_path(path, &io::Error::other("the name has a zero byte; create the archive again")));
+    }
     plain_path(path).ok_or_else(|| io::Error::other(format!("{} is outside the directory", path.display())))
 }
 
@@ -151,28 +161,72 @@ pub(crate) fn rename_root(from: impl Read, root: &str, to: impl Write, excluded:
     let mut symlinks: BTreeSet<PathBuf> = BTreeSet::new();
     for entry in source.entries()? {
         let mut entry = entry?;
-        let kind = entry.header().entry_type();
         // `git archive` writes its commit into such a header.
-        if kind.is_pax_global_extensions() {
+        if entry.header().entry_type().is_pax_global_extensions() {
             continue;
         }
         let path = relative(&entry.path()?)?;
+        let kind = plain_kind(&entry).map_err(|error| with_path(&path, &error))?;
         if path.as_os_str().is_empty() && !kind.is_dir() {
             return Err(io::Error::other("the archive's top level is not a directory"));
         }
         // The engine would follow the link, and the file would not end up in the volume.
-        if path.ancestors().skip(1).any(|parent| symlinks.contains(parent)) {
+        if is_behind_symlink(&path, &symlinks) {
             return Err(with_path(&path, &io::Error::other("its directory is a symbolic link")));
         }
-        if !excluded.iter().any(|excluded| path.starts_with(excluded)) {
-            copy_entry(&mut entry, Path::new(root), &path, &mut archive).map_err(|error| with_path(&path, &error))?;
+        let mut is_symlink = kind.is_symlink();
+        if kind.is_hard_link() {
+            let target = link_target(&entry).and_then(|target| relative(&target));
+            let target = target.map_err(|error| with_path(&path, &error))?;
+            if is_behind_symlink(&target, &symlinks) {
+                return Err(with_path(&path, &io::Error::other("its target's directory is a symbolic link")));
+            }
+            // A hard link to a symbolic link is one too.
+            is_symlink = symlinks.contains(&target);
         }
-        if kind.is_symlink() {
+        if !excluded.iter().any(|excluded| path.starts_with(excluded)) {
+            copy_entry(&mut entry, kind, Path::new(root), &path, &mut archive)
+                .map_err(|error| with_path(&path, &error))?;
+        }
+        if is_symlink {
             symlinks.insert(path);
         }
     }
     expect_end(source)?;
     archive.into_inner()?.flush()
+}
+
+fn is_behind_symlink(path: &Path, symlinks: &BTreeSet<PathBuf>) -> bool {
+    path.ancestors().skip(1).any(|parent| symlinks.contains(parent))
+}
+
+/// Returns the type that an entry has in a copy, which is one that the engine can extract.
+fn plain_kind(entry: &Entry<'_, impl Read>) -> io::Result<EntryType> {
+    let kind = entry.header().entry_type();
+    match kind {
+        // Before POSIX, only the final slash marked a directory.
+        EntryType::Regular if entry.size() == 0 && entry.path_bytes().ends_with(b"/") => Ok(EntryType::Directory),
+        // The parser fills the holes of a sparse file.
+        EntryType::Regular | EntryType::GNUSparse | EntryType::Continuous => Ok(EntryType::Regular),
+        EntryType::Directory
+        | EntryType::Link
+        | EntryType::Symlink
+        | EntryType::Fifo
+        | EntryType::Char
+        | EntryType::Block => Ok(kind),
+        _ if kind.as_byte() == GNU_LISTED_DIRECTORY => Ok(EntryType::Directory),
+        _ => Err(io::Error::other(format!(
+            "entries of the type {:?} are not supported; extract the archive first",
+            char::from(kind.as_byte())
+        ))),
+    }
+}
+
+fn link_target(entry: &Entry<'_, impl Read>) -> io::Result<PathBuf> {
+    match entry.link_name()? {
+        Some(target) if !target.as_os_str().is_empty() => Ok(target.into_owned()),
+        _ => Err(io::Error::other("the link has no target")),
+    }
 }
 
 /// Reads the rest of an archive whose entries have been read. An error of the stream may follow them.
@@ -187,6 +241,7 @@ pub(crate) fn expect_end(archive: Archive<impl Read>) -> io::Result<()> {
 
 fn copy_entry(
     entry: &mut Entry<'_, impl Read>,
+    kind: EntryType,
     root: &Path,
     path: &Path,
     archive: &mut Builder<impl Write>,
@@ -200,25 +255,26 @@ fn copy_entry(
                 "sparse files in the PAX format are not supported; extract the archive first",
             ));
         }
-        if key.starts_with(XATTR_PREFIX) {
+        if let Some(name) = key.strip_prefix(XATTR_PREFIX)
+            && XATTR_NAMESPACES.iter().any(|namespace| name.starts_with(namespace))
+        {
             attributes.push((key, value));
         }
     }
     archive.append_pax_extensions(attributes.iter().map(|(key, value)| (*key, &**value)))?;
 
     let original = entry.header();
-    // The parser fills the holes of a sparse file.
-    let kind = match original.entry_type() {
-        EntryType::GNUSparse | EntryType::Continuous => EntryType::Regular,
-        kind => kind,
-    };
+    // The engine would read the contents of any other type as further headers.
+    let size = if kind.is_file() { entry.size() } else { 0 };
+    // The parser returns a time before 1970 in two's complement, and the builder cannot write one.
+    let modified = original.mtime()?.cast_signed().max(0).cast_unsigned();
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_mode(original.mode()?);
     header.set_uid(original.uid()?);
     header.set_gid(original.gid()?);
-    header.set_mtime(original.mtime()?);
-    header.set_size(entry.size());
+    header.set_mtime(modified);
+    header.set_size(size);
     if kind.is_character_special() || kind.is_block_special() {
         header.set_device_major(original.device_major()?.unwrap_or_default())?;
         header.set_device_minor(original.device_minor()?.unwrap_or_default())?;
@@ -226,11 +282,10 @@ fn copy_entry(
 
     let name = root.join(path);
     if kind.is_hard_link() || kind.is_symlink() {
-        let target = entry.link_name()?.ok_or_else(|| io::Error::other("the link has no target"))?;
-        let target = if kind.is_hard_link() { root.join(relative(&target)?) } else { target.into_owned() };
+        let target = link_target(entry)?;
+        let target = if kind.is_hard_link() { root.join(relative(&target)?) } else { target };
         return append_link(archive, &mut header, &name, &target);
     }
-    let size = entry.size();
     let mut content = entry.take(size);
     archive.append_data(&mut header, &name, &mut content)?;
     if content.limit() > 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
@@ -345,6 +400,101 @@ mod tests {
         let source = engine_archive(&[("./a", EntryType::Symlink, "/etc"), ("./a/b", EntryType::Regular, "text")]);
         let error = rename_root(source.as_slice(), ROOT, io::sink(), &[]).unwrap_err();
         assert_eq!(error.to_string(), "a/b: its directory is a symbolic link");
+    }
+
+    #[test]
+    fn hard_link_gives_no_way_through_a_symbolic_link() {
+        let symlink = ("./a", EntryType::Symlink, "/etc");
+        let source = engine_archive(&[symlink, ("./b", EntryType::Link, "./a"), ("./b/c", EntryType::Regular, "")]);
+        assert_eq!(refusal(&source), "b/c: its directory is a symbolic link");
+        let source = engine_archive(&[symlink, ("./b", EntryType::Link, "./a/c")]);
+        assert_eq!(refusal(&source), "b: its target's directory is a symbolic link");
+    }
+
+    fn refusal(source: &[u8]) -> String {
+        rename_root(source, ROOT, io::sink(), &[]).unwrap_err().to_string()
+    }
+
+    /// Returns the header of an entry of the given type that links to `target`.
+    fn header_of(kind: u8) -> Header {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::new(kind));
+        header.set_mode(0o750);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_link_name_literal("target").unwrap();
+        header
+    }
+
+    fn single_entry(mut header: Header, name: &str, records: &[(&str, &str)], contents: &str) -> Vec<u8> {
+        let mut archive = Builder::new(Vec::new());
+        archive.append_pax_extensions(records.iter().map(|(key, value)| (*key, value.as_bytes()))).unwrap();
+        header.set_size(contents.len() as u64);
+        archive.append_data(&mut header, name, contents.as_bytes()).unwrap();
+        archive.into_inner().unwrap()
+    }
+
+    fn renamed(source: &[u8]) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        rename_root(source, ROOT, &mut bytes, &[]).unwrap();
+        bytes
+    }
+
+    #[test]
+    fn only_regular_files_have_contents() {
+        for kind in *b"1256" {
+            let with_contents = single_entry(header_of(kind), "a", &[], "text");
+            let without = single_entry(header_of(kind), "a", &[], "");
+            assert_eq!(renamed(&with_contents), renamed(&without), "{}", char::from(kind));
+        }
+    }
+
+    #[test]
+    fn incremental_and_old_directories_become_plain_ones() {
+        let expected = renamed(&single_entry(header_of(b'5'), "a/", &[], ""));
+        assert_eq!(renamed(&single_entry(header_of(GNU_LISTED_DIRECTORY), "a/", &[], "Yfile\0\0")), expected);
+        assert_eq!(renamed(&single_entry(header_of(b'0'), "a/", &[], "")), expected);
+    }
+
+    #[test]
+    fn label_is_left_out() {
+        // GNU tar leaves the size, the mode and the owner blank.
+        let mut label = Header::new_old();
+        label.set_path("Monday").unwrap();
+        label.set_entry_type(EntryType::new(b'V'));
+        label.set_cksum();
+        let unlabelled = single_entry(header_of(b'0'), "a", &[], "text");
+        let labelled = [label.as_bytes().as_slice(), unlabelled.as_slice()].concat();
+        assert_eq!(renamed(&labelled), renamed(&unlabelled));
+    }
+
+    #[test]
+    fn entry_that_the_engine_cannot_extract_is_an_error() {
+        let continued = single_entry(header_of(b'M'), "a", &[], "text");
+        assert_eq!(refusal(&continued), "a: entries of the type 'M' are not supported; extract the archive first");
+        let name = format!("{}\0b", "a".repeat(200));
+        assert!(refusal(&single_entry(header_of(b'0'), "a", &[("path", name.as_str())], "")).contains("zero byte"));
+        assert_eq!(refusal(&single_entry(header_of(b'2'), "a", &[("linkpath", "")], "")), "a: the link has no target");
+    }
+
+    #[test]
+    fn time_before_1970_becomes_the_epoch() {
+        let mut header = header_of(b'0');
+        // GNU tar writes this for the start of 1960.
+        header.as_old_mut().mtime = *b"\xff\xff\xff\xff\xff\xff\xff\xff\xed\x30\x08\x80";
+        let bytes = renamed(&single_entry(header, "a", &[], ""));
+        assert_eq!(Header::from_byte_slice(&bytes[..512]).mtime().unwrap(), 0);
+    }
+
+    #[test]
+    fn only_attributes_that_linux_can_store_are_kept() {
+        let records = [("SCHILY.xattr.com.apple.provenance", "1"), ("SCHILY.xattr.user.note", "2")];
+        let bytes = renamed(&single_entry(header_of(b'0'), "a", &records, ""));
+        let mut archive = Archive::new(bytes.as_slice());
+        let mut entry = archive.entries().unwrap().next().unwrap().unwrap();
+        let kept = entry.pax_extensions().unwrap().unwrap();
+        let keys: Vec<&str> = kept.map(|record| record.unwrap().key().unwrap()).collect();
+        assert_eq!(keys, ["SCHILY.xattr.user.note"]);
     }
 
     #[test]

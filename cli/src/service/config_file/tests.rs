@@ -24,7 +24,8 @@ fn every_daemon_flag_has_a_key() {
     let mut checked = 0;
     for name in ["up", "join", "init", "daemon"] {
         let command = root.find_subcommand(name).unwrap();
-        for key in command.get_arguments().filter_map(Arg::get_long).filter(|key| !one_time.contains(key)) {
+        let documented = command.get_arguments().filter(|flag| !flag.is_hide_set());
+        for key in documented.filter_map(Arg::get_long).filter(|key| !one_time.contains(key)) {
             let line = template.lines().find(|line| line.starts_with(&format!("# {key} = ")));
             let line = line.unwrap_or_else(|| panic!("--{key} of `quorate {name}` is not in the template"));
             // A flag without a default has an empty placeholder, which its parser may reject.
@@ -43,7 +44,8 @@ fn saved_flags_resolve_to_the_same_settings() {
     let line = "--data-dir /srv/q --listen 10.0.0.1:1 --advertise 10.0.0.2:2 --advertise 10.0.0.3:3 --peer a:4 \
         --name 007 --docker unix:///d --simulated --log debug --service-range 10.1.0.0/16 --pod-range 10.2.0.0/16 \
         --ipv6-service-range fd00:1::/112 --ipv6-pod-range fd00:2::/112 \
-        --allowed-unsafe-sysctls net.core.*,kernel.sem --max-voters 3";
+        --allowed-unsafe-sysctls net.core.*,kernel.sem --max-voters 3 --runtime native \
+        --oci-runtime runc --runtime-handler kata=/opt/kata";
     let flags = daemon_flags(&line.split(' ').collect::<Vec<_>>());
     let file = parse(&template()).unwrap().with_flags(&flags.explicit).unwrap();
     assert!(file.text.contains("\nmax-voters = 3\n") && file.text.contains("\nname = \"007\"\n"), "{}", file.text);
@@ -60,6 +62,17 @@ fn explicit_flags_override_the_file() {
     assert_eq!((up.node.peer, up.node.simulated, up.max_voters), (vec!["c:3".to_owned()], true, 3));
     assert_eq!(file.changed_keys(&explicit), ["listen", "peer", "simulated"]);
     assert!(file.changed_keys(&daemon_flags(&["--data-dir", "/var/lib/quorate"]).explicit).is_empty());
+}
+
+#[test]
+fn setup_adds_no_runtime_key_but_updates_the_operators() {
+    let saved = |text: &str, words: &[&str], runtime| {
+        let file = parse(text).unwrap();
+        file.with_flags(&file.flags_to_save(&daemon_flags(words).explicit, Some(runtime))).unwrap().text
+    };
+    assert_eq!(saved("log = 'warn'", &["--runtime", "docker"], RuntimeKind::Docker), "log = 'warn'");
+    // The request may also come from the environment.
+    assert_eq!(saved("runtime = 'docker'", &[], RuntimeKind::Native), "runtime = \"native\"");
 }
 
 #[test]

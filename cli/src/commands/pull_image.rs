@@ -1,0 +1,13 @@
+//! The hidden command by which the native runtime pulls an image in a process of its own.
+
+use std::io;
+
+use quorate_node::daemon::oom_score;
+
+use crate::error::CliError;
+
+pub(crate) fn run() -> Result<(), CliError> {
+    // A registry decides how much memory a pull uses, so it must not outlast every pod.
+    oom_score::drop_protection();
+    Ok(quorate_pull::serve(io::stdout())?)
+}
