@@ -15,10 +15,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, LinesCodec};
 
-use crate::engine::DockerClient;
-
-/// Time allowed for containers to start. Swarm needs a minute to detect the loss of its leader.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
+use crate::{application::START_TIMEOUT, engine::DockerClient};
 
 /// Maximum length of an event, in bytes.
 const MAX_EVENT_BYTES: usize = 1 << 20;

@@ -1,14 +1,13 @@
-//! The three `quorate dev` hosts on which both orchestrators run.
+//! The three `quorate dev` hosts of one subject.
 //!
-//! Quorate and Swarm use the same hosts and engines. The Quorate daemons run throughout, but have
-//! no pods while Swarm is measured.
+//! The Quorate daemons also run while Swarm is measured, but have no pods.
 //!
 //! Invariant: the hosts are removed on drop, however the benchmark ends. A pre-existing cluster is
 //! never modified.
 
 use std::{
     fs,
-    os::unix::{fs::MetadataExt as _, process::CommandExt as _},
+    os::unix::process::CommandExt as _,
     path::Path,
     process::{Command, Stdio},
     time::Duration,
@@ -18,7 +17,6 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use quorate_bench::measure::machine;
 use quorate_tests::{
     e2e::{
         cluster::HOSTS,
@@ -33,7 +31,10 @@ use quorate_tests::{
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::engine::DockerClient;
+use crate::{engine::DockerClient, plan::Subject};
+
+/// The address of the first host's daemon.
+pub(crate) const FIRST_ENDPOINT: &str = "10.99.0.1:7443";
 
 /// Time allowed for an orchestrator's containers to be removed.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(180);
@@ -47,26 +48,26 @@ const REMOVAL_ATTEMPTS: usize = 5;
 /// The benchmark's hosts.
 pub(crate) struct DevHosts {
     home: TempDir,
-    /// ID of the image that all replicas run. Using the ID avoids registry requests.
-    pub(crate) image: String,
+    pub(crate) subject: Subject,
 }
 
 /// PIDs of the measured processes on one host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostPids {
     pub(crate) daemon: u32,
-    pub(crate) engine: u32,
+    engine: Option<u32>,
 }
 
-/// Cumulative CPU time of the machine, and the hosts' share of it.
-pub(crate) struct CpuSample {
-    machine: machine::MachineSample,
-    hosts: Duration,
+impl HostPids {
+    /// Returns the PID of the Docker Engine, which a native host lacks.
+    pub(crate) fn engine(self) -> Result<u32, BoxError> {
+        self.engine.ok_or_else(|| "a host has no Docker Engine".into())
+    }
 }
 
 impl DevHosts {
     /// Creates the hosts and loads the image onto them.
-    pub(crate) async fn up() -> Result<Self, BoxError> {
+    pub(crate) async fn up(subject: Subject) -> Result<Self, BoxError> {
         if Path::new(DEV_STATE_DIR).exists() || !cluster_resources().is_empty() {
             return Err(
                 "a dev cluster already exists on this machine\n  hint: remove it with `quorate dev down`".into()
@@ -74,11 +75,12 @@ impl DevHosts {
         }
         let home = TempDir::with_prefix("bench-deploy-")?;
         let archive = images::hello(&home.path().join("images"));
-        let mut hosts = Self { home, image: String::new() };
+        let hosts = Self { home, subject };
         hosts.start_all().await?;
         hosts.quorate(&format!("dev load {}", archive.display())).await?;
-        let image = DockerClient::for_host(HOSTS[0]).get("/images/shop/hello:1/json").await?;
-        image["Id"].as_str().ok_or("the image was not loaded")?.clone_into(&mut hosts.image);
+        let node: serde_json::Value = serde_json::from_str(&hosts.quorate("get node n1 -o json").await?)?;
+        let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str();
+        print_progress(&format!("   {}", runtime.unwrap_or("unknown runtime")));
         Ok(hosts)
     }
 
@@ -105,20 +107,14 @@ impl DevHosts {
 
     /// Starts any stopped hosts and waits until every node is a ready voter.
     pub(crate) async fn start_all(&self) -> Result<(), BoxError> {
-        self.quorate("dev up --nodes 3").await.map(drop)
+        // Docker is the default, and release 0.2 has no option for it.
+        let runtime = if self.subject == Subject::Native { " --runtime native" } else { "" };
+        self.quorate(&format!("dev up --nodes 3{runtime}")).await.map(drop)
     }
 
     /// Kills everything on a host at once: the engine, all containers and the Quorate daemon.
     pub(crate) async fn kill(&self, host: &str) -> Result<(), BoxError> {
         self.quorate(&format!("dev kill {host}")).await.map(drop)
-    }
-
-    /// Power-cycles all hosts, so that no engine retains state from earlier runs.
-    pub(crate) async fn restart_all(&self) -> Result<(), BoxError> {
-        for host in HOSTS {
-            self.kill(host).await?;
-        }
-        self.start_all().await
     }
 
     /// Returns the PIDs for each host.
@@ -132,39 +128,39 @@ impl DevHosts {
             row.get(column)?.parse().ok()
         };
         let found = rows.map(|row| {
-            let processes = HostPids { daemon: cell(&row, "DAEMON")?, engine: cell(&row, "ENGINE")? };
+            let processes = HostPids { daemon: cell(&row, "DAEMON")?, engine: cell(&row, "ENGINE") };
             Some(processes)
         });
         found.collect::<Option<_>>().ok_or_else(|| format!("a host is not running:\n{table}").into())
     }
 
-    /// Waits until no engine has any container.
+    /// Waits until no pod and no container is left.
     pub(crate) async fn wait_until_empty(&self) -> Result<(), BoxError> {
-        let started = Instant::now();
-        for host in HOSTS {
-            loop {
-                let containers = DockerClient::for_host(host).get("/containers/json?all=1").await?;
-                match containers.as_array().map_or(0, Vec::len) {
-                    0 => break,
-                    left if started.elapsed() > CLEANUP_TIMEOUT => {
-                        return Err(format!(
-                            "{left} containers are still on {host} after {} s",
-                            CLEANUP_TIMEOUT.as_secs()
-                        )
-                        .into());
-                    }
-                    _ => sleep(POLL_INTERVAL).await,
+        let deadline = Instant::now() + CLEANUP_TIMEOUT;
+        loop {
+            let mut left = self.quorate("get pods -o name").await?.lines().filter(|line| line.contains('/')).count();
+            if self.subject != Subject::Native {
+                for host in HOSTS {
+                    let containers = DockerClient::for_host(host).get("/containers/json?all=1").await?;
+                    left += containers.as_array().map_or(0, Vec::len);
                 }
             }
+            if left == 0 {
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                let seconds = CLEANUP_TIMEOUT.as_secs();
+                return Err(format!("{left} pods and containers are left after {seconds} s").into());
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Enables or disables request logging in the engines.
     pub(crate) async fn log_requests(&self, all: bool) -> Result<(), BoxError> {
         for (host, processes) in HOSTS.into_iter().zip(self.processes().await?) {
             fs::write(Path::new(DEV_STATE_DIR).join(host).join("docker.json"), format!("{{\"debug\":{all}}}\n"))?;
-            kill(Pid::from_raw(i32::try_from(processes.engine)?), Signal::SIGHUP)?;
+            kill(Pid::from_raw(i32::try_from(processes.engine()?)?), Signal::SIGHUP)?;
         }
         Ok(())
     }
@@ -175,36 +171,11 @@ impl DevHosts {
         let logs: Result<Vec<_>, _> = logs.into_iter().collect();
         Ok(String::from_utf8_lossy(&logs?.concat()).into_owned())
     }
-
-    /// Samples the cumulative CPU time.
-    pub(crate) async fn sample_cpu(&self) -> Result<CpuSample, BoxError> {
-        let mut hosts = Duration::ZERO;
-        for processes in self.processes().await? {
-            hosts += machine::cpu_with_children(&pids_in_same_namespace(processes.engine)?)?;
-        }
-        Ok(CpuSample { machine: machine::sample_machine()?, hosts })
-    }
-
-    /// Returns the hosts' CPU time since `since`, and the fraction of the machine that other
-    /// processes used.
-    pub(crate) async fn cpu_used_since(&self, since: &CpuSample) -> Result<(Duration, f64), BoxError> {
-        let hosts = self.sample_cpu().await?.hosts.saturating_sub(since.hosts);
-        Ok((hosts, since.machine.background_load(hosts)?))
-    }
-}
-
-/// Returns the processes in the same PID namespace as `pid`. Containers have their own namespaces,
-/// and their CPU time is added to the process that reaps them.
-fn pids_in_same_namespace(pid: u32) -> Result<Vec<u32>, BoxError> {
-    let namespace = |pid: u32| fs::metadata(format!("/proc/{pid}/ns/pid")).map(|metadata| metadata.ino());
-    let home = namespace(pid)?;
-    let pids = fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    Ok(pids.filter(|pid| namespace(*pid).is_ok_and(|found| found == home)).collect())
 }
 
 impl Drop for DevHosts {
     fn drop(&mut self) {
-        print_progress("Removing the hosts ...");
+        print_progress("   removing the hosts");
         let mut last_error = String::new();
         for _ in 0..REMOVAL_ATTEMPTS {
             // Use a separate process group, so that a second Ctrl-C does not interrupt the cleanup.

@@ -1,98 +1,138 @@
-//! Deployment benchmark: Quorate against Docker Swarm.
-//!
-//! Both use the same hosts, engines, image and requests. The results are printed as one table.
+//! Deployment benchmark: Quorate with both runtimes against Docker Swarm and bare crun.
 //!
 //! ```text
-//! three `quorate dev` hosts, each with a Docker Engine ─┬─ Quorate daemons run Deployments
-//!                                                       └─ the engines form a Swarm and run services
+//! native   three `quorate dev` hosts without an engine; the daemons run Deployments
+//! docker   three hosts, each with a Docker Engine; the daemons run Deployments
+//! swarm    the same hosts; the engines form a Swarm and run services
+//! crun     no hosts and no orchestrator: the floor
 //! ```
 //!
-//! `make bench-deploy` runs the full benchmark, `tools/bench-deploy --quick` a short version, and
-//! `--only NAME,NAME` selected parts.
-//!
-//! Measurements alternate (Quorate, Swarm, Swarm, Quorate, …), and the reported ratio is the median
-//! of the pairs' ratios.
+//! Each round measures every subject on new hosts, and every other round reverses their order. A
+//! reported ratio is the median of the rounds' ratios. `docs/benchmarks.md` has the method.
 
 use std::process::ExitCode;
 
+mod application;
 mod cost;
 mod engine;
 mod events;
+mod floor;
 mod host_loss;
 mod hosts;
-mod idle;
+mod image;
+mod memory;
 mod orchestrator;
 mod plan;
+mod processes;
 mod quorate;
+mod results;
 mod start;
 mod swarm;
+mod table;
 
-use quorate_bench::measure::{machine, report::Report};
-use quorate_tests::{e2e::cluster::HOSTS, error::BoxError, launch, program, progress::print_progress};
+use quorate_bench::measure::machine;
+use quorate_tests::{error::BoxError, launch, program, progress::print_progress};
 
-use self::host_loss::VictimRole;
-use engine::DockerClient;
-use hosts::DevHosts;
-use plan::Plan;
+use self::{
+    floor::Floor,
+    host_loss::VictimRole,
+    hosts::DevHosts,
+    orchestrator::Orchestrator,
+    plan::{Part, Plan, Subject},
+    results::{Metric, Results, Sample},
+};
 
-const USAGE: &str = "usage: bench-deploy [--quick] [--only NAME,NAME...] [--pairs N] [--replicas N]\n--quick        Run for at most 5 minutes instead of 40\n--only         Run only these parts: idle, one, many, follower, leader\n--pairs        Set the number of measurement pairs\n--replicas     Set the number of replicas for `many`";
-
-fn parse_args(mut args: impl Iterator<Item = String>) -> Result<Plan, String> {
-    let mut plan = Plan::full();
-    while let Some(word) = args.next() {
-        let mut value = || args.next().ok_or(format!("{word} needs a value"));
-        let number = |text: String| text.parse::<u32>().map_err(|error| format!("`{text}`: {error}"));
-        match word.as_str() {
-            "--quick" => plan = Plan { parts: plan.parts, ..Plan::quick() },
-            "--only" => plan.parts.select(&value()?)?,
-            "--pairs" => {
-                plan.pairs = number(value()?)?.max(1);
-                plan.leader_loss_pairs = plan.pairs;
-            }
-            "--replicas" => plan.replicas = number(value()?)?.max(1) as usize,
-            other => return Err(format!("unknown option `{other}`")),
-        }
-    }
-    Ok(plan)
-}
+const USAGE: &str = "\
+usage: bench-deploy [--quick] [--only NAME,NAME...] [--subjects NAME,NAME...] [--rounds N] [--replicas N]
+--quick        Run one round with fewer replicas
+--only         Run only these parts: idle, many, one, engine, image, follower, leader
+--subjects     Measure only these: native, docker, swarm, crun
+--rounds       Set the number of rounds
+--replicas     Set the number of replicas for `many`";
 
 fn main() -> ExitCode {
-    program::run(parse_args(std::env::args().skip(1)), USAGE, "the benchmark", async |plan| {
+    program::run(Plan::parse(std::env::args().skip(1)), USAGE, "the benchmark", async |plan| {
         run(plan).await.map(|()| true)
     })
 }
 
 async fn run(plan: &Plan) -> Result<(), BoxError> {
-    let mut report = Report::against("Swarm");
-    let hosts = DevHosts::up().await?;
-    print_progress(&describe().await?);
-    for part in plan.parts.selected() {
-        print_progress(&format!("── {part}"));
-        match part {
-            "idle" => idle::compare(&hosts, plan, &mut report).await?,
-            "one" => start::one(&hosts, plan, &mut report).await?,
-            "many" => start::many(&hosts, plan, &mut report).await?,
-            "follower" => host_loss::compare(&hosts, plan.pairs, VictimRole::Follower, &mut report).await?,
-            "leader" => host_loss::compare(&hosts, plan.leader_loss_pairs, VictimRole::Leader, &mut report).await?,
-            _ => {}
+    let cpus = std::thread::available_parallelism().map_or(0, usize::from);
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    print_progress(&format!("{}, {cpus} cores, Linux {}", launch::version()?, kernel.trim()));
+
+    let mut results = Results::default();
+    let measured = measure_all(plan, &mut results).await;
+    // A failure does not discard what was measured before it.
+    print_progress(&format!("── summary, with {} replicas", plan.replicas));
+    print_progress(&table::render(&results));
+    measured
+}
+
+async fn measure_all(plan: &Plan, results: &mut Results) -> Result<(), BoxError> {
+    for round in 0..plan.rounds {
+        for subject in plan.subjects_in_order(round) {
+            let parts = plan.parts_of(subject);
+            if parts.is_empty() {
+                continue;
+            }
+            print_progress(&format!("── round {}: {}, load {:.1}", round + 1, subject.name(), machine::load()));
+            let hosts = match subject {
+                Subject::Crun => None,
+                _ => Some(DevHosts::up(subject).await?),
+            };
+            for part in parts {
+                let samples = match &hosts {
+                    Some(hosts) => measure_on_hosts(hosts, part, plan, round).await?,
+                    None => measure_floor(part, plan).await?,
+                };
+                for sample in samples {
+                    print_progress(&format!("   {sample}"));
+                    results.record(subject, round, sample);
+                }
+            }
         }
-        print_progress(&report.end_part());
     }
-    print_progress("── summary");
-    print_progress(&report.table());
     Ok(())
 }
 
-/// Describes the compared versions and the machine.
-async fn describe() -> Result<String, BoxError> {
-    let cpus = std::thread::available_parallelism().map_or(0, usize::from);
-    let engine = DockerClient::for_host(HOSTS[0]).get("/version").await?;
-    let text = |name: &str| engine[name].as_str().unwrap_or("?").to_owned();
-    Ok(format!(
-        "{} against Docker Swarm {}, {cpus} cores, Linux {}, load {:.2}",
-        launch::version()?,
-        text("Version"),
-        text("KernelVersion"),
-        machine::load(),
-    ))
+async fn measure_on_hosts(hosts: &DevHosts, part: Part, plan: &Plan, round: u32) -> Result<Vec<Sample>, BoxError> {
+    let orchestrator = Orchestrator::set_up(hosts).await?;
+    let samples = match part {
+        Part::Idle => memory::idle(hosts).await?,
+        Part::Many => {
+            // The first container of a host pays once for what all later ones share.
+            start::warm_up(&orchestrator).await?;
+            let before = memory::measure(hosts).await?;
+            let mut samples = start::many(&orchestrator, plan.replicas).await?;
+            samples.extend(memory::growth(hosts, before, plan.replicas).await?);
+            samples
+        }
+        Part::One => {
+            start::warm_up(&orchestrator).await?;
+            vec![start::one(&orchestrator, plan.single_starts).await?]
+        }
+        Part::Engine => vec![start::one_without_engine(&orchestrator, hosts, plan.single_starts).await?],
+        Part::Image => image::measure(hosts).await?,
+        Part::Follower => {
+            let took = host_loss::measure(&orchestrator, hosts, VictimRole::Follower, round).await?;
+            vec![Metric::FollowerLoss.sample(took.as_secs_f64())]
+        }
+        Part::Leader => {
+            let took = host_loss::measure(&orchestrator, hosts, VictimRole::Leader, round).await?;
+            vec![Metric::LeaderLoss.sample(took.as_secs_f64())]
+        }
+    };
+    orchestrator.tear_down(hosts).await?;
+    Ok(samples)
+}
+
+async fn measure_floor(part: Part, plan: &Plan) -> Result<Vec<Sample>, BoxError> {
+    let floor = Floor::prepare(plan.replicas.max(plan.single_starts) + start::WARM_UP_REPLICAS)?;
+    start::warm_up(&floor).await?;
+    match part {
+        Part::Many => start::many(&floor, plan.replicas).await,
+        Part::One => Ok(vec![start::one(&floor, plan.single_starts).await?]),
+        other => Err(format!("bare crun has no part `{}`", other.name()).into()),
+    }
 }

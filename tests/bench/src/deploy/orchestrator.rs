@@ -5,7 +5,7 @@
 
 use quorate_tests::error::BoxError;
 
-use crate::{hosts::DevHosts, quorate::QuorateDriver, swarm::Swarm};
+use crate::{application::Deployer, hosts::DevHosts, plan::Subject, quorate::QuorateDriver, swarm::Swarm};
 
 /// The orchestrator that currently runs containers on the hosts.
 pub(crate) enum Orchestrator<'h> {
@@ -14,27 +14,12 @@ pub(crate) enum Orchestrator<'h> {
 }
 
 impl<'h> Orchestrator<'h> {
-    /// Sets up an orchestrator: Quorate for `side` 0, Swarm for 1.
-    pub(crate) async fn set_up(side: usize, hosts: &'h DevHosts) -> Result<Self, BoxError> {
-        Ok(match side {
-            0 => Self::Quorate(QuorateDriver::connect(hosts).await?),
-            _ => Self::Swarm(Swarm::form(hosts).await?),
+    /// Sets up the orchestrator of the hosts' subject.
+    pub(crate) async fn set_up(hosts: &'h DevHosts) -> Result<Self, BoxError> {
+        Ok(match hosts.subject {
+            Subject::Swarm => Self::Swarm(Swarm::form().await?),
+            _ => Self::Quorate(QuorateDriver::connect(hosts).await?),
         })
-    }
-
-    pub(crate) const fn name(&self) -> &'static str {
-        match self {
-            Self::Quorate(_) => "ours ",
-            Self::Swarm(_) => "Swarm",
-        }
-    }
-
-    /// Requests `replicas` replicas. Returns once the request is committed, long before they run.
-    pub(crate) async fn deploy(&self, name: &str, replicas: usize) -> Result<(), BoxError> {
-        match self {
-            Self::Quorate(ours) => ours.deploy(name, replicas).await,
-            Self::Swarm(swarm) => swarm.deploy(name, replicas).await,
-        }
     }
 
     /// Returns the leader's host.
@@ -60,5 +45,14 @@ impl<'h> Orchestrator<'h> {
             Self::Swarm(swarm) => swarm.tear_down().await?,
         }
         hosts.wait_until_empty().await
+    }
+}
+
+impl Deployer for Orchestrator<'_> {
+    async fn deploy(&self, name: &str, replicas: usize) -> Result<(), BoxError> {
+        match self {
+            Self::Quorate(ours) => ours.deploy(name, replicas).await,
+            Self::Swarm(swarm) => swarm.deploy(name, replicas).await,
+        }
     }
 }

@@ -10,7 +10,10 @@ use quorate_tests::{
 };
 use serde_json::{Value, json};
 
-use crate::hosts::DevHosts;
+use crate::{
+    application::COMMAND,
+    hosts::{DevHosts, FIRST_ENDPOINT},
+};
 
 /// Drives Quorate through a user connection to the first host and through the CLI.
 pub(crate) struct QuorateDriver<'h> {
@@ -21,7 +24,7 @@ pub(crate) struct QuorateDriver<'h> {
 impl<'h> QuorateDriver<'h> {
     pub(crate) async fn connect(hosts: &'h DevHosts) -> Result<Self, BoxError> {
         let user = quorate::user(hosts.directory(), "dev")?;
-        Ok(Self { hosts, connection: Connection::open("10.99.0.1:7443", &user).await? })
+        Ok(Self { hosts, connection: Connection::open(FIRST_ENDPOINT, &user).await? })
     }
 
     /// Applies a Deployment, like `quorate apply`. Returns once it is committed.
@@ -38,7 +41,7 @@ impl<'h> QuorateDriver<'h> {
                     "metadata": {"labels": labels},
                     "spec": {
                         "terminationGracePeriodSeconds": 1,
-                        "containers": [{"name": "hello", "image": "shop/hello:1"}],
+                        "containers": [{"name": "hello", "image": "shop/hello:1", "command": COMMAND}],
                     },
                 },
             },

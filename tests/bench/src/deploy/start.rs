@@ -1,114 +1,94 @@
-//! Replica start latency, for many replicas at once and for one at a time.
+//! Time and CPU time of replica starts, for many at once and for one at a time.
 //!
-//! Timing starts with the request, on an established connection, and ends with the engines' start
-//! events.
+//! Timing starts with the request, on an established connection, and ends in the container.
 
 use std::time::Duration;
 
-use quorate_bench::measure::{
-    machine,
-    report::{Pairs, Report, Target},
-    run_order,
-};
+use quorate_bench::measure::{machine, report::Pairs};
 use quorate_tests::{e2e::cluster::HOSTS, error::BoxError, progress::print_progress};
 use tokio::time::sleep;
 
 use crate::{
+    application::{Deployer, time_start},
     cost::{self, EngineStep},
     events::{EventStream, UnixTime, now},
     hosts::DevHosts,
-    idle,
-    orchestrator::Orchestrator,
-    plan::Plan,
+    results::{Metric, Sample},
 };
+
+/// One for each host.
+pub(crate) const WARM_UP_REPLICAS: usize = HOSTS.len();
 
 /// Delay between two single-replica starts.
 const START_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Measures the start of many replicas, and memory usage while they run.
-pub(crate) async fn many(hosts: &DevHosts, plan: &Plan, report: &mut Report) -> Result<(), BoxError> {
-    let [mut times, mut cpu, mut memory] = std::array::from_fn(|_| Pairs::default());
-    for pair in 0..plan.pairs {
-        let mut found = [[f64::NAN; 2]; 3];
-        for side in run_order(pair) {
-            hosts.restart_all().await?;
-            let active = Orchestrator::set_up(side, hosts).await?;
-            let (busy, mut events) = (hosts.sample_cpu().await?, EventStream::subscribe(&HOSTS).await?);
-            let requested = now();
-            active.deploy("web", plan.replicas).await?;
-            let took = events.wait_until_running("web", plan.replicas).await?.saturating_sub(requested);
-            let (used, foreign) = hosts.cpu_used_since(&busy).await?;
-            sleep(plan.idle).await;
-            let memories = idle::memory(hosts).await?;
-            let each = used.as_secs_f64() * 1e3 / plan.replicas as f64;
-            print_progress(&format!(
-                "   {}  {} replicas {:.1} s, {each:.0} ms of CPU each, daemon {:.0} MiB, engine {:.0} MiB, other \
-                 processes {:.0} %, load {:.1}",
-                active.name(),
-                plan.replicas,
-                took.as_secs_f64(),
-                memories.daemon,
-                memories.engine,
-                foreign * 100.0,
-                machine::load(),
-            ));
-            active.tear_down(hosts).await?;
-            let orchestrator = if side == 0 { memories.daemon } else { memories.engine };
-            for (values, value) in found.iter_mut().zip([took.as_secs_f64(), each, orchestrator]) {
-                values[side] = value;
-            }
-        }
-        for (all, [ours, swarm]) in [&mut times, &mut cpu, &mut memory].into_iter().zip(found) {
-            all.push(ours, swarm);
-        }
-    }
-    let part = format!("{} replicas", plan.replicas);
-    report.add(&part, "request → all running, s", &times, Target::AtMost(0.65));
-    report.add(&part, "CPU of all hosts, ms each", &cpu, Target::None);
-    report.add(&part, "memory: daemon, dockerd, MiB", &memory, Target::AtMost(0.4));
+/// Time after the last start in which the subject still works for it, as on the pods' status.
+const AFTERMATH: Duration = Duration::from_secs(1);
+
+/// Length of the sample that shows whether the machine is busy with other work.
+const BACKGROUND_WINDOW: Duration = Duration::from_secs(1);
+
+/// Starts the replicas that are not measured. They keep running.
+pub(crate) async fn warm_up(deployer: &impl Deployer) -> Result<(), BoxError> {
+    time_start(deployer, "warm-up", WARM_UP_REPLICAS).await?;
+    sleep(AFTERMATH).await;
     Ok(())
 }
 
-/// Measures single-replica starts. Each is requested once the previous replica is running.
-pub(crate) async fn one(hosts: &DevHosts, plan: &Plan, report: &mut Report) -> Result<(), BoxError> {
-    let [mut total, mut overhead] = [Pairs::default(), Pairs::default()];
+/// Measures the start of many replicas.
+///
+/// The CPU time is the whole machine's, without the benchmark's own. A sum over processes would miss
+/// the kernel's threads, and round each process down to 10 ms, which is much of a start.
+pub(crate) async fn many(deployer: &impl Deployer, replicas: usize) -> Result<Vec<Sample>, BoxError> {
+    let own_cpu = || machine::process_usage(&[std::process::id()]).map(|usage| usage.cpu);
+    let before = machine::sample_machine()?;
+    sleep(BACKGROUND_WINDOW).await;
+    let background = before.background_load(Duration::ZERO)?;
+    print_progress(&format!("   the machine is {:.0} % busy before the request", background * 100.0));
+
+    let before = machine::sample_machine()?;
+    let own_before = own_cpu()?;
+    let took = time_start(deployer, "web", replicas).await?;
+    sleep(AFTERMATH).await;
+    let cpu = before.cpu_since()?.saturating_sub(own_cpu()?.saturating_sub(own_before));
+    Ok(vec![
+        Metric::ManyStarts.sample(took.as_secs_f64()),
+        Metric::CpuPerStart.sample(milliseconds(cpu) / replicas as f64),
+    ])
+}
+
+/// Measures the median of single-replica starts. Each is requested once the previous one runs.
+pub(crate) async fn one(deployer: &impl Deployer, starts: usize) -> Result<Sample, BoxError> {
+    let mut times = Vec::new();
+    for number in 0..starts {
+        sleep(START_INTERVAL).await;
+        times.push(milliseconds(time_start(deployer, &format!("one{number}"), 1).await?));
+    }
+    Ok(Metric::OneStart.sample(Pairs::median(times)))
+}
+
+/// Like [`one`], but subtracts the time that Docker takes. The engines' request logs slow them down,
+/// so these starts are not compared with another subject's.
+pub(crate) async fn one_without_engine(
+    deployer: &impl Deployer,
+    hosts: &DevHosts,
+    starts: usize,
+) -> Result<Sample, BoxError> {
     hosts.log_requests(true).await?;
-    for pair in 0..plan.pairs {
-        let mut took = [f64::NAN; 2];
-        for side in run_order(pair) {
-            let active = Orchestrator::set_up(side, hosts).await?;
-            let (mut times, mut ours) = (Vec::new(), Vec::new());
-            for number in 0..plan.single_starts {
-                sleep(START_INTERVAL).await;
-                let (name, mut events) = (format!("one{number}"), EventStream::subscribe(&HOSTS).await?);
-                let requested = now();
-                active.deploy(&name, 1).await?;
-                let run = events.wait_until_running(&name, 1).await?;
-                times.push(run.saturating_sub(requested));
-                if matches!(active, Orchestrator::Quorate(_)) {
-                    let steps = cost::steps(&name, &events.seen, &hosts.engine_logs()?);
-                    print_progress(&format!("   ours   {}", format_timeline(requested, &steps)));
-                    ours.push(run.saturating_sub(requested).saturating_sub(cost::total_time(&steps)));
-                }
-            }
-            took[side] = median(times);
-            print_progress(&format!(
-                "   {}  one replica {:.0} ms, load {:.1}",
-                active.name(),
-                took[side],
-                machine::load()
-            ));
-            if !ours.is_empty() {
-                overhead.push(median(ours), f64::NAN);
-            }
-            active.tear_down(hosts).await?;
-        }
-        total.push(took[0], took[1]);
+    let mut times = Vec::new();
+    for number in 0..starts {
+        sleep(START_INTERVAL).await;
+        let name = format!("engine{number}");
+        let mut events = EventStream::subscribe(&HOSTS).await?;
+        let requested = now();
+        deployer.deploy(&name, 1).await?;
+        let took = events.wait_until_running(&name, 1).await?.saturating_sub(requested);
+        let steps = cost::steps(&name, &events.seen, &hosts.engine_logs()?);
+        print_progress(&format!("   {}", format_timeline(requested, &steps)));
+        times.push(milliseconds(took.saturating_sub(cost::total_time(&steps))));
     }
     hosts.log_requests(false).await?;
-    report.add("one replica", "request → running, ms", &total, Target::None);
-    report.add("one replica", "excluding engine time, ms", &overhead, Target::OursAtMost(60.0));
-    Ok(())
+    Ok(Metric::OneStartWithoutEngine.sample(Pairs::median(times)))
 }
 
 /// Formats a timeline, such as `12 ms, sandbox created 20 ms, 2 ms, sandbox started 300 ms …`.
@@ -122,8 +102,6 @@ fn format_timeline(requested: UnixTime, steps: &[EngineStep]) -> String {
     segments.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the median in milliseconds.
-fn median(mut times: Vec<Duration>) -> f64 {
-    times.sort_unstable();
-    times.get(times.len() / 2).map_or(f64::NAN, |time| time.as_secs_f64() * 1e3)
+fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
 }

@@ -12,7 +12,7 @@ use quorate_tests::{e2e::cluster::HOSTS, error::BoxError};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::{engine::DockerClient, events::EventStream, hosts::DevHosts};
+use crate::{application::COMMAND, engine::DockerClient, events::EventStream};
 
 /// The overlay network of all services. Its subnet overlaps neither the host network nor the pod
 /// network.
@@ -28,6 +28,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running Swarm.
 pub(crate) struct Swarm {
+    /// ID of the image that all replicas run. Using the ID avoids registry requests.
     image: String,
 }
 
@@ -43,7 +44,7 @@ struct Member {
 impl Swarm {
     /// Forms the Swarm: `docker swarm init` on the first host, and `docker swarm join` as a manager
     /// on the others.
-    pub(crate) async fn form(hosts: &DevHosts) -> Result<Self, BoxError> {
+    pub(crate) async fn form() -> Result<Self, BoxError> {
         let [first, others @ ..] = HOSTS;
         let listen = |host: &str| json!({"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": address(host)});
         DockerClient::for_host(first).post("/swarm/init", &listen(first)).await?;
@@ -54,7 +55,8 @@ impl Swarm {
             join["JoinToken"].clone_from(&token);
             DockerClient::for_host(host).post("/swarm/join", &join).await?;
         }
-        let swarm = Self { image: hosts.image.clone() };
+        let image = DockerClient::for_host(first).get("/images/shop/hello:1/json").await?;
+        let swarm = Self { image: image["Id"].as_str().ok_or("the image was not loaded")?.to_owned() };
         let started = Instant::now();
         while swarm.members().await?.iter().filter(|member| member.ready).count() < HOSTS.len() {
             if started.elapsed() > READY_TIMEOUT {
@@ -79,7 +81,7 @@ impl Swarm {
         let service = json!({
             "Name": name,
             "TaskTemplate": {
-                "ContainerSpec": {"Image": self.image, "StopGracePeriod": 1_000_000_000},
+                "ContainerSpec": {"Image": self.image, "Command": COMMAND, "StopGracePeriod": 1_000_000_000},
                 "Networks": [{"Target": NETWORK}],
             },
             "Mode": mode,

@@ -30,26 +30,10 @@ pub struct MachineSample {
     at: Instant,
 }
 
-/// Returns the CPU time of the processes and of their reaped children.
-///
-/// # Errors
-/// If `/proc` cannot be read. Processes that have exited are skipped.
-pub fn cpu_with_children(pids: &[u32]) -> Result<Duration, BoxError> {
-    let mut ticks = 0;
-    for pid in pids {
-        match fs::read_to_string(format!("/proc/{pid}/stat")) {
-            Ok(stat) => ticks += cpu_ticks(&stat).sum::<u64>(),
-            Err(error) if matches!(error.raw_os_error(), Some(2 | 3)) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
-}
-
-/// Returns the user and system ticks of a process, followed by those of its reaped children.
+/// Returns the user and system ticks of a process.
 fn cpu_ticks(stat: &str) -> impl Iterator<Item = u64> {
-    // The name in parentheses may contain spaces. Counted from after it, these are fields 12 to 15.
-    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(4);
+    // The name in parentheses may contain spaces. Counted from after it, these are fields 12 and 13.
+    let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(11).take(2);
     fields.filter_map(|field| field.parse().ok())
 }
 
@@ -61,7 +45,7 @@ pub fn process_usage(pids: &[u32]) -> Result<ProcessUsage, BoxError> {
     let mut usage = ProcessUsage::default();
     for pid in pids {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        let ticks: u64 = cpu_ticks(&stat).take(2).sum();
+        let ticks: u64 = cpu_ticks(&stat).sum();
         usage.cpu += Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND);
         let io = fs::read_to_string(format!("/proc/{pid}/io"))?;
         let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));

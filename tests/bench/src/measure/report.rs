@@ -45,7 +45,9 @@ impl Pairs {
         self.0.push((ours, peer));
     }
 
-    fn median(mut values: Vec<f64>) -> f64 {
+    /// Returns the median, or `NAN` without values.
+    #[must_use]
+    pub fn median(mut values: Vec<f64>) -> f64 {
         values.sort_by(f64::total_cmp);
         match values.len() {
             0 => f64::NAN,
@@ -160,7 +162,8 @@ impl Report {
 }
 
 /// Formats a value with a precision that suits its magnitude, or a dash if it was not measured.
-fn format_value(value: f64) -> String {
+#[must_use]
+pub fn format_value(value: f64) -> String {
     match value.abs() {
         none if none.is_nan() => "–".to_owned(),
         large if large >= 100.0 => format!("{value:.0}"),
