@@ -5,6 +5,7 @@
 use std::{env, fs, path::Path, sync::LazyLock};
 
 use libfuzzer_sys::fuzz_target;
+use quorate::fuzz as cli;
 use quorate_agent::{device_checkpoint_seeds, restore_device_checkpoint};
 use quorate_apiserver::fuzz as api;
 use quorate_compose::fuzz as compose;
@@ -19,10 +20,11 @@ use quorate_objects::{
 };
 use quorate_plugins::grpc::fuzz as grpc;
 use quorate_raft::testing::fuzz::{TARGETS, Target};
+use quorate_volume::fuzz as volume;
 use serde_json::{Map, json};
 
 /// The targets outside the store.
-static NON_STORE_TARGETS: [Target; 25] = [
+static NON_STORE_TARGETS: [Target; 32] = [
     Target { name: "manifests", run: readers::read_manifest, seeds: readers::manifest_seeds },
     Target { name: "envfiles", run: readers::read_env_file, seeds: readers::env_file_seeds },
     Target { name: "versions", run: readers::read_version, seeds: readers::version_seeds },
@@ -48,6 +50,13 @@ static NON_STORE_TARGETS: [Target; 25] = [
     Target { name: "secrets", run: node::open_secret, seeds: node::secret_seeds },
     Target { name: "restic", run: node::read_restic_output, seeds: node::restic_output_seeds },
     Target { name: "locations", run: node::parse_backup_location, seeds: node::backup_location_seeds },
+    Target { name: "filelists", run: volume::compare_manifests, seeds: volume::manifest_seeds },
+    Target { name: "archives", run: cli::rewrite_archive, seeds: cli::archive_seeds },
+    Target { name: "layers", run: quorate_image::fuzz::target, seeds: quorate_image::fuzz::seeds },
+    Target { name: "images", run: quorate_image::archive::fuzz::target, seeds: quorate_image::archive::fuzz::seeds },
+    Target { name: "monitor", run: quorate_monitor::fuzz::target, seeds: quorate_monitor::fuzz::seeds },
+    Target { name: "confinement", run: quorate_oci::fuzz::target, seeds: quorate_oci::fuzz::seeds },
+    Target { name: "registries", run: quorate_pull::fuzz::target, seeds: quorate_pull::fuzz::seeds },
 ];
 
 /// Parses `KEY=VALUE` entries, separated by `;`, as network settings and as annotations. Also

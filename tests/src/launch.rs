@@ -21,12 +21,15 @@ pub struct LaunchOptions {
     pub environment: Vec<(String, String)>,
 }
 
-/// Returns the `quorate` binary that was built with this program or test:
-/// `target/debug/deps/chaos-… → target/debug/quorate`.
+/// Returns the binary in `QUORATE_BINARY`, or else the `quorate` that was built with this program or
+/// test: `target/debug/deps/chaos-… → target/debug/quorate`.
 ///
 /// # Errors
-/// If it has not been built.
+/// If it does not exist.
 pub fn binary() -> Result<PathBuf, BoxError> {
+    if let Some(path) = std::env::var_os("QUORATE_BINARY").filter(|path| !path.is_empty()) {
+        return std::fs::canonicalize(&path).map_err(|error| format!("QUORATE_BINARY={path:?}: {error}").into());
+    }
     let own = std::env::current_exe()?;
     let beside = own.ancestors().skip(1).take(2).map(|directory| directory.join("quorate"));
     let binary = beside.into_iter().find(|binary| binary.is_file());

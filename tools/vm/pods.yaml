@@ -53,3 +53,4 @@ spec:
     - name: job
       image: shop/hello:1
       command: [sh, -c, "trap 'exit 0' TERM; sleep 86400 & wait"]
+      startupProbe: {exec: {command: [cat, /www/healthz]}, periodSeconds: 2, timeoutSeconds: 30, failureThreshold: 100}

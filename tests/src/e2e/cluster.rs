@@ -8,6 +8,7 @@
 
 use std::{
     collections::BTreeSet,
+    env,
     fs::File,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
@@ -33,6 +34,9 @@ pub const N1_ENGINE: &str = "unix:///var/lib/quorate-dev/n1/docker.sock";
 
 /// Default timeout for waits. A wait with its own bound is a timing assertion.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Environment variable with the `--runtime` of the hosts, for the tests that do not choose one.
+const RUNTIME_ENV_VAR: &str = "QUORATE_TEST_RUNTIME";
 
 /// Time without writes after which a cluster counts as settled.
 const SETTLE_PERIOD: Duration = Duration::from_secs(2);
@@ -108,7 +112,7 @@ impl DevCluster {
     #[must_use]
     pub fn command(&self, args: &str) -> Command {
         let mut command = Command::new(&self.machine.binary);
-        command.args(args.split_whitespace());
+        command.args(args.split_whitespace()).args(runtime_flag(args));
         self.isolate(command)
     }
 
@@ -329,11 +333,30 @@ impl DevCluster {
         line.unwrap().split_whitespace().nth(at).unwrap().to_owned()
     }
 
+    /// Returns whether a host has a Docker Engine.
+    #[must_use]
+    pub fn has_docker(&self, host: &str) -> bool {
+        self.data_dir(host).with_file_name("docker.json").exists()
+    }
+
     /// Returns the data directory of a host's daemon.
     #[must_use]
     pub fn data_dir(&self, host: &str) -> PathBuf {
         Path::new(DEV_STATE_DIR).join(host).join("data")
     }
+}
+
+/// Returns the flag that [`RUNTIME_ENV_VAR`] adds to a command, if that creates a cluster.
+fn runtime_flag(args: &str) -> Option<String> {
+    let runtimes = env::var(RUNTIME_ENV_VAR).ok().filter(|runtimes| !runtimes.is_empty())?;
+    let words: Vec<_> = args.split_whitespace().collect();
+    let is_new = !Path::new(DEV_STATE_DIR).join("cluster.toml").exists();
+    let has_choice = words.iter().any(|word| matches!(*word, "--runtime" | "--simulated"));
+    if !words.starts_with(&["dev", "up"]) || !is_new || has_choice {
+        return None;
+    }
+    let nodes = words.windows(2).find(|pair| pair[0] == "--nodes").map_or(HOSTS.len(), |pair| pair[1].parse().unwrap());
+    Some(format!("--runtime={}", runtimes.split(',').take(nodes).collect::<Vec<_>>().join(",")))
 }
 
 impl Drop for DevCluster {

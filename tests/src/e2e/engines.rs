@@ -78,6 +78,7 @@ impl ContainerEvent {
 pub fn container_events(app: &str, since: Duration) -> Vec<ContainerEvent> {
     let sockets = HOSTS.map(|host| Path::new(DEV_STATE_DIR).join(host).join("docker.sock"));
     let mut events: Vec<ContainerEvent> = Vec::new();
+    assert!(sockets.iter().any(|socket| socket.exists()), "this test needs hosts with a Docker Engine");
     // A host that has not been created yet has no engine.
     for socket in sockets.iter().filter(|socket| socket.exists()) {
         events.extend(fetch_events(socket, since).lines().filter_map(|line| ContainerEvent::parse(line).unwrap()));

@@ -1,9 +1,9 @@
-//! Pod fixtures and queries: pods as the API reports them, and their containers as Docker reports
-//! them.
+//! Pod fixtures and queries: pods as the API reports them, and their containers as Docker or the
+//! kernel reports them.
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs, path::Path};
 
 use serde_json::Value;
 
@@ -152,7 +152,8 @@ pub fn ready(cluster: &DevCluster, app: &str, count: usize, hosts: &[&str]) -> R
     if ready == count { Ok(pods) } else { Err(format!("{ready} of {count} pods are ready on {hosts:?}: {pods:#?}")) }
 }
 
-/// Returns the host, name, start time and PID of every pod container, keyed by container ID.
+/// Returns the host and the PID of every pod container, keyed by container ID. Docker adds its name and
+/// its start time.
 ///
 /// # Panics
 /// If a `docker` command fails.
@@ -160,6 +161,10 @@ pub fn ready(cluster: &DevCluster, app: &str, count: usize, hosts: &[&str]) -> R
 pub fn containers(cluster: &DevCluster) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for host in HOSTS {
+        if !cluster.has_docker(host) {
+            found.extend(native_containers(host));
+            continue;
+        }
         let ids =
             cluster.exec_on(host, "docker ps --quiet --no-trunc --filter label=io.kubernetes.pod.uid").expect_success();
         let ids: Vec<_> = ids.split_whitespace().collect();
@@ -177,11 +182,46 @@ pub fn containers(cluster: &DevCluster) -> BTreeMap<String, String> {
     found
 }
 
+/// Returns the first process in each of the cgroups of a native host's containers and monitors.
+fn native_containers(host: &str) -> BTreeMap<String, String> {
+    let version_1 = Path::new("/sys/fs/cgroup/freezer");
+    let hierarchy = if version_1.exists() { version_1 } else { Path::new("/sys/fs/cgroup") };
+    let mut found = BTreeMap::new();
+    let mut groups = vec![hierarchy.join("quorate-dev").join(host)];
+    while let Some(group) = groups.pop() {
+        let children = fs::read_dir(&group).into_iter().flatten().flatten();
+        groups.extend(children.map(|child| child.path()).filter(|path| path.is_dir()));
+        let processes = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+        if let Some(first) = processes.lines().filter_map(|pid| pid.parse::<u32>().ok()).min() {
+            found.insert(group.file_name().unwrap().to_string_lossy().into_owned(), format!("{host} {first}"));
+        }
+    }
+    found
+}
+
+/// Returns the ID of a running container `hello` on a native host. As in Docker's names, the pod's name
+/// has an underscore on each side.
+fn native_container(cluster: &DevCluster, host: &str, app: &str) -> Result<String, String> {
+    let pods = cluster.json(&format!("get pods -A --field-selector spec.nodeName={host}"))?;
+    for pod in pods["items"].as_array().unwrap() {
+        let name = format!("_{}_", pod["metadata"]["name"].as_str().unwrap());
+        for status in pod["status"]["containerStatuses"].as_array().into_iter().flatten() {
+            if name.contains(app) && status["name"] == "hello" && status["state"]["running"].is_object() {
+                return Ok(status["containerID"].as_str().unwrap().rsplit('/').next().unwrap().to_owned());
+            }
+        }
+    }
+    Err(pods.to_string())
+}
+
 /// Returns the ID of an app's running container on a host.
 ///
 /// # Errors
 /// If none is running there.
 pub fn container(cluster: &DevCluster, host: &str, app: &str) -> Result<String, String> {
+    if !cluster.has_docker(host) {
+        return native_container(cluster, host, app);
+    }
     let filter = "--filter status=running --filter label=io.kubernetes.container.name=hello";
     let output = cluster.exec_on(host, &format!("docker ps {filter} --format {{{{.ID}}}}={{{{.Names}}}}"));
     let line = output.stdout.lines().find(|line| line.contains(app));

@@ -29,8 +29,11 @@ services:
     command: sh -c "echo done"
 "#;
 
+/// The limits are those of the main process. In `runc exec` 1.1.5, the Go runtime can race with runc,
+/// and raise the new process's soft limit to the hard one.
 const INSPECTION: &str = "\
-busybox id -un; busybox id -gn; busybox id -G | busybox grep -o 999; hostname; ulimit -n; ulimit -Hn
+busybox id -un; busybox id -gn; busybox id -G | busybox grep -o 999; hostname
+busybox awk '/^Max open files/ { print $4; print $5 }' /proc/1/limits
 cat /proc/sys/net/core/somaxconn /proc/sys/net/ipv6/conf/eth0/disable_ipv6 /proc/sys/kernel/msgmax
 busybox head -c 3 /dev/sensor | busybox wc -c
 cat /sys/fs/cgroup/pids.max 2>/dev/null || cat /sys/fs/cgroup/pids/pids.max

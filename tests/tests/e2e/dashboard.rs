@@ -78,10 +78,12 @@ fn browser_operates_the_cluster_and_sees_hosts_fail() {
 
     // The link has been used, but the browser still has its session.
     browser.open(&link);
-    step("beforeHostLoss");
-    let _ = cluster.run_ok("dev kill n1");
-    step("afterHostLoss");
-    let _ = cluster.run_ok("dev kill n2");
-    step("afterQuorumLoss");
+    // The gateway leaves a node after one slow handshake, so only the page knows which host to kill.
+    let kill = |host: &Value| drop(cluster.run_ok(&format!("dev kill {}", host.as_str().unwrap())));
+    let first = step("beforeHostLoss");
+    kill(&first);
+    let second = step_with("afterHostLoss", &first);
+    kill(&second);
+    step_with("afterQuorumLoss", &second);
     step("listsWithoutQuorum");
 }

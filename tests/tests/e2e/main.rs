@@ -44,6 +44,7 @@ mod isolation;
 mod jobs;
 mod kubectl;
 mod metrics;
+mod native;
 mod network_policy;
 mod node_agent;
 mod pod_network;

@@ -82,7 +82,7 @@ impl<'a> Machine<'a> {
         self.succeed(
             "{ docker ps -a --format '{{.Names}} quorate'; docker network ls; docker images; ip link; ip rule; \
                ip route show table all; iptables -S; iptables -t nat -S; cut -d' ' -f2 /proc/mounts | grep /data/; \
-               ls /etc /etc/systemd/system; find /run/quorate -type s; } 2>/dev/null \
+               ls /etc /etc/systemd/system; find /run/quorate -type s,f; } 2>/dev/null \
              | grep -iE 'quorate|10\\.21[34]\\.' || true",
         )
     }

@@ -33,7 +33,25 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/plugins", &[]),
     ("node/volume", &["proto", "proto/objects", "node/fs"]),
     ("node/drbd", &["proto/objects"]),
-    ("node/agent", &["proto", "proto/objects", "node/offload", "node/fs", "node/plugins", "node/volume"]),
+    ("node/image", &["node/fs"]),
+    ("node/pull", &["proto", "node/fs", "node/image"]),
+    ("node/oci", &["proto/objects"]),
+    ("node/monitor", &["node/fs"]),
+    (
+        "node/agent",
+        &[
+            "proto",
+            "proto/objects",
+            "node/offload",
+            "node/fs",
+            "node/plugins",
+            "node/volume",
+            "node/image",
+            "node/pull",
+            "node/oci",
+            "node/monitor",
+        ],
+    ),
     ("node/network", &["proto", "proto/objects", "node/fs"]),
     ("node/ingress", &["proto", "proto/objects"]),
     ("node/apiserver", &["proto", "proto/objects", "node/cel", "node/offload"]),
@@ -60,7 +78,17 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cli/compose", &["proto", "proto/objects"]),
     (
         "cli",
-        &["proto", "proto/objects", "node/fs", "node/mesh", "node/volume", "node", "node/dashboard", "cli/compose"],
+        &[
+            "proto",
+            "proto/objects",
+            "node/fs",
+            "node/mesh",
+            "node/volume",
+            "node/pull",
+            "node",
+            "node/dashboard",
+            "cli/compose",
+        ],
     ),
     ("tests/bench", &["proto", "proto/objects", "node/control", "node/mesh", "node", "tests"]),
     (FEATURES_CRATE, &[]),
@@ -108,15 +136,16 @@ const IMPURE_WORDS: &[&str] = &[
     ".await",
 ];
 
-/// Third-party crates that are hidden behind an interface, each with the only path that may use it.
-const CONFINED_CRATES: &[(&str, &str)] = &[
-    ("openraft", "raft/"),
-    ("rocksdb", "raft/"),
-    ("quinn", "node/mesh/"),
-    ("rustls", "node/mesh/"),
-    ("rcgen", "node/mesh/"),
-    ("bollard", "node/agent/"),
-    ("bincode", "proto/src/codec.rs"),
+/// Third-party crates that are hidden behind an interface, each with the only paths that may use it.
+const CONFINED_CRATES: &[(&str, &[&str])] = &[
+    ("openraft", &["raft/"]),
+    ("rocksdb", &["raft/"]),
+    ("quinn", &["node/mesh/"]),
+    ("rustls", &["node/mesh/", "node/pull/src/tls.rs"]),
+    ("rcgen", &["node/mesh/"]),
+    ("bollard", &["node/agent/"]),
+    ("oci-client", &["node/pull/"]),
+    ("bincode", &["proto/src/codec.rs"]),
 ];
 
 /// Maximum number of lines in a production source file. About 400 are easy to read.
@@ -362,6 +391,23 @@ fn write_pipeline_is_independent_of_transport_and_runtime() {
 }
 
 #[test]
+fn shared_runtime_code_is_independent_of_the_engine() {
+    let mut sources = files(".rs");
+    sources
+        .retain(|path, _| path == "node/agent/src/runtime/host.rs" || path.starts_with("node/agent/src/runtime/host/"));
+    assert!(!sources.is_empty(), "the shared runtime code was not found");
+    let mut violations = Vec::new();
+    for (path, text) in &sources {
+        for (number, line) in text.lines().enumerate() {
+            let code = strip_strings_and_comment(line);
+            let used = ["bollard", "docker"].into_iter().filter(|name| has_word(&code, name));
+            violations.extend(used.map(|name| format!("{path}:{}: {name}", number + 1)));
+        }
+    }
+    assert_no_violations("code that all runtimes share uses the Docker Engine", &violations);
+}
+
+#[test]
 fn confined_crates_are_used_only_in_their_module() {
     let mut violations = Vec::new();
     for (path, text) in files(".rs") {
@@ -371,18 +417,18 @@ fn confined_crates_are_used_only_in_their_module() {
             let named = |name: &str| {
                 has_word(&code, name) && (code.contains(&format!("{name}::")) || code.contains(&format!("use {name}")))
             };
-            for (name, allowed_path) in CONFINED_CRATES.iter().filter(|(name, _)| named(name)) {
-                if !path.starts_with(allowed_path) && !path.starts_with("tests/") {
-                    violations.push(format!("{path}:{}: {name} may be used only in {allowed_path}", number + 1));
+            for (name, allowed) in CONFINED_CRATES.iter().filter(|(name, _)| named(name)) {
+                if !allowed.iter().any(|prefix| path.starts_with(prefix)) && !path.starts_with("tests/") {
+                    violations.push(format!("{path}:{}: {name} may be used only in {allowed:?}", number + 1));
                 }
             }
         }
     }
     for (directory, _) in ALLOWED_DEPENDENCIES.iter().filter(|(directory, _)| *directory != FEATURES_CRATE) {
         for name in dependencies(&manifest(directory), ALL_SECTIONS) {
-            for (_, allowed_path) in CONFINED_CRATES.iter().filter(|(confined, _)| *confined == name) {
-                if !allowed_path.starts_with(&format!("{directory}/")) {
-                    violations.push(format!("{directory}/Cargo.toml: {name} may be used only in {allowed_path}"));
+            for (_, allowed) in CONFINED_CRATES.iter().filter(|(confined, _)| *confined == name) {
+                if !allowed.iter().any(|prefix| prefix.starts_with(&format!("{directory}/"))) {
+                    violations.push(format!("{directory}/Cargo.toml: {name} may be used only in {allowed:?}"));
                 }
             }
         }

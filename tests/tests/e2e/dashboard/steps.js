@@ -1,6 +1,7 @@
 // The steps of the browser test, which run inside the page. They use the objects of `objects.yaml`.
 
 const TIMEOUT = 60_000;
+const NODES = ["n1", "n2", "n3"];
 
 const all = (selector) => [...document.querySelectorAll(selector)];
 const text = (selector = "body") => all(selector).map((element) => element.textContent).join("\n");
@@ -58,6 +59,11 @@ const controls = (scope = "main") => all(`${scope} :is(a, button)`).map((element
 const visibleText = (selector) => all(selector).map((element) => element.innerText).join("\n");
 const dialogIsClosed = () => until("the dialog to close", () => !all("dialog").length);
 
+/** Waits until one of `nodes` serves the page, and returns it. */
+function servingNode(nodes) {
+  return until(`a live connection to one of ${nodes}`, () => nodes.find((node) => text(".connection").includes(`Live from ${node}`)));
+}
+
 /** Declines to leave, and waits until the address is that of `route` again. */
 async function stayOn(route) {
   await click("Cancel", "dialog");
@@ -109,7 +115,7 @@ const steps = {
     const namespaces = await until("the namespace selector", () => document.querySelector(".topbar select"));
     namespaces.value = "";
     namespaces.dispatchEvent(new Event("change"));
-    await until("three nodes with three ready pods", () => ["n1", "n2", "n3"].every(card) && readyTiles() === 3);
+    await until("three nodes with three ready pods", () => NODES.every(card) && readyTiles() === 3);
     assert(!location.href.includes("code="), "the code to leave the address bar");
     await see("Survives 1 failure", ".stat");
     assertEqual(text(".role").split("\n").sort(), ["leader", "voter", "voter"]);
@@ -507,25 +513,28 @@ const steps = {
     await click("Scale", "dialog");
     await see("Scaled web", ".notice");
     await go("");
-    await until("four pods, some of them on n1", () => readyTiles() === 4 && readyTiles(card("n1")) > 0);
-    await see("Live from n1", ".connection");
+    const serving = await servingNode(NODES);
+    await until(`four pods, some of them on ${serving}`, () => readyTiles() === 4 && readyTiles(card(serving)) > 0);
     await until("the usage of n1", () => /Memory[\d.]+ .iB/.test(card("n1").querySelector(".gauges").textContent));
+    return serving;
   },
 
-  async afterHostLoss() {
-    await until("n1 to be unreachable", () => card("n1").textContent.includes("Unreachable"));
-    await see("Node n1", ".problem");
+  async afterHostLoss(lost) {
+    const survivors = NODES.filter((node) => node !== lost);
+    await until(`${lost} to be unreachable`, () => card(lost).textContent.includes("Unreachable"));
+    await see(`Node ${lost}`, ".problem");
     await see("Survives no failure", ".stat");
-    await until("four ready pods on the other nodes", () => readyTiles(card("n2")) + readyTiles(card("n3")) === 4);
+    await until("four ready pods on the other nodes", () => readyTiles(card(survivors[0])) + readyTiles(card(survivors[1])) === 4);
     await until("no problem of the workload, which has recovered", () => !/(Deployment|Pod) default\/web/.test(text(".problem .subject")));
-    await go("nodes/-/n3");
+    await go(`nodes/-/${survivors[1]}`);
     await until("four charts", () => all(".chart").length === 4);
     await go("");
+    return servingNode(survivors);
   },
 
-  async afterQuorumLoss() {
+  async afterQuorumLoss(lost) {
     await see("No quorum: showing stale data", ".banner");
-    await until("the pods of n2 to be unreachable", () => card("n2").textContent.includes("Unreachable") && /Unreachable/.test(all(".stat").at(-1).textContent));
+    await until(`the pods of ${lost} to be unreachable`, () => card(lost).textContent.includes("Unreachable") && /Unreachable/.test(all(".stat").at(-1).textContent));
     await until("no claim that anything is ready", () => !text().includes("All ready") && !text().includes("No problems") && readyTiles() === 0);
     await see("last seen ready", ".stat");
   },
