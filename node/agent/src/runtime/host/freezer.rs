@@ -4,16 +4,20 @@ use std::{
     fs::{self, File},
     io::{self, Write as _},
     path::PathBuf,
+    time::Duration,
 };
 
 use procfs::{ProcessCGroup, process::MountInfo};
 
-use super::{cgroup, wait::wait_until};
+use super::{
+    cgroup,
+    wait::{TIMEOUT, wait_within},
+};
 use crate::runtime::{FreezerState, RuntimeError};
 
-/// The polls at which an incomplete freeze starts anew, the first after about 0.15 s. The gaps grow,
-/// because a process that waits for a slow disk needs one long attempt.
-const THAWING_POLLS: [u32; 6] = [10, 14, 20, 32, 64, 128];
+/// When an incomplete freeze first starts anew. The time doubles, because a process that waits for a
+/// slow disk needs one long attempt.
+const FIRST_THAW: Duration = Duration::from_millis(150);
 
 /// The directory with the freezer's files of one cgroup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,10 +67,13 @@ impl Freezer {
                 Err(RuntimeError::Rejected(format!("container {id} is already frozen")))
             }
             FreezerState::Frozen => {
-                let mut polls = 0;
-                let frozen = wait_until("freezing a container", || {
-                    polls += 1;
-                    self.poll_freeze(polls).map_err(failed)
+                let mut next_thaw = FIRST_THAW;
+                let frozen = wait_within("freezing a container", TIMEOUT, |waited| {
+                    let is_stalled = waited >= next_thaw;
+                    if is_stalled {
+                        next_thaw *= 2;
+                    }
+                    self.poll_freeze(is_stalled).map_err(failed)
                 });
                 if frozen.is_err() {
                     self.request(FreezerState::Thawed).map_err(failed)?;
@@ -78,11 +85,11 @@ impl Freezer {
         }
     }
 
-    /// Takes step `number` of a freeze, and returns whether all processes have stopped.
-    fn poll_freeze(&self, number: u32) -> io::Result<bool> {
+    /// Takes one step of a freeze, and returns whether all processes have stopped.
+    fn poll_freeze(&self, is_stalled: bool) -> io::Result<bool> {
         // In v1, a thread never stops while it waits for a frozen one, as `execve` does for the other
         // threads of its process. They may run until the next step.
-        if matches!(self, Self::V1(_)) && THAWING_POLLS.contains(&number) {
+        if matches!(self, Self::V1(_)) && is_stalled {
             self.request(FreezerState::Thawed)?;
             return Ok(false);
         }

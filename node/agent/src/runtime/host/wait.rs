@@ -5,21 +5,32 @@ use std::time::Duration;
 use crate::runtime::RuntimeError;
 
 /// How long killed processes may take to exit, and running ones to freeze.
-const TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval doubles, because most conditions hold within a millisecond or two.
 const FIRST_INTERVAL: Duration = Duration::from_micros(500);
 const MAX_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Blocks until `condition` holds. `what` names the operation in a timeout.
-#[expect(clippy::disallowed_methods, reason = "polls a condition with a deadline; cgroup v1 has no events")]
 pub(crate) fn wait_until(
     what: &str,
     mut condition: impl FnMut() -> Result<bool, RuntimeError>,
 ) -> Result<(), RuntimeError> {
-    let (mut waited, mut interval) = (Duration::ZERO, FIRST_INTERVAL);
-    while !condition()? {
-        if waited >= TIMEOUT {
-            return Err(RuntimeError::Timeout { what: what.to_owned(), seconds: TIMEOUT.as_secs() });
+    wait_within(what, TIMEOUT, |_| condition())
+}
+
+/// Like [`wait_until`], with another timeout. `condition` gets the time that was slept so far, and is
+/// called at least once.
+#[expect(clippy::disallowed_methods, reason = "polls a condition with a deadline; cgroup v1 has no events")]
+pub(crate) fn wait_within(
+    what: &str,
+    timeout: Duration,
+    mut condition: impl FnMut(Duration) -> Result<bool, RuntimeError>,
+) -> Result<(), RuntimeError> {
+    let mut waited = Duration::ZERO;
+    let mut interval = FIRST_INTERVAL;
+    while !condition(waited)? {
+        if waited >= timeout {
+            return Err(RuntimeError::Timeout { what: what.to_owned(), seconds: timeout.as_secs() });
         }
         std::thread::sleep(interval);
         waited += interval;

@@ -137,6 +137,9 @@ impl Cgroups {
     }
 
     /// Sends `SIGKILL` to all processes, without waiting. Returns whether there were any.
+    ///
+    /// Without `cgroup.kill`, the child of a fork that is under way can be missed. The caller must
+    /// therefore repeat this until there are none.
     pub(super) fn kill(&self, id: &str) -> io::Result<bool> {
         let top = self.directory("freezer", id);
         if self.version == CgroupVersion::V2 {
@@ -150,17 +153,15 @@ impl Cgroups {
             }
         }
         let directories = with_descendants(top.clone())?;
-        if processes(&directories)?.is_empty() {
-            return Ok(false);
-        }
-        // Frozen processes can neither fork nor free their PIDs between the listing and the signal.
+        // Processes that are freezing can neither begin a fork nor exit. Otherwise one could free its PID
+        // before the signal, or pass its work to a child and make the cgroup seem empty.
         unless_removed(self.freezer_at(top).request(FreezerState::Frozen))?;
-        let killed = processes(&directories).and_then(|processes| processes.into_iter().try_for_each(kill_process));
+        let had_processes = kill_processes(&directories);
         // In v1, a frozen process does not die.
         for directory in directories {
             unless_removed(self.freezer_at(directory).request(FreezerState::Thawed))?;
         }
-        killed.map(|()| true)
+        had_processes
     }
 
     /// Removes a cgroup from all hierarchies. Returns `false` if it still has a process.
@@ -277,11 +278,16 @@ fn processes(directories: &[PathBuf]) -> io::Result<Vec<Pid>> {
     Ok(found)
 }
 
-fn kill_process(pid: Pid) -> io::Result<()> {
-    match kill(pid, Signal::SIGKILL) {
-        Ok(()) | Err(Errno::ESRCH) => Ok(()),
-        Err(error) => Err(error.into()),
+/// Returns whether there were any.
+fn kill_processes(directories: &[PathBuf]) -> io::Result<bool> {
+    let found = processes(directories)?;
+    for pid in &found {
+        match kill(*pid, Signal::SIGKILL) {
+            Ok(()) | Err(Errno::ESRCH) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
+    Ok(!found.is_empty())
 }
 
 /// The limit of memory and swap together may never be below that of memory.

@@ -89,10 +89,19 @@ pub(super) struct State {
     pub(super) observed: Option<RunState>,
     /// Whether the last observation failed. A repeated failure is not logged again.
     pub(super) is_unobservable: bool,
-    /// Whether the cgroup was found empty after the exit.
-    pub(super) is_vacated: bool,
+    pub(super) survivors: Survivors,
     /// The seccomp profile that the OCI runtime will compile when it creates the process.
     pub(super) uncompiled_filter: Option<FilterKey>,
+}
+
+/// What is known of the processes that remain in a cgroup after the exit.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Survivors {
+    #[default]
+    Unchecked,
+    /// Some have outlasted a kill, for example in I/O on a volume that hangs.
+    Stuck,
+    Gone,
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -3,12 +3,14 @@
 //! Invariant: a container whose monitor has ended is killed, and is never reported as successful.
 //! A container that cannot be observed affects no other.
 
+use std::time::Duration;
+
 use quorate_monitor::{ContainerState, ContainerStatus, is_alive, read_status};
 use quorate_proto::clock::Timestamp;
 
 use super::{
     cgroup::pause_name,
-    containers::{Containers, Entry, State, lock},
+    containers::{Containers, Entry, State, Survivors, lock},
     error::Context as _,
     logs, mounts,
     record::{End, KILLED_CODE, Kind, Record, Status, Workload},
@@ -20,10 +22,14 @@ use crate::runtime::{
         marker::{INTERRUPTED_EXIT, Marker},
         termination_message,
         volume::disk_usage,
+        wait::wait_within,
     },
 };
 
 pub(super) const MONITOR_LOST: &str = "the pod monitor or the node stopped unexpectedly";
+
+/// How long the report of an exit waits for the remaining processes to die. It delays a listing.
+const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn timestamp(nanos: u64) -> Timestamp {
     Timestamp::from_nanosecond(nanos.into()).unwrap_or(Timestamp::UNIX_EPOCH)
@@ -109,8 +115,13 @@ impl Containers {
         }
         // Of the two possible mistakes, only starting a second copy does harm.
         let observed = state.observed.clone().unwrap_or(RunState::Running { started: timestamp(record.created_nanos) });
-        if matches!(observed, RunState::Exited { .. }) && !state.is_vacated {
-            state.is_vacated = self.kill_survivors(record);
+        if matches!(observed, RunState::Exited { .. }) {
+            state.survivors = match state.survivors {
+                Survivors::Unchecked => self.kill_survivors(record, SURVIVOR_TIMEOUT),
+                // They must not slow down every listing.
+                Survivors::Stuck => self.kill_survivors(record, Duration::ZERO),
+                Survivors::Gone => Survivors::Gone,
+            };
         }
         observed
     }
@@ -129,22 +140,26 @@ impl Containers {
         }
     }
 
-    /// Kills without waiting, and returns whether nothing was left. In a shared PID namespace, children
-    /// outlive the main process.
-    fn kill_survivors(&self, record: &Record) -> bool {
+    /// Kills the remaining processes until none is left, so that they do not run beside the next attempt.
+    /// In a shared PID namespace, children outlive the main process.
+    fn kill_survivors(&self, record: &Record, timeout: Duration) -> Survivors {
         let mut cgroups = vec![record.cgroup()];
         if matches!(&record.kind, Kind::Sandbox(sandbox) if sandbox.pause_runtime.is_some()) {
             cgroups.push(pause_name(&record.id));
         }
-        let mut is_vacated = true;
-        for cgroup in cgroups {
-            let had_processes = self.cgroups.kill(&cgroup).unwrap_or_else(|error| {
-                tracing::warn!(%error, id = record.id, "failed to kill an exited container's processes");
-                true
-            });
-            is_vacated &= !had_processes;
+        let killed = wait_within("killing a container", timeout, |_| {
+            let mut had_processes = false;
+            for cgroup in &cgroups {
+                had_processes |= self.cgroups.kill(cgroup).context("kill the container")?;
+            }
+            Ok(!had_processes)
+        });
+        let Err(error) = killed else { return Survivors::Gone };
+        // The attempts without a wait only repeat one whose failure was logged.
+        if !timeout.is_zero() {
+            tracing::warn!(%error, id = record.id, "processes of an exited container remain; the kill will be repeated");
         }
-        is_vacated
+        Survivors::Stuck
     }
 
     fn observe_sandbox(&self, record: &Record, status: &mut Status) -> Result<RunState, RuntimeError> {

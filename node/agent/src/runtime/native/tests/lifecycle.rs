@@ -173,12 +173,17 @@ async fn root_check_restores_the_bridge_and_the_monitor_program() {
 async fn root_processes_that_keep_forking_are_killed() {
     let node = TestNode::start("runc", 57).await;
     let web = node.start_pod(&SandboxSpec { share_processes: true, ..sandbox_spec("web") }).await;
-    // Each process starts its successor and exits.
-    let script = "echo 'sh /hop &' > /hop; sh /hop";
-    let id = node.run(&ContainerSpec { share_processes: true, ..node.spec(&web, "app", script) }).await;
-    node.wait_for_exit(&id).await;
-    let members = node.runtime.containers.cgroups.directory("freezer", &id).join("cgroup.procs");
-    wait_for(async || fs::read_to_string(&members).unwrap().is_empty()).await;
+    // Each process starts its successor and exits. Only a kill in the middle of a fork can miss a
+    // process, so there are many chains and many rounds.
+    let script = "echo 'sh /hop &' > /hop; for chain in 1 2 3 4 5 6 7 8; do sh /hop; done";
+    let spec = ContainerSpec { share_processes: true, ..node.spec(&web, "app", script) };
+    for _ in 0..30 {
+        let id = node.run(&spec).await;
+        node.wait_for_exit(&id).await;
+        let members = node.runtime.containers.cgroups.directory("freezer", &id).join("cgroup.procs");
+        wait_for(async || fs::read_to_string(&members).unwrap().is_empty()).await;
+        node.runtime.remove(&id).await.unwrap();
+    }
 }
 
 #[tokio::test]
