@@ -13,10 +13,11 @@
 
 mod budget;
 mod description;
+mod digest_graph;
 mod entry;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
 };
 
@@ -28,6 +29,7 @@ use thiserror::Error;
 use self::{
     budget::{HeaderBudget, MAX_METADATA_MIB, MetadataBudget},
     description::Description,
+    digest_graph::DigestGraph,
     entry::{Layout, plain_header},
 };
 
@@ -37,8 +39,6 @@ const MAX_METADATA_SIZE: u64 = 4 << 20;
 const MAX_IMAGES: usize = 64;
 /// Maximum number of entries in one archive, because something is kept of each.
 const MAX_ENTRIES: usize = 40_000;
-/// Maximum number of further digests that are recorded for the images of one archive.
-const MAX_ALIASES: usize = 8;
 /// More layers than any engine accepts in one image.
 pub(crate) const MAX_LAYERS: usize = 128;
 
@@ -94,6 +94,10 @@ pub(crate) enum ArchiveError {
     TooMuchMetadata,
     #[error("image config `{0}` is missing from the archive")]
     NoConfiguration(String),
+    #[error(
+        "{0} is not a valid image config: its JSON is damaged, or has a repeated or mistyped field; rebuild the image"
+    )]
+    InvalidConfiguration(String),
     #[error("{name:?} in the archive {because}: create the archive with `docker save`")]
     InvalidEntry { name: String, because: &'static str },
     #[error("the archive is truncated or unreadable")]
@@ -128,12 +132,13 @@ pub(crate) fn strip_tags_with(
     let budget = HeaderBudget::default();
     let mut archive = tar::Archive::new(budget.reader(head.as_slice().chain(from)));
     let mut stripped = tar::Builder::new(to);
-    let (mut digests, mut parts) = (BTreeMap::<String, String>::new(), DigestGraph::new());
+    let (mut digests, mut parts) = (BTreeMap::<String, String>::new(), DigestGraph::default());
     let (mut manifest, mut index) = (None, None);
     let mut layers = BTreeMap::<String, Vec<String>>::new();
     let mut memory = MetadataBudget::default();
     let mut layout = Layout::default();
     let mut architectures = BTreeMap::new();
+    let mut malformed = BTreeSet::new();
     let mut entries = archive.entries()?.enumerate();
     while let Some((count, entry)) = budget.apply(|| entries.next()) {
         if count == MAX_ENTRIES {
@@ -185,7 +190,10 @@ pub(crate) fn strip_tags_with(
         let digest = id(&file);
         let description = Description::parse(&file);
         memory.spend(description.size())?;
-        parts.insert(digest.clone(), description.references);
+        if description.is_malformed {
+            malformed.insert(digest.clone());
+        }
+        parts.insert(&digest, description.references);
         layers.insert(digest.clone(), description.layers);
         architectures.extend(description.architecture.map(|architecture| (digest.clone(), architecture)));
         digests.insert(name.clone(), digest);
@@ -195,6 +203,10 @@ pub(crate) fn strip_tags_with(
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     let (header, mut manifest) = manifest.ok_or(ArchiveError::NoManifest)?;
     let packed = list_images(&manifest, &digests, &architectures)?;
+    // An engine may accept such a config, but its architecture and its layers would be unknown here.
+    if let Some(image) = packed.iter().find(|image| malformed.contains(&image.id)) {
+        return Err(ArchiveError::InvalidConfiguration(image.id.clone()));
+    }
     replace_tags(&mut manifest, index.as_mut().map(|(_, index)| index), &packed, &parts, &mut memory, mark)?;
     before_manifest(packed.iter().map(|image| layers.get(&image.id).cloned().unwrap_or_default()).collect())?;
     let index = index.map(|(header, index)| (INDEX, header, index));
@@ -230,27 +242,6 @@ pub(crate) fn id(configuration: &[u8]) -> String {
     format!("sha256:{}", HEXLOWER.encode(digest(&SHA256, configuration).as_ref()))
 }
 
-/// Maps the digest of a file to the digests that it references.
-type DigestGraph = BTreeMap<String, Vec<String>>;
-
-/// Returns whether the manifest or index `from` references the config `to`, directly or through a
-/// manifest.
-fn references(parts: &DigestGraph, from: &str, to: &str) -> bool {
-    let children = |digest: &str| parts.get(digest).into_iter().flatten();
-    children(from).any(|part| part == to || children(part).any(|part| part == to))
-}
-
-/// Returns the digests of the manifests and indexes to which no entry of the archive's index leads.
-///
-/// A native node sends these if it cannot send the very blobs that they list, for example after it has
-/// decompressed a layer. A pin may still name the image by one of them.
-fn unlisted_documents(parts: &DigestGraph, entries: &[Value]) -> Vec<String> {
-    let listed: Vec<&str> = entries.iter().filter_map(|entry| entry["digest"].as_str()).take(MAX_IMAGES).collect();
-    let is_listed = |digest: &str| listed.iter().any(|root| *root == digest || references(parts, root, digest));
-    let documents = parts.iter().filter(|(_, children)| !children.is_empty()).map(|(digest, _)| digest);
-    documents.take(MAX_IMAGES).filter(|digest| !is_listed(digest)).take(MAX_ALIASES).cloned().collect()
-}
-
 /// Replaces the tags in the manifest and the index with ownership tags.
 fn replace_tags(
     manifest: &mut Value,
@@ -266,13 +257,13 @@ fn replace_tags(
         index.get_mut("manifests")?.as_array_mut()
     });
     let entries = entries.unwrap_or(&mut nothing);
-    let unlisted = unlisted_documents(parts, entries);
+    let unlisted = parts.unlisted_documents(entries);
     let aliases_of = |id: &str| -> Vec<&str> {
-        unlisted.iter().map(String::as_str).filter(|digest| references(parts, digest, id)).collect()
+        unlisted.iter().map(String::as_str).filter(|digest| parts.references(digest, id)).collect()
     };
     for (image, ArchivedImage { id, .. }) in manifest.as_array_mut().into_iter().flatten().zip(packed) {
         let outermost = entries.iter().filter_map(|entry| entry["digest"].as_str());
-        let mut ids: Vec<&str> = outermost.filter(|digest| references(parts, digest, id)).collect();
+        let mut ids: Vec<&str> = outermost.filter(|digest| parts.references(digest, id)).collect();
         if ids.is_empty() {
             ids.push(id);
         }
@@ -287,7 +278,7 @@ fn replace_tags(
     let mut named = Vec::new();
     for entry in &*entries {
         let outermost = entry["digest"].as_str().unwrap_or_default();
-        for ArchivedImage { id, .. } in packed.iter().filter(|image| references(parts, outermost, &image.id)) {
+        for ArchivedImage { id, .. } in packed.iter().filter(|image| parts.references(outermost, &image.id)) {
             for alias in std::iter::once(id.as_str()).chain(aliases_of(id)) {
                 let mut entry = entry.clone();
                 keep_keys(&mut entry, DESCRIPTOR_KEYS);
@@ -381,6 +372,19 @@ mod tests {
     }
 
     #[test]
+    fn config_with_unreadable_architecture_or_layers_is_refused() {
+        for config in [
+            r#"{"architecture": "arm64", "architecture": "amd64"}"#,
+            r#"{"architecture": "arm64", "manifests": 1}"#,
+            r#"{"rootfs": {"diff_ids": [1]}}"#,
+        ] {
+            let archive = pack(&[(config, &["web:1"])], b"");
+            let error = strip_tags(archive.as_slice(), io::sink(), str::to_owned).unwrap_err();
+            assert!(error.to_string().contains("is not a valid image config"), "{config}: {error}");
+        }
+    }
+
+    #[test]
     fn ownership_tag_records_digest_unknown_to_engine() {
         let configuration = "{\"a\":1}";
         let manifest = json!({"config": {"digest": id(configuration.as_bytes())}}).to_string();
@@ -428,6 +432,19 @@ mod tests {
         let again = strip_tags(&stripped[..], io::sink(), str::to_owned).unwrap();
         assert_eq!(again[0].names, [id(sent.as_bytes()), id(pinned.as_bytes())]);
         assert!(String::from_utf8_lossy(&stripped).contains(&format!("docker.io/{}", id(pinned.as_bytes()))));
+    }
+
+    #[test]
+    fn first_aliases_of_an_archive_are_kept() {
+        let manifest = |number| json!({"config": {"digest": id(b"{}")}, "layers": [number]}).to_string();
+        let manifests: Vec<String> = (0..100).map(manifest).collect();
+        let mut entries = vec![("c", FILE, &b"{}"[..]), (MANIFEST, FILE, IMAGES)];
+        let digests: Vec<String> = manifests.iter().map(|manifest| id(manifest.as_bytes())).collect();
+        entries.extend(digests.iter().zip(&manifests).map(|(name, file)| (name.as_str(), FILE, file.as_bytes())));
+        let mut stripped = Vec::new();
+        strip_tags(&raw_archive(&entries)[..], &mut stripped, str::to_owned).unwrap();
+        let again = strip_tags(&stripped[..], io::sink(), str::to_owned).unwrap();
+        assert_eq!(again[0].names[1..], digests[..digest_graph::MAX_ALIASES]);
     }
 
     /// Builds an archive whose names are written as they are. Each header declares its content.

@@ -83,6 +83,18 @@ fn round_trip_keeps_blobs_and_aliases_in_any_order() {
 }
 
 #[test]
+fn requested_alias_precedes_the_others() {
+    let (_directory, store) = new_store();
+    let image = TestImage::new(&["a"]);
+    image.pull(&store);
+    for requested in &image.documents {
+        let files = files_of(&save(&store, &requested.digest.to_string(), &ExportOptions::default()));
+        let first = files.iter().find(|(_, file)| image.documents.iter().any(|alias| alias.raw == *file));
+        assert_eq!(first.unwrap().1, requested.raw);
+    }
+}
+
+#[test]
 fn classic_archive_with_linked_layer_returns_its_tags_without_applying_them() {
     let (_directory, store) = new_store();
     let image = TestImage::compressed(&["a", "a"], <[u8]>::to_vec);

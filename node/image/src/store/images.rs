@@ -2,8 +2,6 @@
 //!
 //! The record is the config itself: its digest is the ID, and it determines the chain IDs.
 
-use std::collections::BTreeMap;
-
 use super::{
     error::{IoContext as _, StoreError},
     layers::{self, Layer},
@@ -109,28 +107,32 @@ fn resolve_digest(layout: &Layout, digest: Digest) -> Result<Option<Digest>, Sto
 /// Reads the aliases to export: `requested` with those between it and the image, and as many others as fit.
 ///
 /// Anyone who may pull can add aliases, and all of them together could exceed a receiver's limits.
+/// The requested one is first, because a Docker node keeps only the first few.
 pub(super) fn documents(
     layout: &Layout,
     image: &Image,
     requested: Option<Digest>,
     machine: &Platform,
 ) -> Result<Vec<Document>, StoreError> {
-    let mut documents = BTreeMap::new();
+    let mut documents = Vec::new();
     let mut next = requested;
     while let Some(alias) = next.filter(|digest| image.aliases.contains(digest)) {
         let document = read_alias(layout, image.id, alias)?;
         next = document.target(machine);
-        documents.insert(alias, document);
+        documents.push(document);
     }
     let mut bytes_left = MAX_EXPORTED_ALIAS_BYTES;
     for alias in image.aliases.iter().take(MAX_EXPORTED_ALIASES) {
+        if documents.iter().any(|document| document.digest == *alias) {
+            continue;
+        }
         let document = read_alias(layout, image.id, *alias)?;
         if document.raw.len() <= bytes_left {
             bytes_left -= document.raw.len();
-            documents.insert(*alias, document);
+            documents.push(document);
         }
     }
-    Ok(documents.into_values().collect())
+    Ok(documents)
 }
 
 fn read_alias(layout: &Layout, id: Digest, alias: Digest) -> Result<Document, StoreError> {

@@ -10,6 +10,7 @@ const DIGEST_LEN: usize = 71;
 const MAX_ARCHITECTURE_LEN: usize = 32;
 
 /// The facts that are kept of a file.
+#[derive(Default)]
 pub(super) struct Description {
     /// The manifests of an index, or the config of a manifest.
     pub(super) references: Vec<String>,
@@ -17,10 +18,12 @@ pub(super) struct Description {
     pub(super) layers: Vec<String>,
     /// The architecture of a config.
     pub(super) architecture: Option<String>,
+    /// Whether the file is a JSON object from which these facts cannot be read.
+    pub(super) is_malformed: bool,
 }
 
 /// Other fields are skipped, because a tree of JSON values can take a hundred times the file's size.
-#[derive(Default, Deserialize)]
+#[derive(Deserialize)]
 struct Fields {
     architecture: Option<String>,
     manifests: Option<Vec<Descriptor>>,
@@ -40,8 +43,10 @@ struct RootFileSystem {
 
 impl Description {
     pub(super) fn parse(file: &[u8]) -> Self {
-        // Any other file, such as a small layer, describes nothing.
-        let fields: Fields = serde_json::from_slice(file).unwrap_or_default();
+        let Ok(fields) = serde_json::from_slice::<Fields>(file) else {
+            // Any other file, such as a small layer, describes nothing.
+            return Self { is_malformed: file.trim_ascii_start().starts_with(b"{"), ..Self::default() };
+        };
         let descriptors = fields.manifests.into_iter().flatten().chain(fields.config);
         let references = descriptors.filter_map(|descriptor| descriptor.digest);
         let layers = fields.rootfs.and_then(|root| root.diff_ids).into_iter().flatten();
@@ -50,6 +55,7 @@ impl Description {
             references: references.filter(is_digest).take(MAX_IMAGES).collect(),
             layers: layers.filter(is_digest).take(MAX_LAYERS).collect(),
             architecture: fields.architecture.map(|name| name.chars().take(MAX_ARCHITECTURE_LEN).collect()),
+            is_malformed: false,
         }
     }
 
