@@ -17,7 +17,7 @@ mod digest_graph;
 mod entry;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io::{self, Read, Write},
 };
 
@@ -132,13 +132,13 @@ pub(crate) fn strip_tags_with(
     let budget = HeaderBudget::default();
     let mut archive = tar::Archive::new(budget.reader(head.as_slice().chain(from)));
     let mut stripped = tar::Builder::new(to);
-    let (mut digests, mut parts) = (BTreeMap::<String, String>::new(), DigestGraph::default());
-    let (mut manifest, mut index) = (None, None);
-    let mut layers = BTreeMap::<String, Vec<String>>::new();
+    let mut digests = BTreeMap::<String, String>::new();
+    let mut descriptions = BTreeMap::<String, Description>::new();
+    let mut parts = DigestGraph::default();
+    let mut manifest = None;
+    let mut index = None;
     let mut memory = MetadataBudget::default();
     let mut layout = Layout::default();
-    let mut architectures = BTreeMap::new();
-    let mut malformed = BTreeSet::new();
     let mut entries = archive.entries()?.enumerate();
     while let Some((count, entry)) = budget.apply(|| entries.next()) {
         if count == MAX_ENTRIES {
@@ -188,27 +188,20 @@ pub(crate) fn strip_tags_with(
             continue;
         }
         let digest = id(&file);
-        let description = Description::parse(&file);
+        let mut description = Description::parse(&file);
         memory.spend(description.size())?;
-        if description.is_malformed {
-            malformed.insert(digest.clone());
-        }
-        parts.insert(&digest, description.references);
-        layers.insert(digest.clone(), description.layers);
-        architectures.extend(description.architecture.map(|architecture| (digest.clone(), architecture)));
+        parts.insert(&digest, std::mem::take(&mut description.references));
+        descriptions.insert(digest.clone(), description);
         digests.insert(name.clone(), digest);
         stripped.append_data(&mut header, &name, file.as_slice())?;
     }
     // Drain the input: the sender also sends the padding after the end of the archive.
     io::copy(&mut archive.into_inner(), &mut io::sink())?;
     let (header, mut manifest) = manifest.ok_or(ArchiveError::NoManifest)?;
-    let packed = list_images(&manifest, &digests, &architectures)?;
-    // An engine may accept such a config, but its architecture and its layers would be unknown here.
-    if let Some(image) = packed.iter().find(|image| malformed.contains(&image.id)) {
-        return Err(ArchiveError::InvalidConfiguration(image.id.clone()));
-    }
+    let packed = list_images(&manifest, &digests, &descriptions)?;
     replace_tags(&mut manifest, index.as_mut().map(|(_, index)| index), &packed, &parts, &mut memory, mark)?;
-    before_manifest(packed.iter().map(|image| layers.get(&image.id).cloned().unwrap_or_default()).collect())?;
+    let configs = packed.iter().filter_map(|image| descriptions.get(&image.id));
+    before_manifest(configs.map(|config| config.layers.clone()).collect())?;
     let index = index.map(|(header, index)| (INDEX, header, index));
     for (name, mut header, description) in index.into_iter().chain([(MANIFEST, header, manifest)]) {
         let file = description.to_string().into_bytes();
@@ -301,7 +294,7 @@ fn keep_keys(object: &mut Value, keys: &[&str]) {
 fn list_images(
     manifest: &Value,
     digests: &BTreeMap<String, String>,
-    architectures: &BTreeMap<String, String>,
+    descriptions: &BTreeMap<String, Description>,
 ) -> Result<Vec<ArchivedImage>, ArchiveError> {
     let images = manifest.as_array().map_or(&[][..], Vec::as_slice);
     if images.is_empty() {
@@ -315,9 +308,14 @@ fn list_images(
         let missing = || ArchiveError::NoConfiguration(configuration.to_owned());
         let names = image["RepoTags"].as_array().into_iter().flatten();
         let id = digests.get(configuration).ok_or_else(missing)?;
+        let description = descriptions.get(id).ok_or_else(missing)?;
+        // An engine may accept such a config, but its architecture and its layers would be unknown here.
+        if description.is_malformed {
+            return Err(ArchiveError::InvalidConfiguration(id.clone()));
+        }
         Ok(ArchivedImage {
             id: id.clone(),
-            architecture: architectures.get(id).cloned().unwrap_or_default(),
+            architecture: description.architecture.clone().unwrap_or_default(),
             names: names.filter_map(|name| Some(name.as_str()?.to_owned())).collect(),
         })
     };

@@ -5,21 +5,13 @@ use std::{fs, os::unix::fs::MetadataExt as _};
 use serde_json::Value;
 
 use super::{real_runtime::Backend, *};
+use crate::runtime::native::tests::wait_until_dead;
 
 /// Allocates 64 MiB in the shell itself.
 const ALLOCATE: &str = "kept=$(busybox head -c 67108864 /dev/zero | busybox tr '\\0' x)";
 
 fn container(engine: &RealRuntime, name: &str, script: &str) -> Value {
     json!({"name": name, "image": engine.image, "command": ["/bin/sh", "-c", script]})
-}
-
-async fn wait_until_dead(engine: &RealRuntime, ids: &[String]) {
-    let ended = async {
-        while engine.runtime.is_any_alive(ids).await.unwrap() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), ended).await.unwrap();
 }
 
 /// Deletes a pod, and checks that it was the last one and has left nothing.
@@ -145,7 +137,7 @@ async fn root_native_exits_are_reported_after_a_restart_of_the_daemon() {
 
     fs::write(signals.path().join("go"), "").unwrap();
     // This reads only `/proc`, so the old runtime learns nothing that it could record.
-    wait_until_dead(&engine, &ids).await;
+    wait_until_dead(&*engine.runtime, &ids).await;
     engine.restart();
     let running = engine.start_agent(&store);
     for (name, _, code, reason) in cases {
@@ -185,7 +177,7 @@ async fn root_native_pod_of_a_killed_monitor_restarts_and_never_succeeds() {
     assert_eq!(log_text(&running.agent, &Logs { previous: true, ..logs("again", "web") }).await, "started\n");
     store.until("the pod fails", |store| store.status("once").unwrap()["phase"] == "Failed").await;
     // The killed processes have lost their parent, and count until the machine's init has reaped them.
-    wait_until_dead(&engine, &old_ids).await;
+    wait_until_dead(&*engine.runtime, &old_ids).await;
     assert_eq!(restarts(&store, "spared"), 0);
     running.stop().await;
 }

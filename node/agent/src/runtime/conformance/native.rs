@@ -3,20 +3,10 @@
 use super::*;
 use crate::runtime::{
     FailureCause, FreezerState, Mount,
-    native::tests::{IMAGE, TestNode, oci_runtimes},
+    native::tests::{IMAGE, TestNode, oci_runtimes, wait_until_dead},
 };
 
 const SLEEPS: &str = "trap 'exit 143' TERM; while :; do busybox sleep 0.1; done";
-
-async fn wait_until_dead(runtime: &dyn Runtime, id: String) {
-    let ids = [id];
-    let killed = async {
-        while runtime.is_any_alive(&ids).await.unwrap() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), killed).await.unwrap();
-}
 
 #[tokio::test]
 async fn root_native_runtime_conforms() {
@@ -84,7 +74,7 @@ async fn root_native_containers_outlive_the_daemon_but_not_their_monitor() {
         let state = wait_for_exit(&node.runtime, id).await.state;
         assert!(matches!(state, RunState::Exited { code: 137, .. }), "{state:?}");
     }
-    wait_until_dead(&node.runtime, id).await;
+    wait_until_dead(&node.runtime, &[id]).await;
 }
 
 #[tokio::test]
@@ -164,7 +154,7 @@ async fn root_native_container_gets_what_its_spec_asks_for() {
             matches!(&state, RunState::Exited { termination_message, .. } if termination_message == "failed\n"),
             "{state:?}"
         );
-        wait_until_dead(runtime, id).await;
+        wait_until_dead(runtime, &[id]).await;
     }
 }
 

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use super::{Config, Native, PullConfig, machine};
 use crate::{
     runtime::{
-        Container, ContainerSpec, LogOptions, Role, RunState, Runtime as _, SandboxSpec, archive, docker::scratch,
+        Container, ContainerSpec, LogOptions, Role, RunState, Runtime, SandboxSpec, archive, docker::scratch,
         host::probe::fixtures::FakeTls,
     },
     testing::TestClock,
@@ -95,6 +95,11 @@ async fn wait_for(condition: impl AsyncFn() -> bool) {
         }
     };
     tokio::time::timeout(TIMEOUT, poll).await.unwrap();
+}
+
+/// Waits until the processes of these containers have been reaped.
+pub(crate) async fn wait_until_dead(runtime: &dyn Runtime, ids: &[String]) {
+    wait_for(async || !runtime.is_any_alive(ids).await.unwrap()).await;
 }
 
 impl TestNode {
