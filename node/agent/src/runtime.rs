@@ -244,8 +244,8 @@ pub trait Runtime: Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<ProbeResult, RuntimeError>;
 
-    /// Returns whether any of these containers has a live process. Works while the engine is
-    /// unavailable.
+    /// Returns whether any of these containers has a live process. A zombie is not one. Works while the
+    /// engine is unavailable.
     async fn is_any_alive(&self, ids: &[String]) -> Result<bool, RuntimeError>;
 
     /// Returns a running container's cumulative CPU time and current memory usage, measured on

@@ -176,7 +176,6 @@ async fn root_native_pod_of_a_killed_monitor_restarts_and_never_succeeds() {
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 137, "{status}");
     assert_eq!(log_text(&running.agent, &Logs { previous: true, ..logs("again", "web") }).await, "started\n");
     store.until("the pod fails", |store| store.status("once").unwrap()["phase"] == "Failed").await;
-    // The killed processes have lost their parent, and count until the machine's init has reaped them.
     wait_until_dead(&*engine.runtime, &old_ids).await;
     assert_eq!(restarts(&store, "spared"), 0);
     running.stop().await;

@@ -14,7 +14,7 @@ use std::{
 
 use procfs::{
     ProcError, ProcResult,
-    process::{Process, all_processes},
+    process::{MountInfo, Process, Stat, StatFlags, all_processes},
 };
 
 use super::{cgroup::Cgroup, freezer::Freezer};
@@ -74,29 +74,36 @@ impl StatsReader {
 
 /// Finds all running containers in one pass over `/proc`.
 fn locate_all() -> ProcResult<BTreeMap<String, Location>> {
-    let (mounts, mut found) = (Process::myself()?.mountinfo()?.0, BTreeMap::new());
+    let mounts = Process::myself()?.mountinfo()?.0;
+    let mut found = BTreeMap::new();
     for process in all_processes()? {
-        let (pid, mut groups) = match process.and_then(|process| Ok((process.pid, process.cgroups()?.0))) {
-            Ok(read) => read,
-            // The process has exited.
-            Err(ProcError::NotFound(_) | ProcError::Io(..)) => continue,
+        match process.and_then(|process| add_location(&process, &mounts, &mut found)) {
+            // These errors mean that the process has exited.
+            Ok(()) | Err(ProcError::NotFound(_) | ProcError::Io(..)) => {}
             Err(error) => return Err(error),
-        };
-        // The last ID in a path is the container's. An earlier one is that of a containerized node.
-        let Some(id) = groups.iter().find_map(|group| last_id(&group.pathname)).map(str::to_owned) else { continue };
-        groups.retain(|group| group.pathname.contains(&id));
-        for group in &mut groups {
-            // An init system in the container moves its processes to cgroups below the container's.
-            let start = group.pathname.rfind(&id).unwrap_or_default();
-            group.pathname.truncate(group.pathname[start..].find('/').map_or(usize::MAX, |length| start + length));
         }
-        found.entry(id).or_insert_with(|| Location {
-            pid,
-            cgroup: Cgroup::locate(&groups, &mounts),
-            freezer: Freezer::locate(&groups, &mounts),
-        });
     }
     Ok(found)
+}
+
+/// Adds the container of a live process, unless it has been found already.
+fn add_location(process: &Process, mounts: &[MountInfo], found: &mut BTreeMap<String, Location>) -> ProcResult<()> {
+    let mut groups = process.cgroups()?.0;
+    // The last ID in a path is the container's. An earlier one is that of a containerized node.
+    let Some(id) = groups.iter().find_map(|group| last_id(&group.pathname)).map(str::to_owned) else { return Ok(()) };
+    if found.contains_key(&id) || has_exited(process)? {
+        return Ok(());
+    }
+    groups.retain(|group| group.pathname.contains(&id));
+    for group in &mut groups {
+        // An init system in the container moves its processes to cgroups below the container's.
+        let start = group.pathname.rfind(&id).unwrap_or_default();
+        group.pathname.truncate(group.pathname[start..].find('/').map_or(usize::MAX, |length| start + length));
+    }
+    let cgroup = Cgroup::locate(&groups, mounts);
+    let freezer = Freezer::locate(&groups, mounts);
+    found.insert(id, Location { pid: process.pid, cgroup, freezer });
+    Ok(())
 }
 
 /// Returns the last container ID in a cgroup path.
@@ -126,10 +133,40 @@ pub(crate) fn from_processes(id: &str) -> ProcResult<Option<ContainerStats>> {
     Ok(total)
 }
 
-/// Returns whether a process belongs to a container.
+/// Returns whether a process belongs to a container and has not exited.
 pub(crate) fn belongs_to(process: &Process, container: &str) -> ProcResult<bool> {
+    is_live_member(process, &[container])
+}
+
+fn is_live_member(process: &Process, containers: &[impl AsRef<str>]) -> ProcResult<bool> {
+    Ok(is_member(process, containers)? && !has_exited(process)?)
+}
+
+/// Returns whether a process names the cgroup of one of these containers. In cgroup v2, it still does
+/// after its exit, until its parent reaps it.
+fn is_member(process: &Process, containers: &[impl AsRef<str>]) -> ProcResult<bool> {
     // The engine includes the container ID in cgroup paths with every cgroup version and driver.
-    Ok(process.cgroups()?.0.iter().any(|group| group.pathname.contains(container)))
+    let groups = process.cgroups()?.0;
+    Ok(groups.iter().any(|group| containers.iter().any(|id| group.pathname.contains(id.as_ref()))))
+}
+
+/// Returns whether no thread of a process will run its program again.
+fn has_exited(process: &Process) -> ProcResult<bool> {
+    // A thread gets this flag before it leaves its cgroup, and becomes a zombie only afterwards.
+    let is_exiting = |stat: Stat| stat.flags & StatFlags::PF_EXITING.bits() != 0;
+    if !is_exiting(process.stat()?) {
+        return Ok(false);
+    }
+    // The main thread can exit before the others.
+    for thread in process.tasks()? {
+        match thread.and_then(|thread| thread.stat()).map(is_exiting) {
+            Ok(false) => return Ok(false),
+            Ok(true) | Err(ProcError::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    // A thread that has called `execve` may have become the main thread meanwhile.
+    Ok(is_exiting(process.stat()?))
 }
 
 /// Returns whether `pid` belongs to the container. Returns `false` if the process has exited or the
@@ -142,8 +179,8 @@ pub(crate) fn contains_pid(container: &str, pid: i32) -> bool {
 /// unreadable. Blocks while reading `/proc`.
 pub(crate) fn is_any_alive(containers: &[String]) -> bool {
     let Ok(mut processes) = all_processes() else { return true };
-    processes.any(|process| match process.and_then(|process| process.cgroups()) {
-        Ok(groups) => groups.0.iter().any(|group| containers.iter().any(|id| group.pathname.contains(id.as_str()))),
+    processes.any(|process| match process.and_then(|process| is_live_member(&process, containers)) {
+        Ok(is_live) => is_live,
         // The process has exited.
         Err(ProcError::NotFound(_)) => false,
         Err(_) => true,
@@ -151,7 +188,8 @@ pub(crate) fn is_any_alive(containers: &[String]) -> bool {
 }
 
 fn process_stats(process: &Process, container: &str) -> ProcResult<Option<ContainerStats>> {
-    if !belongs_to(process, container)? {
+    // A zombie counts, because its CPU time is not yet part of its parent's.
+    if !is_member(process, &[container])? {
         return Ok(None);
     }
     let (stat, status) = (process.stat()?, process.status()?);
@@ -164,7 +202,45 @@ fn process_stats(process: &Process, container: &str) -> ProcResult<Option<Contai
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        fs,
+        process::{Command, Stdio},
+    };
+
     use super::*;
+    use crate::runtime::host::wait::wait_until;
+
+    /// A program whose main thread exits at once, and whose other thread waits for the end of its input.
+    const OUTLIVES_MAIN_THREAD: &str = "
+        #include <pthread.h>
+        #include <stdio.h>
+        static void *wait_for_input(void *result) { getchar(); return result; }
+        int main(void) { pthread_t other; pthread_create(&other, NULL, wait_for_input, NULL); pthread_exit(NULL); }
+    ";
+
+    #[test]
+    fn process_has_exited_once_its_last_thread_has() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("main.c"), OUTLIVES_MAIN_THREAD).unwrap();
+        assert!(Command::new("cc").args(["-pthread", "main.c"]).current_dir(&directory).status().unwrap().success());
+        let mut child = Command::new(directory.path().join("a.out")).stdin(Stdio::piped()).spawn().unwrap();
+        let process = Process::new(child.id().cast_signed()).unwrap();
+        wait_until("the exit of the main thread", || Ok(process.stat().unwrap().state == 'Z')).unwrap();
+        assert!(!has_exited(&process).unwrap());
+
+        drop(child.stdin.take());
+        wait_until("the exit of the other thread", || Ok(has_exited(&process).unwrap())).unwrap();
+        assert!(child.wait().unwrap().success());
+    }
+
+    #[test]
+    fn processes_that_come_and_go_keep_no_container_alive() {
+        let script = "for round in $(seq 500); do (exit); done";
+        let mut child = Command::new("sh").args(["-c", script]).spawn().unwrap();
+        while child.try_wait().unwrap().is_none() {
+            assert!(!is_any_alive(&["a".repeat(ID_LENGTH)]));
+        }
+    }
 
     #[test]
     fn container_id_is_found_with_both_cgroup_drivers() {

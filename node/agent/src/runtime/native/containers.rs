@@ -2,7 +2,7 @@
 //!
 //! Invariant: a record precedes its mounts, cgroup and processes, and outlives its cgroup and processes.
 //! No lock of the table or of an entry's state is held while a process is awaited, so a pod that
-//! hangs delays no other.
+//! hangs delays no other. The exception is one short wait for the processes of an exited container.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -97,7 +97,7 @@ async fn wait_for(condition: impl AsyncFn() -> bool) {
     tokio::time::timeout(TIMEOUT, poll).await.unwrap();
 }
 
-/// Waits until the processes of these containers have been reaped.
+/// Waits until the processes of these containers have exited.
 pub(crate) async fn wait_until_dead(runtime: &dyn Runtime, ids: &[String]) {
     wait_for(async || !runtime.is_any_alive(ids).await.unwrap()).await;
 }

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::{IDLE, TestNode, oci_runtimes, wait_for};
 use crate::runtime::{
-    ContainerSpec, FailureCause, Limits, Mount, RunState, Runtime as _, RuntimeError, SandboxSpec, SeLinuxLabel,
-    conformance::sandbox_spec, native::containers::lock,
+    ContainerSpec, FailureCause, FreezerState, Limits, Mount, RunState, Runtime as _, RuntimeError, SandboxSpec,
+    SeLinuxLabel, conformance::sandbox_spec, native::containers::lock,
 };
 
 fn edit_json(path: &Path, edit: impl FnOnce(&mut Value)) {
@@ -71,8 +71,7 @@ async fn root_restart_removes_incomplete_and_damaged_containers() {
     assert!(matches!(node.state(&healthy).await, RunState::Running { .. }));
     for id in [&damaged, &incomplete, &unready] {
         assert!(!node.config.bundle(id).exists());
-        // A killed monitor counts until the machine's init has reaped it.
-        wait_for(async || !is_alive(&node, id).await).await;
+        assert!(!is_alive(&node, id).await);
     }
     node.runtime.start(&half_started).await.unwrap();
     assert!(matches!(node.wait_for_exit(&half_started).await, RunState::Exited { code: 0, .. }));
@@ -92,6 +91,24 @@ async fn root_unreadable_container_keeps_its_state_and_can_be_removed() {
     assert!(matches!(node.state(&id).await, RunState::Exited { code: 137, .. }));
     assert!(!is_alive(&node, &id).await);
     node.runtime.remove(&id).await.unwrap();
+}
+
+#[tokio::test]
+async fn root_container_is_dead_before_its_process_is_reaped() {
+    let node = TestNode::start("runc", 64).await;
+    let web = node.start_pod(&sandbox_spec("web")).await;
+    let id = node.run(&node.spec(&web, "app", IDLE)).await;
+    let containers = &node.runtime.containers;
+    assert!(containers.stats.read(&id).unwrap().is_some());
+    containers.cgroups.freezer(&web.id).change(&web.id, FreezerState::Frozen).unwrap();
+    assert!(is_alive(&node, &web.id).await);
+
+    // The frozen monitor leaves a zombie.
+    containers.kill_cgroup(&id).unwrap();
+    assert!(!is_alive(&node, &id).await);
+    assert!(containers.stats.read(&id).unwrap().is_none());
+    assert_eq!(containers.stats.freezer(&id).unwrap(), None);
+    containers.cgroups.freezer(&web.id).change(&web.id, FreezerState::Thawed).unwrap();
 }
 
 #[tokio::test]
