@@ -224,6 +224,8 @@ async fn lower_layers_are_unpacked_during_a_download_and_a_kill_leaves_no_image(
     let cancel = CancellationToken::new();
     let kill = async {
         wait_until(|| node.has_unpacked("base")).await;
+        // Only the first request stalls, and it must not be that of the next pull.
+        wait_until(|| !registry.calls(&Layer::named("top").digest()).is_empty()).await;
         assert_eq!(node.store.collect(BTreeSet::new).unwrap().leases, 0, "a running pull is not garbage");
         cancel.cancel();
     };

@@ -48,7 +48,8 @@ impl Service {
     fn expect(&self, expected: &str) {
         wait_for(expected, WAIT_TIMEOUT, || {
             let mut buffer = [0; 1024];
-            let size = self.socket.recv(&mut buffer).unwrap();
+            // A receive with a timeout is not restarted after an interruption.
+            let size = self.socket.recv(&mut buffer).map_err(|error| error.to_string())?;
             let received = String::from_utf8_lossy(&buffer[..size]).trim().to_owned();
             if received == expected { Ok(()) } else { Err(received) }
         });

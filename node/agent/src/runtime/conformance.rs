@@ -426,7 +426,7 @@ async fn conforms(
 
 /// Returns the test containers for an image with `sh` and `busybox`.
 fn busybox_containers(image: &str) -> TestContainers<'_> {
-    let runs = "busybox dd if=/dev/zero of=/written bs=1M count=1; busybox httpd -p 8080 -h /; \
+    let runs = "busybox dd if=/dev/zero of=/written bs=1M count=1 iflag=fullblock; busybox httpd -p 8080 -h /; \
                 trap 'exit 143' TERM; while :; do busybox sleep 0.1; done";
     let fails = "echo one; busybox sleep 1; echo two; echo the disk is full > /dev/termination-log; exit 3";
     // The shell holds twice the memory limit.

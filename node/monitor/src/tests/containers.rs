@@ -103,7 +103,7 @@ fn root_failed_start_kills_the_container() {
 #[test]
 fn root_oom_kill_is_counted() {
     with_each_runtime(|pod| {
-        let config = pod.custom_bundle("exec dd if=/dev/zero of=/dev/null bs=200M count=1", |spec| {
+        let config = pod.custom_bundle("exec dd if=/dev/zero of=/dev/null bs=200M count=1 iflag=fullblock", |spec| {
             spec["linux"]["resources"] = json!({"memory": {"limit": 32 << 20, "swap": 32 << 20}});
         });
         pod.run(&config);

@@ -10,6 +10,7 @@ use std::{
 };
 
 use nix::{
+    errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -191,7 +192,9 @@ impl Drop for Pod {
             drop(Command::new(&self.runtime).args(self.runtime_arguments()).args(["delete", "--force", id]).output());
         }
         if is_running(self.monitor.process()) {
-            signal(self.monitor.process(), Signal::SIGKILL);
+            // After a shutdown, it can exit at any moment.
+            let killed = kill(Pid::from_raw(self.monitor.process().pid.cast_signed()), Signal::SIGKILL);
+            assert!(matches!(killed, Ok(()) | Err(Errno::ESRCH)), "{killed:?}");
         }
         let disk = self.root.path().join("disk");
         if disk.exists() {

@@ -79,7 +79,8 @@ async fn root_pod_limit_kills_a_container_but_not_the_monitor() {
         let limits = Limits { cpu_shares: 512, cpu_quota: Some(90_000), memory: Some(32 << 20), oom_score: 0 };
         let web = node.start_pod(&SandboxSpec { pod_limits: Some(limits), ..sandbox_spec("web") }).await;
         let idle = node.run(&node.spec(&web, "idle", IDLE)).await;
-        let mut greedy = node.spec(&web, "greedy", "exec busybox dd if=/dev/zero of=/dev/null bs=64M count=1");
+        let script = "exec busybox dd if=/dev/zero of=/dev/null bs=64M count=1 iflag=fullblock";
+        let mut greedy = node.spec(&web, "greedy", script);
         greedy.limits.oom_score = 1000;
         let state = node.wait_for_exit(&node.run(&greedy).await).await;
         assert!(matches!(state, RunState::Exited { code: 137, out_of_memory: true, .. }), "{state:?}");
