@@ -246,6 +246,16 @@ async fn limits_conform(runtime: &dyn Runtime, greedy: &ContainerSpec) {
     panic!("the container was never reported as OOM-killed");
 }
 
+/// Checks that a kill is reported, also to a subscriber that polls its stream only afterwards.
+async fn kills_conform(runtime: &dyn Runtime, id: &str) {
+    let mut events = runtime.events().await.unwrap();
+    runtime.stop(id, Duration::ZERO).await.unwrap();
+    let killed = wait_for_exit(runtime, id).await.state;
+    assert!(matches!(killed, RunState::Exited { code: 137, out_of_memory: false, .. }), "{killed:?}");
+    let event = tokio::time::timeout(Duration::from_secs(60), events.next()).await;
+    assert_eq!(event, Ok(Some(Ok(()))));
+}
+
 async fn conforms(
     runtime: &dyn Runtime,
     TestContainers { runs, fails, stays, grows, echo_command }: TestContainers<'_>,
@@ -387,9 +397,7 @@ async fn conforms(
     let stays = runtime.create(&stays).await.unwrap();
     runtime.start(&stays).await.unwrap();
     streaming::main_processes_conform(runtime, &stays).await;
-    runtime.stop(&stays, Duration::ZERO).await.unwrap();
-    let killed = wait_for_exit(runtime, &stays).await.state;
-    assert!(matches!(killed, RunState::Exited { code: 137, out_of_memory: false, .. }), "{killed:?}");
+    kills_conform(runtime, &stays).await;
     let grows = ContainerSpec { name: "grows".into(), ..container(grows.0, &first.id, grows.1) };
     limits_conform(runtime, &grows).await;
 

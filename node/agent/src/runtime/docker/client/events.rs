@@ -82,7 +82,10 @@ impl Docker {
             ("event", EVENTS.map(str::to_owned).to_vec()),
             ("label", vec![convert::CLUSTER.to_owned()]),
         ]);
-        let options = EventsOptionsBuilder::new().filters(&filters).build();
+        // The request is sent only when the stream is first polled, which can be after the caller's listing.
+        // The engine therefore replays all that it has kept, which is 256 events. A later starting time
+        // would depend on the clock, and an old event only causes a refresh.
+        let options = EventsOptionsBuilder::new().since("0").filters(&filters).build();
         // Changes from before this stream were missed, possibly including an engine upgrade.
         lock(&self.cache).invalidate_all();
         lock(&self.starting).clear();
