@@ -184,11 +184,7 @@ async fn select_endpoints<'a>(global: &Global, config: &'a Config) -> Result<Sel
 }
 
 /// Runs a verb that contacts the cluster. Rejects all other verbs.
-pub(crate) async fn client_command(
-    session: &mut Session<'_>,
-    verb: Verb,
-    stdin: &mut dyn Read,
-) -> Result<(), CliError> {
+pub async fn client_command(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> Result<(), CliError> {
     match verb {
         Verb::Compose(arguments) => quorate_compose_project::run(session, arguments, stdin).await,
         Verb::Explain(arguments) => explain::run(session, arguments).await,

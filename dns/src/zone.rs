@@ -135,12 +135,6 @@ impl Zone {
         zone
     }
 
-    /// The zone's serial number.
-    #[must_use]
-    pub const fn serial(&self) -> u32 {
-        self.serial
-    }
-
     /// Returns the records of a name, or `None` if the name does not exist.
     pub(crate) fn find(&self, name: &LowerName) -> Option<Cow<'_, [DnsRecord]>> {
         let derived =

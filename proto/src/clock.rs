@@ -104,6 +104,12 @@ pub fn is_set(time: Timestamp) -> bool {
     time >= EARLIEST_SET_TIME
 }
 
+/// Returns the time from `start` to `end`, or zero if `end` is earlier.
+#[must_use]
+pub fn time_between(start: Timestamp, end: Timestamp) -> Duration {
+    Duration::try_from(end.duration_since(start)).unwrap_or_default()
+}
+
 /// Returns the distance between two wall times, in either direction.
 #[must_use]
 pub fn distance(first: Timestamp, second: Timestamp) -> Duration {

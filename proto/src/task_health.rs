@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::clock::{Clock, Instant, Timestamp};
 
@@ -75,12 +75,6 @@ impl Entry {
     }
 }
 
-impl Table {
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<&'static str, Entry>> {
-        self.entries.lock()
-    }
-}
-
 impl TaskRegistry {
     /// Creates an empty registry that takes the time of each report from `clock`.
     #[must_use]
@@ -93,7 +87,7 @@ impl TaskRegistry {
     #[must_use]
     pub fn register(&self, name: &'static str) -> TaskHandle {
         let Some(table) = &self.0 else { return TaskHandle::default() };
-        let mut entries = table.entries();
+        let mut entries = table.entries.lock();
         let entry = entries.entry(name).or_default();
         if entry.instances == 0 {
             // A success from an earlier term as leader would make the new task look stuck.
@@ -116,7 +110,7 @@ impl TaskRegistry {
             error_count: entry.error_count,
             last_error: entry.last_error.clone(),
         };
-        table.entries().iter().map(describe).collect()
+        table.entries.lock().iter().map(describe).collect()
     }
 }
 
@@ -137,7 +131,7 @@ struct Registration {
 
 impl Registration {
     fn update(&self, change: impl FnOnce(&mut Entry)) {
-        change(self.table.entries().entry(self.name).or_default());
+        change(self.table.entries.lock().entry(self.name).or_default());
     }
 }
 

@@ -22,6 +22,7 @@ mod credentials;
 pub(crate) mod faults;
 pub mod generator;
 mod host;
+mod in_process;
 mod local_storage;
 mod manifest;
 mod network;

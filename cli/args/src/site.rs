@@ -8,7 +8,7 @@ use crate::{
     Node, WithExplicit,
     output::StatusOutput,
     values::duration,
-    volume::{OperationWaitArgs, TargetCredentialArgs},
+    volume::{OperationWaitArgs, TargetLocationArgs},
 };
 
 /// Additional help text for `quorate site restore`.
@@ -33,20 +33,10 @@ pub struct SiteBackupArgs {
     pub timeout: Duration,
 }
 
-/// A backup target that is read without a cluster.
-#[derive(Debug, Args)]
-pub struct SiteTargetArgs {
-    /// A directory that all nodes share, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET/PATH
-    #[arg(value_name = "LOCATION")]
-    pub location: String,
-    #[command(flatten)]
-    pub credentials: TargetCredentialArgs,
-}
-
 #[derive(Debug, Args)]
 pub struct SiteSnapshotsArgs {
     #[command(flatten)]
-    pub target: SiteTargetArgs,
+    pub target: TargetLocationArgs,
     /// Set the output format
     #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
     pub output: StatusOutput,
@@ -55,7 +45,7 @@ pub struct SiteSnapshotsArgs {
 #[derive(Debug, Args)]
 pub struct SiteRestoreArgs {
     #[command(flatten)]
-    pub target: SiteTargetArgs,
+    pub target: TargetLocationArgs,
     /// Restore the site backup whose ID starts with this, and the volumes as of its time [default:
     /// the latest of each]
     #[arg(long, value_name = "ID")]

@@ -191,13 +191,13 @@ pub struct TargetArgs {
 pub enum TargetCommand {
     /// Open or initialize a backup target, and write all backups to it
     #[command(after_help = TARGET_HELP)]
-    Set(Box<SetTargetArgs>),
+    Set(Box<TargetLocationArgs>),
     /// Stop using the backup target, and leave the backups in it
     Remove,
 }
 
 #[derive(Debug, Args)]
-pub struct SetTargetArgs {
+pub struct TargetLocationArgs {
     /// A directory that all nodes share, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET/PATH
     #[arg(value_name = "LOCATION")]
     pub location: String,

@@ -7,7 +7,10 @@ use quorate_proto::{
     rpc::{ClusterStatus, Request, Response, cluster::ClusterRequest, cluster_status::ClusterHealth},
 };
 
-use crate::client::{Client, unexpected};
+use crate::{
+    client::{Client, unexpected},
+    output::decode_json,
+};
 
 const UPGRADE_HINT: &str =
     "release 0.1 does not support this command: check the versions in `quorate nodes`, and upgrade all nodes";
@@ -44,10 +47,7 @@ pub async fn start(client: &Client, operation: ClusterRequest, what: &str) -> Re
 pub async fn health(client: &Client) -> Result<ClusterHealth, ApiError> {
     let request = Request::Overview { forwarded: false };
     match client.request(request.clone()).await? {
-        Response::Overview(document) => serde_json::from_slice(&document.0).map_err(|error| {
-            ApiError::new(Reason::Internal, "failed to decode the response", error.to_string())
-                .hint("compare `quorate --version` with the node versions in `quorate nodes`")
-        }),
+        Response::Overview(document) => decode_json(&document),
         response => Err(unexpected(&request, &response)),
     }
 }
@@ -57,6 +57,14 @@ pub async fn fetch_status(client: &Client) -> Result<ClusterStatus, ApiError> {
     match client.request(Request::Status).await? {
         Response::Status(status) => Ok(status),
         response => Err(unexpected(&Request::Status, &response)),
+    }
+}
+
+/// Requests the addresses at which the nodes serve clients.
+pub async fn fetch_endpoints(client: &Client) -> Result<Vec<String>, ApiError> {
+    match client.request(Request::Endpoints).await? {
+        Response::Endpoints(endpoints) => Ok(endpoints),
+        response => Err(unexpected(&Request::Endpoints, &response)),
     }
 }
 

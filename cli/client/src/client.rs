@@ -16,14 +16,16 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_mesh::quic::frame::{self, FrameError};
+use quorate_objects::object::Object;
 use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason},
     ids::RequestId,
+    kv::txn::Revision,
     limits::backoff::Backoff,
     random::Random,
     rpc::{
-        Request, Response,
+        Request, Response, Selection,
         streaming::{Connect, Input},
     },
 };
@@ -31,6 +33,8 @@ use tokio::{
     io::AsyncWrite,
     time::{Instant, sleep, timeout, timeout_at},
 };
+
+use crate::output::decode_object;
 
 /// Initial retry delay. It doubles up to [`MAX_RETRY_DELAY`].
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -40,6 +44,9 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Hint for a request whose response was lost.
 const UNKNOWN_OUTCOME_HINT: &str = "the outcome is unknown; it is safe to retry";
+
+/// Hint for a response that this release does not understand.
+pub const VERSION_SKEW_HINT: &str = "compare `quorate --version` with the node versions in `quorate nodes`";
 
 /// The clause with which a node of any release reports that one attempt had no effect.
 const NO_EFFECT_CLAUSE: &str = "; nothing was changed";
@@ -157,6 +164,25 @@ impl Client {
                 sleep(backoff.next_delay()).await;
             }
         })
+    }
+
+    /// Lists the selected objects, and returns them with the revision of the list.
+    ///
+    /// # Errors
+    /// See [`Self::request`].
+    pub async fn list(&self, selection: Selection) -> Result<(Revision, Vec<Object>), ApiError> {
+        let request = Request::List(selection);
+        let (mut at, mut all) = (Revision(0), Vec::new());
+        for response in self.request_all(request.clone()).await? {
+            let Response::Objects { revision, objects } = response else {
+                return Err(unexpected(&request, &response));
+            };
+            at = revision;
+            for document in &objects {
+                all.push(decode_object(document)?);
+            }
+        }
+        Ok((at, all))
     }
 
     fn timeout_error(&self, request: &Request) -> ApiError {
@@ -321,8 +347,7 @@ pub fn unexpected(request: &dyn Debug, response: &dyn Debug) -> ApiError {
     // Use only the variant names, because the contents may be large or secret.
     let name = |text: String| text.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
     let because = format!("a node returned {} for {}", name(format!("{response:?}")), name(format!("{request:?}")));
-    ApiError::new(Reason::Internal, "unexpected response", because)
-        .hint("compare `quorate --version` with the node versions in `quorate nodes`")
+    ApiError::new(Reason::Internal, "unexpected response", because).hint(VERSION_SKEW_HINT)
 }
 
 #[cfg(test)]

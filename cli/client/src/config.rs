@@ -12,7 +12,7 @@ use std::{
 };
 
 use nix::unistd::{User, geteuid};
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::ClusterId,
@@ -154,11 +154,7 @@ impl Config {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let file = |source| ConfigError::File { path: name.clone(), source };
-        let metadata = match fs::metadata(path) {
-            Ok(metadata) => metadata,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            Err(error) => return Err(file(error)),
-        };
+        let Some(metadata) = if_exists(fs::metadata(path)).map_err(file)? else { return Ok(Self::default()) };
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o077 != 0 {
             return Err(ConfigError::InsecurePermissions { path: name, mode });

@@ -16,6 +16,7 @@ pub mod endpoints;
 pub mod error;
 pub mod follower;
 pub mod in_process;
+pub mod input;
 pub mod interrupt;
 pub mod local_node;
 pub mod output;

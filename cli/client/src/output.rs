@@ -9,19 +9,16 @@ use std::{
     io::{self, Write},
 };
 
-use quorate_objects::{
-    kinds::Kind,
-    object::{Object, ObjectError},
-};
+use quorate_objects::{kinds::Kind, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
     rpc::{TableColumn, TableRow},
 };
-use serde::Serialize as _;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::error::CliError;
+use crate::{client::VERSION_SKEW_HINT, error::CliError};
 
 /// A command's output streams.
 pub struct Console<'a> {
@@ -70,6 +67,13 @@ impl TableWriter {
         }
         out.flush()
     }
+}
+
+/// Prints a table that has one row of headings.
+pub fn table(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>, out: &mut dyn Write) -> io::Result<()> {
+    let mut lines: Vec<Vec<String>> = vec![headings.iter().map(|heading| (*heading).to_owned()).collect()];
+    lines.extend(rows);
+    TableWriter::default().print(&lines, out)
 }
 
 /// Escapes control characters other than tab. Containers control some printed text, such as
@@ -134,18 +138,36 @@ pub fn object_name(object: &Object) -> String {
     }
 }
 
-/// Decodes an object from a response.
-pub fn decode_object(document: &Document) -> Result<Object, ApiError> {
-    Object::from_document(document).map_err(|error| decode_error(&error))
+/// Formats an object's namespace and name as `shop/web`.
+pub fn namespaced_name(object: &Object) -> String {
+    format!("{}/{}", object.namespace().unwrap_or_default(), object.name())
 }
 
-fn decode_error(error: &ObjectError) -> ApiError {
-    ApiError::new(Reason::Internal, "failed to decode the response", format!("a node sent an invalid object: {error}"))
-        .hint("compare `quorate --version` with the node versions in `quorate nodes`")
+/// Abbreviates the ID of a backup to the length with which restic shows it.
+pub fn short_backup_id(id: &str) -> &str {
+    const LENGTH: usize = 8;
+    id.get(..LENGTH).unwrap_or(id)
+}
+
+/// Decodes an object from a response.
+pub fn decode_object(document: &Document) -> Result<Object, ApiError> {
+    Object::from_document(document).map_err(|error| decode_error(format!("a node sent an invalid object: {error}")))
+}
+
+/// Decodes the JSON document of a response.
+pub fn decode_json<T: DeserializeOwned>(document: &Document) -> Result<T, ApiError> {
+    serde_json::from_slice(&document.0).map_err(|error| decode_error(error.to_string()))
+}
+
+/// Builds the error for a response that cannot be decoded.
+pub fn decode_error(because: String) -> ApiError {
+    ApiError::new(Reason::Internal, "failed to decode the response", because).hint(VERSION_SKEW_HINT)
 }
 
 /// Prints JSON with four-space indentation, as `kubectl` does.
-pub fn json(value: &Value, out: &mut dyn Write) -> Result<(), CliError> {
+pub fn json(value: &impl Serialize, out: &mut dyn Write) -> Result<(), CliError> {
+    // The conversion gives the fields of a struct the same order as the keys of any other object.
+    let value = serde_json::to_value(value).map_err(io::Error::from)?;
     let mut serializer =
         serde_json::Serializer::with_formatter(&mut *out, serde_json::ser::PrettyFormatter::with_indent(b"    "));
     value.serialize(&mut serializer).map_err(io::Error::from)?;

@@ -4,7 +4,7 @@
 
 use std::{
     fs::File,
-    io::{self, IsTerminal as _, Read, Write as _},
+    io::{self, IsTerminal as _, Write as _},
     os::fd::AsFd as _,
     path::Path,
 };
@@ -14,7 +14,7 @@ use quorate_proto::{
     rpc::cluster::Passphrase,
 };
 
-use crate::{error::CliError, terminal::RawModeGuard};
+use crate::{error::CliError, input::read_limited, terminal::RawModeGuard};
 
 /// The source that stands for standard input.
 pub const STDIN: &str = "-";
@@ -23,6 +23,9 @@ const READ_FAILED: &str = "failed to read the passphrase";
 
 /// Maximum size of a passphrase in bytes.
 const MAX_BYTES: usize = 4096;
+
+/// The margin covers a byte order mark and a line ending.
+const MAX_INPUT_BYTES: usize = MAX_BYTES + 5;
 
 /// The control characters that a prompt interprets.
 const INTERRUPT: u8 = 0x03;
@@ -51,23 +54,17 @@ pub fn read_optional(source: &Path, prompt: &str, confirm: bool) -> Result<Optio
         _ => invalid(source, &error.to_string(), "check the file's name and permissions"),
     };
     if source != Path::new(STDIN) {
-        return parse(source, &File::open(source).and_then(read_limited).map_err(unreadable)?);
+        let read = File::open(source).and_then(|file| read_limited(file, MAX_INPUT_BYTES));
+        return parse(source, &read.map_err(unreadable)?);
     }
     if !io::stdin().is_terminal() {
-        return parse(source, &read_limited(io::stdin()).map_err(unreadable)?);
+        return parse(source, &read_limited(io::stdin(), MAX_INPUT_BYTES).map_err(unreadable)?);
     }
     let typed = prompt_without_echo(prompt).map_err(unreadable)?;
     if confirm && !typed.is_empty() && prompt_without_echo("Repeat the passphrase").map_err(unreadable)? != typed {
         return Err(invalid(source, "the passphrases do not match", "run the command again"));
     }
     parse(source, &typed)
-}
-
-fn read_limited(input: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    // The margin covers a byte order mark and a line ending.
-    input.take(MAX_BYTES as u64 + 6).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 /// Strips a byte order mark and one line ending. All other whitespace is significant.

@@ -10,13 +10,9 @@ use quorate_objects::{kinds::Kind, object::Object};
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, Reason},
-    kv::{
-        key::Key,
-        query::ReadConsistency,
-        txn::{Document, Revision},
-    },
+    kv::{key::Key, query::ReadConsistency, txn::Document},
     rpc::{
-        ChangeKind, OutputFormat, Reference, Request, Response, Selection, Table,
+        ChangeKind, OutputFormat, Propagation, Reference, Request, Response, Selection, Table,
         write::{Patch, PatchType, WriteOperation, WriteRequest},
     },
 };
@@ -82,6 +78,16 @@ impl From<Selectors> for Filter {
 }
 
 impl Filter {
+    /// Selects the objects of all namespaces.
+    pub fn everywhere() -> Self {
+        Self { all_namespaces: true, ..Self::default() }
+    }
+
+    /// Selects the objects of the effective namespace that match a label selector.
+    pub fn labelled(labels: impl Into<String>) -> Self {
+        Self { labels: labels.into(), ..Self::default() }
+    }
+
     /// Restricts the filter to objects called `name`.
     pub fn named(&self, name: &str) -> Self {
         let fields = [self.fields.as_str(), &format!("metadata.name={name}")];
@@ -94,6 +100,15 @@ impl Filter {
     /// Returns the consistency with which the objects are read.
     pub const fn consistency(&self) -> ReadConsistency {
         if self.stale { ReadConsistency::Stale } else { ReadConsistency::Linearizable }
+    }
+}
+
+/// Builds the reference to an object in its own namespace, whatever the effective one is.
+pub fn reference_to(kind: &Kind, object: &Object) -> Reference {
+    Reference {
+        kind: kind.request_name(),
+        namespace: object.namespace().map(str::to_owned),
+        name: object.name().to_owned(),
     }
 }
 
@@ -138,6 +153,19 @@ impl Session<'_> {
         }
     }
 
+    /// Gets the current state of an object in the effective namespace, if it exists.
+    pub async fn find(&self, kind: &Kind, name: &str) -> Result<Option<Object>, ApiError> {
+        self.find_by_reference(self.reference(kind, name)).await
+    }
+
+    /// Gets the current state of an object by its full reference, if it exists.
+    pub async fn find_by_reference(&self, object: Reference) -> Result<Option<Object>, ApiError> {
+        match self.get_by_reference(object, ReadConsistency::Linearizable).await {
+            Err(error) if error.reason == Reason::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// Queries the leader for the reasons why an object is pending. Returns none if it is not
     /// pending.
     pub async fn pending_reasons(&self, object: Key) -> Result<Vec<String>, ApiError> {
@@ -155,6 +183,35 @@ impl Session<'_> {
                 Ok(WriteResult { change, object: output::decode_object(&object)?, warnings })
             }
             response => Err(unexpected(&request, &response)),
+        }
+    }
+
+    /// Creates an object, and returns it as it was stored.
+    pub async fn create(&self, manifest: &Value) -> Result<Object, ApiError> {
+        let object = Document(Bytes::from(manifest.to_string()));
+        let request = Request::Create { request: self.client.request_id(), object, dry_run: false };
+        Ok(self.write(request).await?.object)
+    }
+
+    /// Replaces an object, unless it has changed since it was read.
+    pub async fn replace(&self, object: &Object) -> Result<(), ApiError> {
+        let request = self.client.request_id();
+        self.write(Request::Replace { request, object: object.to_document(), dry_run: false }).await.map(drop)
+    }
+
+    /// Deletes an object in the effective namespace, unless it is already gone.
+    pub async fn delete_if_exists(
+        &self,
+        kind: &Kind,
+        name: &str,
+        grace_seconds: Option<u32>,
+        propagation: Propagation,
+    ) -> Result<(), ApiError> {
+        let request = self.client.request_id();
+        let object = self.reference(kind, name);
+        match self.write(Request::Delete { request, object, grace_seconds, propagation }).await {
+            Err(error) if error.reason != Reason::NotFound => Err(error),
+            _ => Ok(()),
         }
     }
 
@@ -266,24 +323,9 @@ impl Session<'_> {
     }
 
     /// Lists the objects of a kind.
-    pub async fn list(&self, kind: &Kind, filter: &Filter) -> Result<(Revision, Vec<Object>), ApiError> {
-        self.list_selection(self.selection(kind, filter, OutputFormat::Objects)).await
-    }
-
-    /// Lists the selected objects, which may be in any namespace.
-    pub async fn list_selection(&self, selection: Selection) -> Result<(Revision, Vec<Object>), ApiError> {
-        let request = Request::List(selection);
-        let (mut at, mut all) = (Revision(0), Vec::new());
-        for response in self.client.request_all(request.clone()).await? {
-            let Response::Objects { revision, objects } = response else {
-                return Err(unexpected(&request, &response));
-            };
-            at = revision;
-            for document in &objects {
-                all.push(output::decode_object(document)?);
-            }
-        }
-        Ok((at, all))
+    pub async fn list(&self, kind: &Kind, filter: &Filter) -> Result<Vec<Object>, ApiError> {
+        let (_revision, objects) = self.client.list(self.selection(kind, filter, OutputFormat::Objects)).await?;
+        Ok(objects)
     }
 
     /// Lists the objects of a kind as a server-side table.

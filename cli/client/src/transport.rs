@@ -20,13 +20,17 @@ use futures_util::{
 use parking_lot::Mutex as ValueMutex;
 use quorate_args::socket_url;
 use quorate_host::clock::SystemRandom;
-use quorate_mesh::{ClusterTrust, UserIdentity};
+use quorate_mesh::{
+    ClusterTrust, UserIdentity,
+    quic::frame::{self, FrameError},
+};
 use quorate_proto::{
-    codec::WireError,
+    codec::{WireError, cap},
     error::{ApiError, Reason, chain},
     rpc::{Request, Response, login::BearerToken},
 };
 use tokio::{
+    io::AsyncRead,
     sync::Mutex,
     time::{Instant, sleep, timeout_at},
 };
@@ -208,10 +212,7 @@ impl FailoverTransport {
 #[async_trait]
 impl Transport for FailoverTransport {
     async fn send(&self, request: &Request) -> Result<ResponseStream, ApiError> {
-        let first = {
-            let _turn = self.0.connecting.lock().await;
-            self.0.connect(&[]).await?
-        };
+        let first = self.0.connect_in_turn().await?;
         // A watch may be idle for a long time, so the wait for the first response happens inside
         // the stream.
         let responses = Arc::clone(&self.0).race(first, request.clone());
@@ -219,10 +220,7 @@ impl Transport for FailoverTransport {
     }
 
     async fn connect(&self, request: &Request) -> Result<(InputSender, ResponseStream), ApiError> {
-        let node = {
-            let _turn = self.0.connecting.lock().await;
-            self.0.connect(&[]).await?
-        };
+        let node = self.0.connect_in_turn().await?;
         node.connection.connect(request).await
     }
 
@@ -233,12 +231,18 @@ impl Transport for FailoverTransport {
                 known.extend((self.0.endpoint_factory)(endpoint));
             }
         }
-        let index = self.0.preference().node.as_ref()?.index;
+        let index = self.0.preference.lock().node.as_ref()?.index;
         known.get(index).map(|endpoint| endpoint.name().to_owned())
     }
 }
 
 impl NodePool {
+    /// Connects for a new request. Requests take turns, so that concurrent ones can share a connection.
+    async fn connect_in_turn(&self) -> Result<ConnectedNode, ApiError> {
+        let _turn = self.connecting.lock().await;
+        self.connect(&[]).await
+    }
+
     /// Sends the request to `first`, hedges to other nodes while there is no response, and returns
     /// the first response stream.
     async fn race(self: Arc<Self>, first: ConnectedNode, request: Request) -> Result<ResponseStream, ApiError> {
@@ -293,7 +297,7 @@ impl NodePool {
     /// accept.
     async fn connect(&self, tried: &[usize]) -> Result<ConnectedNode, ApiError> {
         let (known, first) = {
-            let preference = self.preference();
+            let preference = self.preference.lock();
             (preference.node.clone(), preference.first)
         };
         if let Some(node) = known.filter(|node| !tried.contains(&node.index) && node.connection.is_open()) {
@@ -353,19 +357,15 @@ impl NodePool {
     }
 
     fn prefer(&self, node: ConnectedNode) {
-        self.preference().node = Some(node);
+        self.preference.lock().node = Some(node);
     }
 
     /// Moves a node to the back of the order after it lost its connection or its leader.
     fn avoid(&self, node: &ConnectedNode) {
-        let mut preference = self.preference();
+        let mut preference = self.preference.lock();
         if preference.node.as_ref().is_some_and(|known| known.index == node.index) {
             *preference = NodePreference { node: None, first: node.index + 1 };
         }
-    }
-
-    fn preference(&self) -> parking_lot::MutexGuard<'_, NodePreference> {
-        self.preference.lock()
     }
 }
 
@@ -408,6 +408,22 @@ fn merge_errors(mut failures: Vec<ApiError>) -> ApiError {
         Some(primary) => ApiError { because, ..primary },
         None => ApiError::new(Reason::Unavailable, CONNECT_FAILED, "there are no other endpoints to try"),
     }
+}
+
+/// Reads responses until the stream ends. The first failure, which `describe` converts, also ends it.
+fn read_responses(
+    reader: impl AsyncRead + Send + Unpin + 'static,
+    describe: impl FnOnce(FrameError) -> ApiError + Send + 'static,
+) -> ResponseStream {
+    let responses = stream::unfold(Some((reader, describe)), |state| async {
+        let (mut reader, describe) = state?;
+        match frame::read::<Response>(&mut reader, cap::API).await {
+            Ok(Some(response)) => Some((Ok(response), Some((reader, describe)))),
+            Ok(None) => None,
+            Err(error) => Some((Err(describe(error)), None)),
+        }
+    });
+    responses.boxed()
 }
 
 /// Builds the error for a connection that was lost before the last response.

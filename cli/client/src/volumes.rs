@@ -11,7 +11,7 @@ use quorate_proto::{
 };
 use serde::de::DeserializeOwned;
 
-use crate::client::{Client, unexpected};
+use crate::client::{Client, VERSION_SKEW_HINT, unexpected};
 
 /// Minimum timeout of a request for which a member opens a backup repository, which may be far away.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -36,7 +36,7 @@ pub async fn request<T: DeserializeOwned>(client: &Client, request: VolumeReques
     match Box::pin(client.request(Request::Volume(request.clone()))).await {
         Ok(Response::Volume(document)) => serde_json::from_slice(&document.0).map_err(|error| {
             ApiError::new(Reason::Internal, what, format!("failed to decode the response: {error}"))
-                .hint("compare `quorate --version` with the node versions in `quorate nodes`")
+                .hint(VERSION_SKEW_HINT)
         }),
         Ok(response) => Err(unexpected(&request, &response)),
         Err(error) if error.reason == Reason::BadRequest && is_older_node(&client).await => {

@@ -16,7 +16,7 @@ use std::{
 
 use data_encoding::BASE64;
 use quorate_args::{Create, CreateOptions, DataSources, NewObject, NewSecret};
-use quorate_client::{error::CliError, output::object_name, session::Session};
+use quorate_client::{error::CliError, input::read_limited, output::object_name, session::Session};
 use quorate_manifest::{
     env_file::{self, Variable},
     manifest::MAX_BYTES,
@@ -169,9 +169,8 @@ fn contents(entries: &DataSources) -> Result<BTreeMap<String, Vec<u8>>, ApiError
 
 /// Reads a file. Stops one byte past the size limit, which is enough to detect an oversized file.
 fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes));
-    read.map_err(|error| read_error(path, &error.to_string()))?;
+    let read = File::open(path).and_then(|file| read_limited(file, MAX_BYTES));
+    let bytes = read.map_err(|error| read_error(path, &error.to_string()))?;
     if bytes.len() > MAX_BYTES {
         let because = format!("the file exceeds the size limit of {MAX_BYTES} bytes (1.5 MiB)");
         return Err(ApiError { reason: Reason::TooLarge, ..read_error(path, &because) });

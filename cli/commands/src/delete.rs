@@ -6,11 +6,10 @@ use std::{io::Read, time::Duration};
 
 use quorate_args::{Cascade, Delete, Files, Selectors};
 use quorate_client::{
-    client::unexpected,
     error::CliError,
     follower,
-    output::{self, qualified_name},
-    session::{Filter, Session, WriteResult},
+    output::qualified_name,
+    session::{Filter, Session, WriteResult, reference_to},
 };
 use quorate_objects::{
     kinds::{Kind, NODES, PODS},
@@ -18,8 +17,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::query::ReadConsistency as Freshness,
-    rpc::{Propagation, Reference, Request, Response},
+    rpc::{Propagation, Reference, Request},
 };
 use tokio::time::{Instant, sleep};
 
@@ -117,7 +115,7 @@ async fn targets_from_manifests(
             let hint = "if its CustomResourceDefinition is already deleted, use --ignore-not-found";
             return Err(ApiError::new(Reason::NotFound, DELETE_FAILED, because).hint(hint).into());
         };
-        objects.push((kind, reference(session, kind, &object)));
+        objects.push((kind, reference_to(kind, &object)));
     }
     Ok(objects)
 }
@@ -140,17 +138,12 @@ async fn targets_from_args(session: &Session<'_>, arguments: &Delete) -> Result<
                 return Err(targets::missing_name_error(target.kind, "delete", hint));
             }
             (None, true) => {
-                let (_, found) = session.list(target.kind, &filter).await?;
-                objects.extend(found.iter().map(|object| (target.kind, reference(session, target.kind, object))));
+                let found = session.list(target.kind, &filter).await?;
+                objects.extend(found.iter().map(|object| (target.kind, reference_to(target.kind, object))));
             }
         }
     }
     Ok(objects)
-}
-
-fn reference(session: &Session<'_>, kind: &Kind, object: &Object) -> Reference {
-    let namespace = object.namespace().map(str::to_owned);
-    Reference { namespace, ..session.reference(kind, object.name()) }
 }
 
 /// Returns the grace period in seconds. As in `kubectl`, only `--force` gives zero.
@@ -191,19 +184,11 @@ async fn wait_for_deletion(
     grace: Option<u32>,
     deadline: Option<Instant>,
 ) -> Result<Vec<String>, ApiError> {
-    let request = Request::Get { object: object.clone(), read: Freshness::Linearizable };
     let (mut last_request, mut warnings) = (Instant::now(), Vec::new());
     loop {
-        match session.client.request(request.clone()).await {
-            Err(error) if error.reason == Reason::NotFound => return Ok(warnings),
-            Err(error) => return Err(error),
-            Ok(Response::Objects { objects, .. }) => {
-                let current = objects.first().map(output::decode_object).transpose()?;
-                if current.is_none_or(|current| current.uid() != last.uid()) {
-                    return Ok(warnings);
-                }
-            }
-            Ok(response) => return Err(unexpected(&request, &response)),
+        let current = session.find_by_reference(object.clone()).await?;
+        if current.is_none_or(|current| current.uid() != last.uid()) {
+            return Ok(warnings);
         }
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             let name = qualified_name(kind, &object.name);

@@ -31,15 +31,11 @@ use crate::{
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Describe) -> Result<(), CliError> {
     let targets = targets::resolve(session, &arguments.what).await?;
     let filter = Filter::from(arguments.selectors);
-    let everywhere = Filter { all_namespaces: true, ..Filter::default() };
+    let everywhere = Filter::everywhere();
     let ((found, errors), events, pods) = session
         .query_for_display(async |session| {
             let (found, errors) = get::find(session, &targets, &filter).await;
-            let events = if found.is_empty() {
-                Ok(Vec::new())
-            } else {
-                session.list(&EVENTS, &everywhere).await.map(|(_, events)| events)
-            };
+            let events = if found.is_empty() { Ok(Vec::new()) } else { session.list(&EVENTS, &everywhere).await };
             let pods = related_pods(session, &found).await;
             ((found, errors), events, pods)
         })
@@ -58,9 +54,9 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Describe) -> Resul
 
 /// Lists the pods needed to describe the given nodes and claims.
 async fn related_pods(session: &Session<'_>, found: &[(&'static Kind, Object)]) -> Result<Vec<Object>, ApiError> {
-    let everywhere = Filter { all_namespaces: true, ..Filter::default() };
+    let everywhere = Filter::everywhere();
     if found.iter().any(|(kind, _)| *kind == &PERSISTENTVOLUMECLAIMS) {
-        return session.list(&PODS, &everywhere).await.map(|(_, pods)| pods);
+        return session.list(&PODS, &everywhere).await;
     }
     let mut nodes = found.iter().filter(|(kind, _)| *kind == &NODES).map(|(_, node)| node.name());
     let fields = match (nodes.next(), nodes.next()) {
@@ -68,7 +64,7 @@ async fn related_pods(session: &Session<'_>, found: &[(&'static Kind, Object)]) 
         (Some(only), None) => format!("spec.nodeName={only}"),
         (Some(_), Some(_)) => String::new(),
     };
-    session.list(&PODS, &Filter { fields, ..everywhere }).await.map(|(_, pods)| pods)
+    session.list(&PODS, &Filter { fields, ..everywhere }).await
 }
 
 /// Renders an object's pod template in the layout used for pods.

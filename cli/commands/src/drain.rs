@@ -19,8 +19,8 @@ use quorate_args::Drain;
 use quorate_client::{
     error::CliError,
     follower,
-    output::{progress::Progress, qualified_name},
-    session::{Filter, Session},
+    output::{namespaced_name, progress::Progress, qualified_name},
+    session::{Filter, Session, reference_to},
 };
 use quorate_objects::{
     kinds::{NODES, PODS},
@@ -29,7 +29,7 @@ use quorate_objects::{
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
-    rpc::{Propagation, Reference, Request},
+    rpc::{Propagation, Request},
 };
 use tokio::time::{Instant, sleep};
 
@@ -46,8 +46,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(
     let nodes = match &arguments.selector {
         None => arguments.names.clone(),
         Some(labels) => {
-            let filter = Filter { labels: labels.clone(), ..Filter::default() };
-            let (_, nodes) = session.list(&NODES, &filter).await?;
+            let nodes = session.list(&NODES, &Filter::labelled(labels.as_str())).await?;
             nodes.iter().map(|node| node.name().to_owned()).collect()
         }
     };
@@ -85,7 +84,7 @@ async fn pods_to_evict(
         fields: format!("spec.nodeName={node}"),
         ..Filter::default()
     };
-    let (_, pods) = session.list(&PODS, &filter).await?;
+    let pods = session.list(&PODS, &filter).await?;
     let filtered = filter_pods(pods, arguments).map_err(|blocked| {
         let what = format!("failed to drain {}", qualified_name(&NODES, node));
         ApiError::new(Reason::Conflict, what, blocked.to_string())
@@ -195,11 +194,7 @@ async fn drain_dry_run(session: &mut Session<'_>, node: &str, arguments: &Drain)
 }
 
 async fn evict(session: &Session<'_>, pod: &Object, arguments: &Drain) -> Result<(), ApiError> {
-    let object = Reference {
-        kind: PODS.qualified(),
-        namespace: pod.namespace().map(str::to_owned),
-        name: pod.name().to_owned(),
-    };
+    let object = reference_to(&PODS, pod);
     let request = session.client.request_id();
     let (grace_seconds, dry_run) = (arguments.grace_period, arguments.dry_run);
     let request = match (arguments.disable_eviction, dry_run) {
@@ -220,11 +215,6 @@ fn is_overdue(pod: &Object, arguments: &Drain, now: Timestamp) -> bool {
     let late = i64::from(arguments.skip_wait_for_delete_timeout);
     let until = pod.deletion_timestamp().and_then(|text| text.parse::<Timestamp>().ok());
     late > 0 && until.is_some_and(|until| now.duration_since(until).as_secs() > late)
-}
-
-/// Formats a pod as `default/web-1`.
-fn namespaced_name(pod: &Object) -> String {
-    format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name())
 }
 
 #[cfg(test)]

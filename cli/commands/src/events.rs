@@ -54,7 +54,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Events) -> Result<
         return Ok(());
     }
 
-    let (_, mut events) = session.query_for_display(async |session| session.list(&EVENTS, &filter).await).await??;
+    let mut events = session.query_for_display(async |session| session.list(&EVENTS, &filter).await).await??;
     events.retain(is_selected);
     if events.is_empty() {
         match filter.all_namespaces {

@@ -221,7 +221,7 @@ pub(crate) async fn find(
     for target in targets {
         let response = match &target.name {
             Some(name) => session.get(target.kind, name, filter.consistency()).await.map(|object| vec![object]),
-            None => session.list(target.kind, filter).await.map(|(_, objects)| objects),
+            None => session.list(target.kind, filter).await,
         };
         match response {
             Ok(objects) => found.extend(objects.into_iter().map(|object| (target.kind, object))),

@@ -18,7 +18,7 @@ use quorate_args::{Image, Load};
 use quorate_client::{
     client::{Client, is_retryable, unexpected},
     error::CliError,
-    output::{TableWriter, progress::Progress},
+    output::{self, progress::Progress},
     session::{Filter, Session},
 };
 use quorate_objects::kinds::NODES;
@@ -52,8 +52,8 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Image, stdin: &mut dyn 
 }
 
 async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Read) -> Result<(), CliError> {
-    let filter = Filter { labels: arguments.selector, ..Filter::default() };
-    let (_, nodes) = session.list(&NODES, &filter).await?;
+    let filter = Filter::labelled(arguments.selector);
+    let nodes = session.list(&NODES, &filter).await?;
     let nodes: BTreeSet<String> = nodes.iter().map(|node| node.name().to_owned()).collect();
     // A mistyped name must fail before the archives ahead of it are loaded.
     for archive in arguments.archives.iter().filter(|archive| archive.as_path() != Path::new("-")) {
@@ -314,12 +314,11 @@ async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
         writeln!(session.console.err, "No loaded images found")?;
         return Ok(());
     }
-    let mut rows = vec![["IMAGE", "ID", "NODES"].map(str::to_owned).to_vec()];
-    rows.extend(images.into_iter().map(|image| {
+    let rows = images.into_iter().map(|image| {
         let nodes = if image.nodes.is_empty() { "<none>".to_owned() } else { image.nodes.join(",") };
         vec![image.name, short_id(&image.id), nodes]
-    }));
-    TableWriter::default().print(&rows, session.console.out)?;
+    });
+    output::table(&["IMAGE", "ID", "NODES"], rows, session.console.out)?;
     Ok(())
 }
 

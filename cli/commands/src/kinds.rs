@@ -4,7 +4,7 @@
 
 use quorate_client::{
     error::CliError,
-    output::{Console, TableWriter},
+    output::{self, Console},
 };
 use quorate_objects::kinds::Kind;
 use quorate_schema::schema;
@@ -15,9 +15,8 @@ pub fn run(console: &mut Console<'_>) -> Result<(), CliError> {
         let [name, called] = [&*kind.plural, &*kind.kind].map(str::to_owned);
         vec![name, kind.short.join(","), kind.api_version(), kind.namespaced.to_string(), called]
     };
-    let headings = ["NAME", "SHORTNAMES", "APIVERSION", "NAMESPACED", "KIND"].map(str::to_owned).to_vec();
-    let rows: Vec<_> = std::iter::once(headings).chain(schema::kinds().map(row)).collect();
-    Ok(TableWriter::default().print(&rows, console.out)?)
+    let headings = ["NAME", "SHORTNAMES", "APIVERSION", "NAMESPACED", "KIND"];
+    Ok(output::table(&headings, schema::kinds().map(row), console.out)?)
 }
 
 #[cfg(test)]

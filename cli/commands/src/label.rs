@@ -103,8 +103,7 @@ pub(crate) async fn resolve_targets(
         match (target.name, labels) {
             (Some(name), _) => selected.push((target.kind, name)),
             (None, Some(labels)) => {
-                let filter = Filter { labels: labels.to_owned(), ..Filter::default() };
-                let (_, found) = session.list(target.kind, &filter).await?;
+                let found = session.list(target.kind, &Filter::labelled(labels)).await?;
                 selected.extend(found.iter().map(|object| (target.kind, object.name().to_owned())));
             }
             (None, None) => {

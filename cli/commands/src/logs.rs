@@ -97,8 +97,7 @@ pub fn print_sources<'a>(
 async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<LogSource>, CliError> {
     let pods = match (&arguments.selector, &arguments.pod) {
         (Some(labels), _) => {
-            let filter = Filter { labels: labels.clone(), ..Filter::default() };
-            let (_, pods) = session.list(&PODS, &filter).await?;
+            let pods = session.list(&PODS, &Filter::labelled(labels.as_str())).await?;
             if pods.is_empty() {
                 session.print_no_resources(true)?;
             }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use quorate_args::{Problems, StatusOutput};
 use quorate_client::{
-    client::{Client, unexpected},
+    client::{Client, VERSION_SKEW_HINT, unexpected},
     error::CliError,
     output::{self, escape_control_chars},
     session::Session,
@@ -25,7 +25,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Problems) -> Resul
     let namespace = session.named_namespace.clone().filter(|_| !arguments.all_namespaces);
     let list = session.query_for_display(async |session| fetch(&session.client, namespace).await).await??;
     if arguments.output == StatusOutput::Json {
-        return output::json(&serde_json::to_value(&list).map_err(io::Error::from)?, session.console.out);
+        return output::json(&list, session.console.out);
     }
     let now = session.clock.wall();
     let out = &mut *session.console.out;
@@ -49,8 +49,7 @@ pub async fn fetch(client: &Client, namespace: Option<String>) -> Result<Problem
     let request = Request::Problems { namespace };
     match client.request(request.clone()).await {
         Ok(Response::Problems(document)) => serde_json::from_slice(&document.0).map_err(|error| {
-            ApiError::new(Reason::Internal, FAILED, format!("the response is invalid: {error}"))
-                .hint("compare `quorate --version` with the node versions in `quorate nodes`")
+            ApiError::new(Reason::Internal, FAILED, format!("the response is invalid: {error}")).hint(VERSION_SKEW_HINT)
         }),
         Ok(response) => Err(unexpected(&request, &response)),
         // An older node cannot decode the request.

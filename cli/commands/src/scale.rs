@@ -2,28 +2,18 @@
 //!
 //! The command does not wait. Controllers create or delete the pods afterwards.
 
-use quorate_args::Scale;
-use quorate_client::{error::CliError, output::qualified_name, session::Session};
+use quorate_args::{DryRunArgs, Scale};
+use quorate_client::{error::CliError, session::Session};
+use quorate_objects::kinds::Kind;
 use quorate_proto::rpc::Request;
 
-use crate::resource::targets;
+use crate::patch::write_each;
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Scale) -> Result<(), CliError> {
-    let mut errors = Vec::new();
-    for target in targets::resolve(session, &arguments.what).await? {
-        let (kind, name) = target.require_name("scale")?;
-        let request = Request::Scale {
-            request: session.client.request_id(),
-            object: session.reference(kind, &name),
-            replicas: arguments.replicas,
-        };
-        match session.write(request).await {
-            Ok(changed) => {
-                session.warn(&changed.warnings)?;
-                writeln!(session.console.out, "{} scaled", qualified_name(kind, &name))?;
-            }
-            Err(error) => errors.push(error),
-        }
-    }
-    CliError::if_any(errors)
+    let scale = async |session: &Session<'_>, kind: &Kind, name: &str| {
+        let request = session.client.request_id();
+        let object = session.reference(kind, name);
+        session.write(Request::Scale { request, object, replicas: arguments.replicas }).await
+    };
+    write_each(session, &arguments.what, "scale", ["scaled", "scaled"], &DryRunArgs { dry_run: false }, scale).await
 }

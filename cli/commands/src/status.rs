@@ -10,12 +10,7 @@ use std::{
 };
 
 use quorate_args::StatusOutput;
-use quorate_client::{
-    client::unexpected,
-    error::CliError,
-    output::{self, TableWriter},
-    session::Session,
-};
+use quorate_client::{client::unexpected, error::CliError, output, session::Session};
 use quorate_objects::meta::age::human_duration;
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -54,19 +49,17 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
         Response::Overview(document) => document,
         response => return Err(unexpected(&request, &response).into()),
     };
-    let unreadable = |error: serde_json::Error| {
-        ApiError::new(Reason::Internal, "failed to decode the response", error.to_string())
-            .hint("compare `quorate --version` with the node versions in `quorate nodes`")
-    };
     if output_format == StatusOutput::Json {
-        let mut value: serde_json::Value = serde_json::from_slice(&document.0).map_err(unreadable)?;
+        let mut value: serde_json::Value = output::decode_json(&document)?;
         // An unknown value is absent, as in the rest of the document.
         if let (Some(fields), Ok(list)) = (value.as_object_mut(), &listed) {
-            fields.insert("problems".to_owned(), serde_json::to_value(&list.problems).map_err(unreadable)?);
+            let problems =
+                serde_json::to_value(&list.problems).map_err(|error| output::decode_error(error.to_string()))?;
+            fields.insert("problems".to_owned(), problems);
         }
         return output::json(&value, session.console.out);
     }
-    let overview: ClusterHealth = serde_json::from_slice(&document.0).map_err(unreadable)?;
+    let overview: ClusterHealth = output::decode_json(&document)?;
     if overview.simulated {
         session.print_simulated_note()?;
     }
@@ -127,9 +120,8 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
         writeln!(out, "Advice:     {advice}")?;
     }
     writeln!(out)?;
-    let headings = ["NAME", "ROLE", "READY", "LAG", "HEARD", "DISK", "ZONE", "VERSION", "ID"].map(str::to_owned);
-    let rows: Vec<_> = [headings.to_vec()].into_iter().chain(overview.members.iter().map(row)).collect();
-    TableWriter::default().print(&rows, out)?;
+    let headings = ["NAME", "ROLE", "READY", "LAG", "HEARD", "DISK", "ZONE", "VERSION", "ID"];
+    output::table(&headings, overview.members.iter().map(row), out)?;
     if overview.standing == MemberState::Removed {
         let because = "the node was deleted while it was running, and its peers now reject it";
         let api_error =

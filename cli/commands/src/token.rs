@@ -9,7 +9,7 @@ use quorate_client::{
     administration::{self, create_token},
     client::{Client, unexpected},
     error::CliError,
-    output::TableWriter,
+    output,
     session::Session,
 };
 use quorate_proto::{
@@ -58,8 +58,7 @@ async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
         writeln!(session.console.err, "No tokens found")?;
         return Ok(());
     }
-    let mut rows = vec![["ID", "USES LEFT", "EXPIRES"].map(str::to_owned).to_vec()];
-    rows.extend(tokens.into_iter().map(|token| vec![token.id, token.uses_left.to_string(), token.expires]));
-    TableWriter::default().print(&rows, session.console.out)?;
+    let rows = tokens.into_iter().map(|token| vec![token.id, token.uses_left.to_string(), token.expires]);
+    output::table(&["ID", "USES LEFT", "EXPIRES"], rows, session.console.out)?;
     Ok(())
 }

@@ -13,7 +13,7 @@ use quorate_args::{SortResource, Top, TopNodes, TopPods};
 use quorate_client::{
     client::unexpected,
     error::CliError,
-    output::{self, TableWriter},
+    output,
     session::{Filter, Session},
 };
 use quorate_objects::{
@@ -104,14 +104,13 @@ async fn pods(session: &mut Session<'_>, arguments: TopPods) -> Result<(), CliEr
     sort(&mut rows, arguments.sort_by);
     let names: &[&str] = if arguments.containers { &["POD", "NAME"] } else { &["NAME"] };
     let headings = filter.all_namespaces.then_some("NAMESPACE").into_iter().chain(names.iter().copied());
-    let headings: Vec<String> = headings.chain(["CPU(cores)", "MEMORY(bytes)"]).map(str::to_owned).collect();
+    let headings: Vec<&str> = headings.chain(["CPU(cores)", "MEMORY(bytes)"]).collect();
     let rows = rows.into_iter().map(|(name_cells, amounts)| name_cells.into_iter().chain(amounts.cells()).collect());
-    let rows: Vec<Vec<String>> = std::iter::once(headings).chain(rows).collect();
-    Ok(TableWriter::default().print(&rows, session.console.out)?)
+    Ok(output::table(&headings, rows, session.console.out)?)
 }
 
 async fn nodes(session: &mut Session<'_>, arguments: TopNodes) -> Result<(), CliError> {
-    let filter = named(&Filter { labels: arguments.selector, ..Filter::default() }, arguments.name.as_deref());
+    let filter = named(&Filter::labelled(arguments.selector), arguments.name.as_deref());
     let (measurement, nodes) = measure(session, &NODES, &filter).await?;
     if let (Some(name), true) = (&arguments.name, nodes.is_empty()) {
         return Err(not_found(&NODES, name).into());
@@ -131,7 +130,7 @@ async fn nodes(session: &mut Session<'_>, arguments: TopNodes) -> Result<(), Cli
         |node| nodes.iter().any(|shown| shown.name() == node),
         "its usage is unknown",
     )?;
-    let headings = ["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"].map(str::to_owned).to_vec();
+    let headings = ["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"];
     let rows = known.into_iter().map(|(name_cells, used)| {
         let node = nodes.iter().find(|node| node.name() == name_cells[0]);
         let share = |resource: &str, used: i64, unit: fn(Quantity) -> i64| {
@@ -147,8 +146,7 @@ async fn nodes(session: &mut Session<'_>, arguments: TopNodes) -> Result<(), Cli
         let [cpu_share, memory_share] = shares;
         name_cells.into_iter().chain([cpu, cpu_share, memory, memory_share]).collect()
     });
-    let rows: Vec<Vec<String>> = std::iter::once(headings).chain(rows).chain(unknown).collect();
-    Ok(TableWriter::default().print(&rows, session.console.out)?)
+    Ok(output::table(&headings, rows.chain(unknown), session.console.out)?)
 }
 
 fn named(filter: &Filter, name: Option<&str>) -> Filter {
@@ -181,7 +179,7 @@ async fn measure(
     let both =
         session.query_for_display(async |session| tokio::join!(usage(session), session.list(kind, filter))).await?;
     let (measurement, objects) = both;
-    Ok((measurement?, objects?.1))
+    Ok((measurement?, objects?))
 }
 
 async fn usage(session: &Session<'_>) -> Result<Measurement, ApiError> {
@@ -200,10 +198,7 @@ async fn fetch_readings(session: &Session<'_>) -> Result<Vec<MetricsSample>, Api
     let request = Request::Usage { forwarded: false };
     let responses = session.client.request_all(request.clone()).await?;
     let readings = responses.into_iter().map(|response| match response {
-        Response::Usage(document) => serde_json::from_slice(&document.0).map_err(|error| {
-            ApiError::new(Reason::Internal, "failed to decode the response", error.to_string())
-                .hint("compare `quorate --version` with the node versions in `quorate nodes`")
-        }),
+        Response::Usage(document) => output::decode_json(&document),
         response => Err(unexpected(&request, &response)),
     });
     readings.collect()

@@ -14,7 +14,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
 };
 
-use crate::{state_dir::StateDir, topology::Host};
+use crate::{disk::file_error, state_dir::StateDir, topology::Host};
 
 const DAY: i64 = 24 * 60 * 60;
 
@@ -44,8 +44,7 @@ pub(crate) fn run(which: &DevTarget, name: &str, offset: &str, console: &mut Con
     let state_dir = StateDir::new(which.simulated, &what)?;
     let topology = state_dir.require_topology(&what)?;
     let path = offset_file(&state_dir.host(&topology, name, &what)?);
-    atomic_file::write(&path, seconds.to_string().as_bytes())
-        .map_err(|error| ApiError::new(Reason::Internal, what, format!("{}: {error}", path.display())))?;
+    atomic_file::write(&path, seconds.to_string().as_bytes()).map_err(|error| file_error(&what, &path, &error))?;
     let shown = Timestamp::from_second((now.as_second() + seconds).max(0)).unwrap_or(now);
     writeln!(console.out, "the clock of {name} shows {}", rfc3339(shown))?;
     Ok(())

@@ -5,15 +5,15 @@
 use std::{path::Path, time::Duration};
 
 use quorate_client::{
-    client::{Client, unexpected},
+    client::Client,
     config::{Config, Context},
-    output, transport,
+    transport,
 };
 use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::{OutputFormat, Request, Response, Selection},
+    rpc::{OutputFormat, Selection},
 };
 
 use crate::topology::{Host, Topology};
@@ -59,24 +59,16 @@ fn context(contexts: &Path, topology: &Topology) -> Result<Option<Context>, ApiE
 /// Lists all nodes with a linearizable read.
 ///
 /// # Errors
-/// See [`Client::request_id`].
+/// See [`Client::request`].
 pub(crate) async fn nodes(client: &Client) -> Result<Vec<Object>, ApiError> {
-    let request = Request::List(Selection {
+    let selection = Selection {
         kind: NODES.qualified(),
         namespace: None,
         labels: String::new(),
         fields: String::new(),
         format: OutputFormat::Objects,
         read: ReadConsistency::Linearizable,
-    });
-    let mut nodes = Vec::new();
-    for response in client.request_all(request.clone()).await? {
-        let Response::Objects { objects, .. } = response else {
-            return Err(unexpected(&request, &response));
-        };
-        for document in &objects {
-            nodes.push(output::decode_object(document)?);
-        }
-    }
+    };
+    let (_revision, nodes) = client.list(selection).await?;
     Ok(nodes)
 }

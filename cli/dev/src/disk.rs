@@ -120,7 +120,7 @@ fn failure_note(host: &Host) -> PathBuf {
     host.directory.with_extension("no-disk")
 }
 
-fn file_error(what: &str, path: &Path, error: &io::Error) -> ApiError {
+pub(crate) fn file_error(what: &str, path: &Path, error: &io::Error) -> ApiError {
     ApiError::new(Reason::Internal, what, format!("{}: {error}", path.display()))
 }
 

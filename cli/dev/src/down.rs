@@ -4,15 +4,17 @@
 //! removed too. Removal is idempotent. The state directory is deleted last, so an interrupted run
 //! can be repeated.
 
-use std::{fs, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use nix::mount::{MntFlags, umount2};
 use quorate_args::HostRuntime;
 use quorate_client::{config::Config, error::CliError, output::Console};
+use quorate_fs::mount_table;
 use quorate_proto::error::{ApiError, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    disk::file_error,
     elapsed::format_elapsed,
     kubelet_dir,
     leftovers::{self, Leftovers},
@@ -55,9 +57,7 @@ pub(crate) async fn run(simulated: bool, contexts: &Path, console: &mut Console<
         })?;
     }
     remove_context(contexts, if simulated { topology::SIMULATED_CONTEXT } else { topology::CONTEXT })?;
-    quorate_fs::tree::remove(&state_dir.base).map_err(|error| {
-        ApiError::new(Reason::Internal, DOWN_FAILED, format!("{}: {error}", state_dir.base.display()))
-    })?;
+    quorate_fs::tree::remove(&state_dir.base).map_err(|error| file_error(DOWN_FAILED, &state_dir.base, &error))?;
     drop(lock);
     let what = if found.hosts.is_empty() { found.others } else { found.hosts };
     writeln!(console.out, "Removed the cluster: {} ({})", what.join(", "), format_elapsed(started))?;
@@ -83,9 +83,9 @@ async fn remove_control_groups() -> Result<(), ApiError> {
 /// mounted data does not belong to the cluster and must not be deleted with it.
 fn unmount(base: &Path) -> Result<(), ApiError> {
     let failed = |because: String| ApiError::new(Reason::Internal, DOWN_FAILED, because);
-    let table =
-        fs::read_to_string("/proc/self/mounts").map_err(|error| failed(format!("/proc/self/mounts: {error}")))?;
-    for mount in leftovers::mounts_below(base, &table) {
+    let table = mount_table::read().map_err(|error| failed(format!("/proc/self/mountinfo: {error}")))?;
+    let mount_points = table.into_iter().map(|mount| mount.mount_point).collect();
+    for mount in leftovers::mounts_below(base, mount_points) {
         umount2(&mount, MntFlags::MNT_DETACH).map_err(|error| failed(format!("{}: {error}", mount.display())))?;
     }
     Ok(())

@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_fs::if_exists;
+
 use crate::{
     network, processes,
     topology::{CONTROL_GROUP, LINK_PREFIX, NAMESPACE_PREFIX, parse_host_name},
@@ -85,24 +87,14 @@ fn remove_group(group: &Path) -> io::Result<()> {
             remove_group(&entry.path())?;
         }
     }
-    match fs::remove_dir(group) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    if_exists(fs::remove_dir(group)).map(drop)
 }
 
-/// Parses a kernel mount table and returns the mount points below `base`, innermost first.
-pub(crate) fn mounts_below(base: &Path, table: &str) -> Vec<PathBuf> {
-    let mount_points = table.lines().filter_map(|line| line.split(' ').nth(1)).map(unescape);
-    let mut below: Vec<_> = mount_points.filter(|path| path.starts_with(base)).collect();
-    below.reverse(); // The most recent mount is on top.
-    below
-}
-
-/// Decodes the mount table's octal escapes for spaces (`\040`), tabs, newlines and backslashes.
-fn unescape(path: &str) -> PathBuf {
-    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    PathBuf::from(escapes.into_iter().fold(path.to_owned(), |path, (escape, plain)| path.replace(escape, plain)))
+/// Returns the mount points below `base`, innermost first. They must be in the kernel's order.
+pub(crate) fn mounts_below(base: &Path, mut mount_points: Vec<PathBuf>) -> Vec<PathBuf> {
+    mount_points.retain(|path| path.starts_with(base));
+    mount_points.reverse(); // The most recent mount is on top.
+    mount_points
 }
 
 #[cfg(test)]
@@ -123,9 +115,8 @@ mod tests {
 
     #[test]
     fn mounts_below_state_dir_are_listed_innermost_first() {
-        let table = "/dev/sda1 / ext4 rw 0 0\ntmpfs /var/lib/quorate-dev/n1/data tmpfs rw 0 0\n\
-            overlay /var/lib/quorate-dev/n1/data/a\\040b overlay rw 0 0\ntmpfs /var/lib/quorate-devil tmpfs rw 0 0\n";
-        let below = mounts_below(Path::new("/var/lib/quorate-dev"), table);
+        let table = ["/", "/var/lib/quorate-dev/n1/data", "/var/lib/quorate-dev/n1/data/a b", "/var/lib/quorate-devil"];
+        let below = mounts_below(Path::new("/var/lib/quorate-dev"), table.map(PathBuf::from).to_vec());
         assert_eq!(below, ["/var/lib/quorate-dev/n1/data/a b", "/var/lib/quorate-dev/n1/data"].map(PathBuf::from));
     }
 }

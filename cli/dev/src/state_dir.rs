@@ -6,13 +6,14 @@
 use std::{
     fs::{self, File, TryLockError},
     io,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_proto::error::{ApiError, Reason};
 
 use crate::{
+    disk::file_error,
     leftovers::Leftovers,
     topology::{Host, Topology},
 };
@@ -75,16 +76,12 @@ impl StateDir {
         self.base.join("cluster.toml")
     }
 
-    fn failed(&self, what: &str, path: &Path, error: &io::Error) -> ApiError {
-        ApiError::new(Reason::Internal, what, format!("{}: {error}", path.display()))
-    }
-
     /// Creates the directory and locks it against concurrent changes.
     ///
     /// # Errors
     /// Fails if another process holds the lock.
     pub(crate) fn lock(&self, what: &str) -> Result<LockGuard, ApiError> {
-        let failed = |error: io::Error| self.failed(what, &self.base, &error);
+        let failed = |error: io::Error| file_error(what, &self.base, &error);
         fs::create_dir_all(&self.base).map_err(failed)?;
         let file = File::open(&self.base).map_err(failed)?;
         match file.try_lock() {
@@ -103,11 +100,8 @@ impl StateDir {
     /// Fails if the file is unreadable or malformed.
     pub(crate) fn read_topology(&self, what: &str) -> Result<Option<Topology>, ApiError> {
         let path = self.topology_path();
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(self.failed(what, &path, &error)),
-        };
+        let text = if_exists(fs::read_to_string(&path)).map_err(|error| file_error(what, &path, &error))?;
+        let Some(text) = text else { return Ok(None) };
         toml::from_str(&text).map(Some).map_err(|error| {
             let because = format!("{}: {}", path.display(), error.message());
             ApiError::new(Reason::Invalid, what, because).hint("`quorate dev down` can still remove the cluster")
@@ -145,7 +139,7 @@ impl StateDir {
     /// Fails on an I/O error.
     pub(crate) fn write(&self, topology: &Topology, what: &str) -> Result<(), ApiError> {
         let path = self.topology_path();
-        let text = toml::to_string(topology).map_err(|error| self.failed(what, &path, &io::Error::other(error)))?;
-        atomic_file::write_durable(&path, text.as_bytes()).map_err(|error| self.failed(what, &path, &error))
+        let text = toml::to_string(topology).map_err(|error| file_error(what, &path, &io::Error::other(error)))?;
+        atomic_file::write_durable(&path, text.as_bytes()).map_err(|error| file_error(what, &path, &error))
     }
 }

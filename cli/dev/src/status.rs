@@ -8,7 +8,7 @@ use quorate_args::HostRuntime;
 use quorate_client::{
     administration,
     error::CliError,
-    output::{Console, TableWriter},
+    output::{self, Console},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -47,7 +47,7 @@ pub(crate) async fn run(state_dir: &StateDir, contexts: &Path, console: &mut Con
         |process: &Option<Process>| process.as_ref().map_or_else(|| "-".to_owned(), |process| process.pid.to_string());
 
     let headings = ["HOST", "ADDRESS", "POWER", "ROLE", "DAEMON", "ENGINE", "DAEMON-MEMORY"];
-    let mut rows = vec![headings.map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     let hosts = topology.hosts(&state_dir.base);
     let mut detached = Vec::new();
     for host in &hosts {
@@ -71,7 +71,7 @@ pub(crate) async fn run(state_dir: &StateDir, contexts: &Path, console: &mut Con
             found.daemon.map_or_else(|| "-".to_owned(), |daemon| format!("{}Mi", daemon.memory / 1024)),
         ]);
     }
-    TableWriter::default().print(&rows, console.out)?;
+    output::table(&headings, rows, console.out)?;
     writeln!(console.out)?;
     writeln!(console.out, "Context:   {}", topology.context())?;
     writeln!(console.out, "State:     {}", state_dir.base.display())?;

@@ -20,10 +20,11 @@ use quorate_client::{
     client::{Client, unexpected},
     config::{self, Config, ConfigError},
     error::CliError,
-    output::{Console, TableWriter, progress::Progress},
+    output::{self, Console, progress::Progress},
     session::Session,
     terminal::blocking_io::{self, ChannelReader},
 };
+use quorate_fs::atomic_file::directory_of;
 use quorate_host::clock::{SystemClock, SystemRandom};
 use quorate_node::recovery::{
     backup::{self, BackupError, BackupSummary, RestoreReport, RestoreSource, RestoreTarget},
@@ -109,7 +110,7 @@ pub(super) async fn save_to_file(
     if !force && file.exists() {
         return Err(taken().into());
     }
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = directory_of(file);
     if !directory.is_dir() {
         let because = format!("directory {} does not exist", directory.display());
         return Err(ApiError::new(Reason::NotFound, SAVE_FAILED, because)
@@ -191,9 +192,8 @@ fn inspect(file: &Path, key: &BackupKey, console: &mut Console<'_>) -> Result<()
     let summary = backup::inspect(source).map_err(|error| backup::backup_error(&error, &name, READ_FAILED))?;
     print_summary(&summary, console.out)?;
     writeln!(console.out)?;
-    let mut rows = vec![vec!["KIND".to_owned(), "OBJECTS".to_owned()]];
-    rows.extend(summary.resources.iter().map(|(resource, count)| vec![resource.clone(), count.to_string()]));
-    TableWriter::default().print(&rows, console.out)?;
+    let rows = summary.resources.iter().map(|(resource, count)| vec![resource.clone(), count.to_string()]);
+    output::table(&["KIND", "OBJECTS"], rows, console.out)?;
     Ok(())
 }
 

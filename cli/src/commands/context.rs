@@ -6,18 +6,17 @@ use std::path::Path;
 
 use quorate_args::{Context, Global, socket_url};
 use quorate_client::{
-    cert_renewal,
-    client::{Client, unexpected},
+    administration, cert_renewal,
+    client::Client,
     config::{self, Config},
     error::CliError,
-    output::{Console, TableWriter},
+    output::{self, Console},
     transport,
 };
 use quorate_host::clock::SystemClock;
 use quorate_proto::{
     clock::{Clock as _, Timestamp},
     error::ApiError,
-    rpc::{Request, Response},
 };
 
 use crate::login::token_file::TokenFile;
@@ -100,10 +99,7 @@ pub(super) async fn renew(
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
     let user = cert_renewal::issue_new(client, wall).await?;
-    let endpoints = match client.request(Request::Endpoints).await? {
-        Response::Endpoints(endpoints) => endpoints,
-        response => return Err(unexpected(&Request::Endpoints, &response).into()),
-    };
+    let endpoints = administration::fetch_endpoints(client).await?;
     let (cluster, identity) = (user.cluster.to_string(), user.to_pem().to_string());
     let renewed = Config::update(path, |config| {
         let mut renewed = Vec::new();
@@ -136,7 +132,7 @@ fn list(config: &Config, console: &mut Console<'_>) -> Result<(), CliError> {
         )?;
         return Ok(());
     }
-    let mut rows = vec![["CURRENT", "NAME", "CLUSTER", "NAMESPACE", "ENDPOINTS"].map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     for (name, context) in &config.contexts {
         let current = if config.current.as_ref() == Some(name) { "*" } else { "" };
         let namespace = context.namespace.clone().unwrap_or_default();
@@ -148,7 +144,7 @@ fn list(config: &Config, console: &mut Console<'_>) -> Result<(), CliError> {
             context.endpoints.join(","),
         ]);
     }
-    TableWriter::default().print(&rows, console.out)?;
+    output::table(&["CURRENT", "NAME", "CLUSTER", "NAMESPACE", "ENDPOINTS"], rows, console.out)?;
     Ok(())
 }
 

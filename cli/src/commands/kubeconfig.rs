@@ -23,8 +23,7 @@ use std::{
 use data_encoding::BASE64;
 use quorate_args::{Global, socket_url};
 use quorate_client::{
-    cert_renewal,
-    client::unexpected,
+    administration, cert_renewal,
     config::{Config, Context, DEFAULT_CONTEXT},
     error::CliError,
     local_node,
@@ -36,7 +35,6 @@ use quorate_mesh::{ANY_NODE, UserIdentity};
 use quorate_proto::{
     clock::Clock as _,
     error::{ApiError, Reason, chain},
-    rpc::{Request, Response},
 };
 use serde_json::{Value, json};
 
@@ -134,10 +132,7 @@ async fn local_context(global: &Global, socket: &Path, stored: Option<&Context>)
         return Ok(None);
     }
     let client = transport::client(None, &[socket_url::format(socket)], global.request_timeout)?;
-    let mut endpoints = match client.request(Request::Endpoints).await? {
-        Response::Endpoints(endpoints) => endpoints,
-        response => return Err(unexpected(&Request::Endpoints, &response)),
-    };
+    let mut endpoints = administration::fetch_endpoints(&client).await?;
     // `kubectl` uses the first endpoint, and this machine is known to be up.
     endpoints.sort_by_cached_key(|endpoint| !is_local_address(endpoint));
     let wall = SystemClock::start().wall();

@@ -10,11 +10,10 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use quorate_args::{Notify, ReceiverFormat, SetReceiver};
 use quorate_client::{
     error::CliError,
-    output::{TableWriter, escape_control_chars},
+    output::{self, escape_control_chars},
     session::{Filter, Session},
 };
 use quorate_node::leader::notifications::{
@@ -31,8 +30,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::{query::ReadConsistency, txn::Document},
-    rpc::{Reference, Request},
+    rpc::Reference,
 };
 use serde_json::json;
 
@@ -63,14 +61,13 @@ async fn set(session: &mut Session<'_>, arguments: &SetReceiver, stdin: &mut dyn
                 let hint = "remove one with `quorate notify remove NAME`";
                 return Err(CliError::usage(SET_FAILED, ReceiverError::Count.to_string(), hint));
             }
-            replace(session, &secret).await?;
+            session.replace(&secret).await?;
         }
         None => {
             let metadata = json!({"name": NAME, "namespace": NAMESPACE});
             let data = json!({name: receiver.to_data()});
             let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
-            let object = Document(Bytes::from(secret.to_string()));
-            session.write(Request::Create { request: session.client.request_id(), object, dry_run: false }).await?;
+            session.create(&secret).await?;
         }
     }
     warn_about_old_members(session).await?;
@@ -126,7 +123,7 @@ fn invalid(error: ReceiverError) -> CliError {
 async fn warn_about_old_members(session: &mut Session<'_>) -> io::Result<()> {
     let listed = session.list(&NODES, &Filter::default()).await;
     let warning = match listed {
-        Ok((_, nodes)) => {
+        Ok(nodes) => {
             let is_old = |node: &&Object| node.is_member_without(Capability::Notifications);
             let old: Vec<&str> = nodes.iter().filter(is_old).map(Object::name).collect();
             if old.is_empty() {
@@ -154,7 +151,7 @@ async fn show(session: &mut Session<'_>) -> Result<(), CliError> {
     }
     let state = get_state(session).await?;
     let now = session.clock.wall().as_second();
-    let mut rows = vec![["NAME", "FORMAT", "INTERVAL", "PENDING", "LAST SENT", "SITE"].map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     for (name, receiver) in &settings.receivers {
         let last_sent = state.receivers.get(name).and_then(|state| state.last_sent);
         let age = last_sent.map(|time| format!("{} ago", human_duration(now.saturating_sub(time).max(0))));
@@ -167,7 +164,7 @@ async fn show(session: &mut Session<'_>) -> Result<(), CliError> {
             receiver.site.clone().unwrap_or_else(|| "-".to_owned()),
         ]);
     }
-    TableWriter::default().print(&rows, session.console.out)?;
+    output::table(&["NAME", "FORMAT", "INTERVAL", "PENDING", "LAST SENT", "SITE"], rows, session.console.out)?;
     Ok(warn_about_old_members(session).await?)
 }
 
@@ -183,7 +180,7 @@ async fn test(session: &mut Session<'_>, only: Option<&str>) -> Result<(), CliEr
         receiver.test = Some(id.clone());
         secret.set(&["data", name.as_str()], receiver.to_data());
     }
-    replace(session, &secret).await?;
+    session.replace(&secret).await?;
     warn_about_old_members(session).await?;
 
     let deadline = session.clock.now() + TEST_TIMEOUT;
@@ -219,7 +216,7 @@ async fn remove(session: &mut Session<'_>, name: &str) -> Result<(), CliError> {
     let secret = get_secret(session, NAME).await?.filter(|secret| secret.at(&["data", name]).is_some());
     let Some(mut secret) = secret else { return Err(no_receiver("failed to remove the receiver")) };
     secret.unset(&["data", name]);
-    replace(session, &secret).await?;
+    session.replace(&secret).await?;
     writeln!(session.console.out, "Receiver {name} is removed")?;
     Ok(())
 }
@@ -232,22 +229,12 @@ fn no_receiver(what: &str) -> CliError {
 async fn get_secret(session: &Session<'_>, name: &str) -> Result<Option<Object>, ApiError> {
     let reference =
         Reference { kind: SECRETS.request_name(), namespace: Some(NAMESPACE.to_owned()), name: name.to_owned() };
-    match session.get_by_reference(reference, ReadConsistency::Linearizable).await {
-        Err(error) if error.reason == Reason::NotFound => Ok(None),
-        found => found.map(Some),
-    }
+    session.find_by_reference(reference).await
 }
 
 async fn get_state(session: &Session<'_>) -> Result<State, ApiError> {
     let secret = get_secret(session, STATE_NAME).await?;
     Ok(secret.as_ref().and_then(State::parse).unwrap_or_default())
-}
-
-/// Replaces the Secret, unless it has changed since it was read.
-async fn replace(session: &Session<'_>, secret: &Object) -> Result<(), ApiError> {
-    let request = session.client.request_id();
-    session.write(Request::Replace { request, object: secret.to_document(), dry_run: false }).await?;
-    Ok(())
 }
 
 #[cfg(test)]

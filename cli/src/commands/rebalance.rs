@@ -11,7 +11,8 @@ use bytes::Bytes;
 use quorate_args::Rebalance;
 use quorate_client::{
     error::CliError,
-    session::{Filter, Session},
+    output::namespaced_name,
+    session::{Filter, Session, reference_to},
 };
 use quorate_node::rebalance::{AUTO_REBALANCE, Move, Plan, SETTING_NAMESPACE};
 use quorate_objects::{
@@ -23,7 +24,7 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     kv::txn::{Document, Revision, Versioned},
-    rpc::{Reference, Request},
+    rpc::{OutputFormat, Request},
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -115,12 +116,7 @@ async fn move_pods(
 
 /// Records the target node on a pod, for its ReplicaSet to nominate, and evicts the pod.
 async fn evict(session: &Session<'_>, planned: &Move) -> Result<(), ApiError> {
-    let pod = &planned.pod.object;
-    let object = Reference {
-        kind: PODS.qualified(),
-        namespace: pod.namespace().map(str::to_owned),
-        name: pod.name().to_owned(),
-    };
+    let object = reference_to(&PODS, &planned.pod.object);
     let patch = Document(Bytes::from(json!({"metadata": {"annotations": {REBALANCE_TO: planned.to}}}).to_string()));
     let request = session.client.request_id();
     session.write(Request::Patch { request, object: object.clone(), patch, dry_run: false }).await?;
@@ -132,10 +128,10 @@ async fn evict(session: &Session<'_>, planned: &Move) -> Result<(), ApiError> {
 /// because the API server checks each eviction.
 async fn list_cluster(session: &Session<'_>) -> Result<Snapshot, ApiError> {
     let invalid = |error: &dyn std::error::Error| ApiError::new(Reason::Internal, REBALANCE_FAILED, chain(error));
-    let filter = Filter { all_namespaces: true, ..Filter::default() };
+    let filter = Filter::everywhere();
     let (mut latest, mut rows) = (Revision::default(), Vec::new());
     for kind in [&NAMESPACES, &PRIORITYCLASSES, &NODES, &PODS, &REPLICASETS, &DEPLOYMENTS, &DISRUPTIONBUDGETS] {
-        let (revision, objects) = session.list(kind, &filter).await?;
+        let (revision, objects) = session.client.list(session.selection(kind, &filter, OutputFormat::Objects)).await?;
         latest = revision;
         for object in objects {
             let key = kind.key(object.namespace(), object.name()).map_err(|error| invalid(&error))?;
@@ -149,9 +145,4 @@ fn print_move(session: &mut Session<'_>, planned: &Move, note: &str) -> io::Resu
     let pod = &planned.pod.object;
     let from = pod.as_pod().node_name().unwrap_or_default();
     writeln!(session.console.out, "moving pod {} from {from} to {}{note}", namespaced_name(pod), planned.to)
-}
-
-/// Formats an object as `default/web-1`.
-fn namespaced_name(object: &Object) -> String {
-    format!("{}/{}", object.namespace().unwrap_or_default(), object.name())
 }

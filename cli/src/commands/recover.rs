@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, io};
 use quorate_args::{Cut, Recover};
 use quorate_client::{
     error::CliError,
-    output::{Console, TableWriter},
+    output::{self, Console},
 };
 use quorate_node::recovery::quorum_loss::{self, Position, SurvivorReport};
 use quorate_options::log_summary::{EntryId, LogSummary};
@@ -73,11 +73,8 @@ fn print_comparison(
     console: &mut Console<'_>,
 ) -> io::Result<()> {
     writeln!(console.out)?;
-    let mut rows = vec![vec!["SURVIVOR".to_owned(), "LAST ENTRY".to_owned()]];
-    rows.extend(
-        [own].into_iter().chain(others).map(|survivor| vec![survivor.name.clone(), format_last_entry(survivor)]),
-    );
-    TableWriter::default().print(&rows, console.out)?;
+    let rows = [own].into_iter().chain(others).map(|survivor| vec![survivor.name.clone(), format_last_entry(survivor)]);
+    output::table(&["SURVIVOR", "LAST ENTRY"], rows, console.out)?;
     let err = &mut *console.err;
     writeln!(err)?;
     match best.last > own.last {

@@ -15,7 +15,7 @@ use quorate_args::{SaveBackup, StatusOutput, Upgrade, UpgradeCommand};
 use quorate_client::{
     client::{Client, unexpected},
     error::CliError,
-    output::{self, TableWriter},
+    output,
     session::Session,
 };
 use quorate_proto::{
@@ -153,16 +153,16 @@ async fn show_status(session: &mut Session<'_>, output_format: StatusOutput) -> 
         writeln!(out, "Problem:  the responding member has no quorum, so this may be out of date")?;
     }
     writeln!(out)?;
-    let mut rows = vec![["NAME", "VERSION", "STATE", "REASON"].map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     for node in status.nodes {
         let reason = node.reason.unwrap_or_else(|| "-".to_owned());
         rows.push(vec![node.name, node.version, format!("{:?}", node.state), reason]);
     }
-    Ok(TableWriter::default().print(&rows, out)?)
+    Ok(output::table(&["NAME", "VERSION", "STATE", "REASON"], rows, out)?)
 }
 
 fn print_plan(planned: &UpgradeStatus, out: &mut dyn io::Write) -> io::Result<()> {
-    let mut rows = vec![["NAME", "VERSION", "ACTION"].map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     for node in &planned.nodes {
         let reason = node.reason.as_deref().unwrap_or_default();
         let action = match node.state {
@@ -173,7 +173,7 @@ fn print_plan(planned: &UpgradeStatus, out: &mut dyn io::Write) -> io::Result<()
         };
         rows.push(vec![node.name.clone(), node.version.clone(), action]);
     }
-    TableWriter::default().print(&rows, out)
+    output::table(&["NAME", "VERSION", "ACTION"], rows, out)
 }
 
 /// Sends a request, and explains the refusal of a node that cannot decode it.
@@ -200,10 +200,7 @@ async fn is_older_node(client: &Client) -> bool {
 /// Sends a request whose response is the upgrade's status.
 async fn status_after(client: &Client, request: UpgradeRequest) -> Result<UpgradeStatus, ApiError> {
     match send(client, request.clone()).await? {
-        Response::Upgrade(document) => serde_json::from_slice(&document.0).map_err(|error| {
-            ApiError::new(Reason::Internal, "failed to decode the response", error.to_string())
-                .hint("compare `quorate --version` with the node versions in `quorate nodes`")
-        }),
+        Response::Upgrade(document) => output::decode_json(&document),
         response => Err(unexpected(&request, &response)),
     }
 }

@@ -10,6 +10,7 @@ use std::io;
 
 use quorate_args::{AddUser, CredentialFormat, User};
 use quorate_client::{
+    administration,
     cert_renewal::{issue_error, request_certificate},
     client::unexpected,
     config::{Config, Context, DEFAULT_CONTEXT},
@@ -60,10 +61,7 @@ async fn add(session: &mut Session<'_>, arguments: AddUser) -> Result<(), CliErr
         let hint = "pass -n NAME for one namespace, or -A for the whole cluster";
         return Err(CliError::usage("failed to add the user", "--role needs exactly one of -n and -A", hint));
     }
-    let endpoints = match session.client.request(Request::Endpoints).await? {
-        Response::Endpoints(endpoints) => endpoints,
-        response => return Err(unexpected(&Request::Endpoints, &response).into()),
-    };
+    let endpoints = administration::fetch_endpoints(&session.client).await?;
     restrict_to_owner(&io::stdout())?;
     let (request, key) = (session.client.request_id(), PrivateKey::generate().map_err(|error| issue_error(&error))?);
     let add = |signing_request| {

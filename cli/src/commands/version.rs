@@ -4,16 +4,8 @@
 
 use std::io;
 
-use quorate_client::{
-    client::{Client, unexpected},
-    error::CliError,
-    output::Console,
-    session::Session,
-};
-use quorate_proto::{
-    error::{ApiError, Reason},
-    rpc::{Request, Response, cluster_status::ClusterHealth},
-};
+use quorate_client::{administration, client::Client, error::CliError, output::Console, session::Session};
+use quorate_proto::error::{ApiError, Reason};
 
 /// Prints this binary's version.
 pub(crate) fn print_client(console: &mut Console<'_>) -> io::Result<()> {
@@ -32,13 +24,8 @@ pub(crate) async fn run(session: &mut Session<'_>) -> Result<(), CliError> {
 
 /// Returns the version and the name of the connected node.
 async fn server_version(client: &Client) -> Result<(String, String), ApiError> {
-    let request = Request::Overview { forwarded: false };
-    let document = match client.request(request.clone()).await? {
-        Response::Overview(document) => document,
-        response => return Err(unexpected(&request, &response)),
-    };
+    let health = administration::health(client).await?;
     let failed = |because: String| ApiError::new(Reason::Internal, "failed to read the server version", because);
-    let health: ClusterHealth = serde_json::from_slice(&document.0).map_err(|error| failed(error.to_string()))?;
     let version = health.members.into_iter().find(|member| member.name == health.answered).and_then(|own| own.version);
     let version = version.ok_or_else(|| failed(format!("node {} has not reported it", health.answered)))?;
     // The node reports its version in the kubelet's format, which starts with `v`.

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_node::oidc::Tokens;
 use quorate_proto::{
     clock::Timestamp,
@@ -96,10 +96,7 @@ impl TokenFile {
 
     /// Reads the tokens. Returns `None` if the user is not logged in.
     pub(crate) fn read(&self) -> Result<Option<SavedLogin>, ApiError> {
-        let bytes = match fs::read(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| self.error(&error))?,
-        };
+        let Some(bytes) = if_exists(fs::read(&self.path)).map_err(|error| self.error(&error))? else { return Ok(None) };
         // The parser's message may quote a token.
         let malformed = |_| self.error(&"the file is malformed").hint("run `quorate login`");
         serde_json::from_slice(&bytes).map(Some).map_err(malformed)
@@ -144,10 +141,8 @@ impl LockedTokenFile<'_> {
 
     /// Deletes the tokens, if there are any.
     pub(crate) fn remove(&self) -> Result<(), ApiError> {
-        match fs::remove_file(&self.file.path).and_then(|()| atomic_file::sync_parent(&self.file.path)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.file.error(&error)),
-            _ => Ok(()),
-        }
+        let removed = fs::remove_file(&self.file.path).and_then(|()| atomic_file::sync_parent(&self.file.path));
+        if_exists(removed).map(drop).map_err(|error| self.file.error(&error))
     }
 }
 

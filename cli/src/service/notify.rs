@@ -16,6 +16,7 @@ use std::{
 };
 
 use quorate_client::local_node::{self, Health};
+use quorate_fs::if_exists;
 use sd_notify::NotifyState;
 use tokio::{
     net::UnixDatagram,
@@ -116,10 +117,7 @@ impl Relay {
         // The directory's own path may exceed the 107 bytes of a socket address.
         let directory = File::open(directory)?;
         let address = PathBuf::from(format!("/proc/{}/fd/{}/{name}", std::process::id(), directory.as_raw_fd()));
-        match fs::remove_file(&address) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_exists(fs::remove_file(&address))?;
         Ok(Some(Self { socket: UnixDatagram::bind(&address)?, address, _directory: directory }))
     }
 

@@ -5,6 +5,7 @@
 
 use std::{env, fs, io, path::Path};
 
+use quorate_fs::if_exists;
 use quorate_process::{Program, ProgramError};
 use quorate_proto::error::{ApiError, Reason};
 
@@ -163,7 +164,7 @@ impl Systemd {
             self.systemctl(&["stop", SHUTDOWN_UNIT]).await?;
         }
         for path in [LOCAL_UNIT, LOCAL_SHUTDOWN_UNIT, LOCAL_PODS_UNIT] {
-            ignore_missing(fs::remove_file(path)).map_err(|error| self.file_error(path, &error))?;
+            if_exists(fs::remove_file(path)).map_err(|error| self.file_error(path, &error))?;
         }
         self.reload().await
     }
@@ -201,15 +202,11 @@ pub(crate) fn sync_file_system(path: &Path) -> io::Result<()> {
 
 /// Removes a file, and its directory if that is then empty. Idempotent.
 pub(crate) fn remove_file_and_empty_parent(path: &Path) -> io::Result<()> {
-    ignore_missing(fs::remove_file(path))?;
+    if_exists(fs::remove_file(path))?;
     match path.parent().map_or(Ok(()), fs::remove_dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy) => Ok(()),
-        removed => ignore_missing(removed),
+        removed => if_exists(removed).map(drop),
     }
-}
-
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// The texts of the units on a machine without the package.

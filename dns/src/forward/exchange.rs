@@ -4,7 +4,7 @@
 //! source, ID and question match the query (RFC 5452). EDNS options apply to one hop only, so none
 //! of the client's are sent.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use hickory_net::{
     NetError,
@@ -16,12 +16,12 @@ use hickory_proto::{
     op::{DnsRequest, DnsRequestOptions, DnsResponse, Edns, Message, Query, ResponseCode},
     rr::{DNSClass, LowerName, RecordType},
 };
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use tokio::{io::AsyncReadExt as _, net::TcpStream};
 
-use crate::message::{DnssecFlags, MAX_UDP_PAYLOAD};
+use crate::{
+    message::{DnssecFlags, MAX_UDP_PAYLOAD},
+    server::framing,
+};
 
 /// Timeout for a UDP query, including hickory's retransmissions.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,9 +82,8 @@ async fn over_udp(server: SocketAddr, query: Message) -> Result<DnsResponse, Net
 
 async fn over_tcp(server: SocketAddr, query: &Message) -> Result<DnsResponse, NetError> {
     let bytes = query.to_vec()?;
-    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
     let mut stream = TcpStream::connect(server).await?;
-    stream.write_all(&[&length.to_be_bytes()[..], &bytes].concat()).await?;
+    framing::write(&mut stream, &bytes).await?;
     let mut buffer = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut buffer).await?;
     let response = DnsResponse::from_buffer(buffer)?;

@@ -471,14 +471,13 @@ async fn public_clients_are_refused() {
 }
 
 #[tokio::test]
-async fn port_in_use_error_has_a_hint() {
+async fn port_in_use_error_names_the_address() {
     let (first, _guard) = start_with_zone(&[]);
     let taken = first.addresses()[0];
     let config = Config { listen: vec![taken], ..config(settings(), &[]) };
     let error = server::start(config, &ConstantRandom(7), &TaskTracker::new(), &CancellationToken::new()).unwrap_err();
-    let api_error = error.to_api_error();
-    assert_eq!(api_error.what, format!("failed to bind the DNS server to {taken} over UDP"));
-    assert!(api_error.hint.unwrap().contains(&format!("sport = {}", taken.port())));
+    assert_eq!(error.to_string(), format!("failed to bind the DNS server to {taken} over UDP"));
+    assert_eq!(error.source.kind(), std::io::ErrorKind::AddrInUse);
 }
 
 #[tokio::test]

@@ -17,12 +17,8 @@ use tokio::{
 pub use crate::server::framing::FrameError;
 use crate::{message::Transport, responder::Responder, server::framing};
 
-/// The ALPN of DNS over QUIC.
-pub const ALPN: &[u8] = b"doq";
 /// Connection close code for a protocol violation by the peer (RFC 9250 §8.4).
 pub const DOQ_PROTOCOL_ERROR: u32 = 2;
-/// Stream reset code for an internal error.
-pub const DOQ_INTERNAL_ERROR: u32 = 1;
 /// Timeout for receiving a complete query, and for writing the response.
 pub const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -230,7 +230,8 @@ impl Agent {
             changed: Arc::clone(&changed),
             stopped: shutdown.clone(),
         };
-        tasks.spawn(Arc::clone(&outbox).run(reporter, task_registry.register("pod_status"), shutdown.clone()));
+        let reports = Arc::clone(&outbox).run(reporter, task_registry.register("pod_status"));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(reports));
         for (resource, name) in [(Resource::Memory, "memory_eviction"), (Resource::Disk, "disk_eviction")] {
             let task = task_registry.register(name);
             let (node, runtime, reclaim_images) = (config.node.clone(), Arc::clone(&runtime), Arc::clone(&full));
@@ -238,8 +239,10 @@ impl Agent {
             tasks.spawn(shutdown.clone().run_until_cancelled_owned(evictor.run(samples.subscribe(), messages.clone())));
         }
         let (disk, needs, time) = (Arc::clone(&runtime), snapshots.clone(), Arc::clone(&clock));
-        tasks.spawn(gc::run(disk, peers, needs, time, full, task_registry.register("image_gc"), shutdown.clone()));
-        tasks.spawn(inventory.run(Arc::clone(&runtime), task_registry.register("image_inventory"), shutdown.clone()));
+        let collection = gc::run(disk, peers, needs, time, full, task_registry.register("image_gc"));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(collection));
+        let refresh = inventory.run(Arc::clone(&runtime), task_registry.register("image_inventory"));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh));
         tasks.spawn(node_pressure::run(
             Arc::clone(&runtime),
             Arc::clone(&clock),
@@ -248,12 +251,12 @@ impl Agent {
             task_registry.register("node_pressure"),
             shutdown.clone(),
         ));
-        tasks.spawn(sync::watch_runtime_events(
+        let events = sync::watch_runtime_events(
             Arc::clone(&runtime),
             Arc::clone(&changed),
             task_registry.register("runtime_events"),
-            shutdown.clone(),
-        ));
+        );
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(events));
         let executor = ActionExecutor {
             runtime,
             images,
@@ -263,7 +266,7 @@ impl Agent {
             attach_gate,
             volumes,
             replicated_mounts,
-            device_manager: Arc::clone(&device_manager),
+            device_manager,
             messages,
             sandbox_suspected: Arc::default(),
             in_flight: Arc::new(InFlight::new(config.parallel_starts)),
@@ -289,7 +292,6 @@ impl Agent {
             plans: PlanCache::default(),
             verify_incremental,
             devices: DeviceAllocations::default(),
-            device_manager,
             removals: BTreeMap::new(),
             observed: None,
             wall_steps: sync::wall_steps::WallSteps::default(),

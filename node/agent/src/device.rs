@@ -11,6 +11,7 @@ mod allocation;
 mod checkpoint;
 mod dra;
 mod edits;
+#[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod inventory;
 mod ledger;

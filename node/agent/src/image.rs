@@ -15,13 +15,11 @@ mod resolve;
 mod transfer;
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Weak, atomic::AtomicU64},
     time::Duration,
 };
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
-use parking_lot::Mutex;
 use quorate_objects::{
     image::{Pins, can_run, pins_for_pod},
     snapshot::Snapshot,
@@ -38,8 +36,8 @@ use tokio::{
 use self::inventory::Inventory;
 pub use self::transfer::{ImageOffer, ImagePeers};
 use quorate_runtime::{
-    Archive, ArchivedImage, Credentials, FailureCause, Image, LayerSelection, OWNERSHIP_TAG_REPOSITORY, PodRef,
-    PullProgress, Runtime, RuntimeError,
+    Archive, ArchivedImage, Credentials, FailureCause, Image, KeyedLocks, LayerSelection, OWNERSHIP_TAG_REPOSITORY,
+    PodRef, PullProgress, Runtime, RuntimeError,
 };
 
 use crate::status::reporter::Reporter;
@@ -72,7 +70,7 @@ pub struct ImageManager {
     /// archives.
     export_permits: Arc<Semaphore>,
     /// One lock per image ID, held while the image is fetched.
-    in_flight: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
+    in_flight: Arc<KeyedLocks>,
 }
 
 impl std::fmt::Debug for ImageManager {
@@ -214,15 +212,8 @@ impl ImageManager {
         received: &'a Arc<AtomicU64>,
     ) -> BoxFuture<'a, Result<(Image, Option<String>), RuntimeError>> {
         Box::pin(async move {
-            let permit = Arc::clone(self.lock().entry(id.to_owned()).or_default());
-            let got = {
-                let _turn = permit.lock().await;
-                self.fetch_locked(id, received).await
-            };
-            drop(permit);
-            // Also removes the locks of fetches that were cancelled.
-            self.lock().retain(|_, waiting| Arc::strong_count(waiting) > 1);
-            got
+            let _turn = self.in_flight.lock(id).await;
+            self.fetch_locked(id, received).await
         })
     }
 
@@ -236,10 +227,6 @@ impl ImageManager {
         let (image, node) = fetched.inspect_err(|error| self.trigger_gc_if_disk_full(error))?;
         self.inventory.record_present(&image.id);
         Ok((image, Some(node)))
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, Arc<tokio::sync::Mutex<()>>>> {
-        self.in_flight.lock()
     }
 
     /// Returns the current pins of a container with the image `image`.

@@ -35,6 +35,7 @@ mod volume;
 pub use agent::volume_users::{Frozen, VolumeUserError};
 pub use agent::{Agent, AgentDependencies};
 pub use config::{Config, Ipv6Config};
+#[cfg(any(test, feature = "fuzz"))]
 pub use device::fuzz::{device_checkpoint_seeds, restore_device_checkpoint};
 pub use device::{DeviceCount, DeviceReport};
 pub use eviction::{allocatable::Allocatable, node_pressure::NodePressure};

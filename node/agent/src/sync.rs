@@ -64,7 +64,7 @@ use self::{
 };
 use crate::{
     config::Config,
-    device::{DeviceAllocations, registry::DeviceManager},
+    device::DeviceAllocations,
     pod::{
         BoundPod,
         cgroup_limits::MachineCapacity,
@@ -111,7 +111,6 @@ pub(crate) struct SyncLoop {
     pub(crate) plans: PlanCache,
     /// Whether to plan current pods too, to check that this has no effect.
     pub(crate) verify_incremental: bool,
-    pub(crate) device_manager: Arc<DeviceManager>,
     /// Current device allocations.
     pub(crate) devices: DeviceAllocations,
     /// Persistent volume removals by volume UID: the task, and the earliest retry time if the
@@ -429,7 +428,7 @@ impl SyncLoop {
     fn allocate_devices(&mut self, observed: &[&Container]) {
         let pods = self.pods.values().filter_map(|worker| worker.bound.as_deref());
         if let Some(info) = &*self.info.borrow() {
-            self.devices = self.device_manager.allocate(info, pods, observed);
+            self.devices = self.executor.device_manager.allocate(info, pods, observed);
         }
     }
 
@@ -656,32 +655,21 @@ impl SyncLoop {
 }
 
 /// Watches the runtime's events, reconnecting after failures, and notifies `changed`.
-pub(crate) async fn watch_runtime_events(
-    runtime: Arc<dyn Runtime>,
-    changed: Arc<Notify>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let watch = async {
-        loop {
-            let opened = runtime.events().await;
-            task.report(opened.as_ref());
-            if let Ok(mut events) = opened {
-                // Relist to pick up changes from before this stream was opened.
-                changed.notify_one();
-                while let Some(Ok(())) = events.next().await {
-                    changed.notify_one();
-                }
-                // The runtime may be down. The next listing detects that.
+pub(crate) async fn watch_runtime_events(runtime: Arc<dyn Runtime>, changed: Arc<Notify>, task: TaskHandle) {
+    loop {
+        let opened = runtime.events().await;
+        task.report(opened.as_ref());
+        if let Ok(mut events) = opened {
+            // Relist to pick up changes from before this stream was opened.
+            changed.notify_one();
+            while let Some(Ok(())) = events.next().await {
                 changed.notify_one();
             }
-            // No exponential backoff: without a stream, container exits are noticed only every
-            // `RESYNC_INTERVAL`.
-            tokio::time::sleep(RUNTIME_RETRY_DELAY).await;
+            // The runtime may be down. The next listing detects that.
+            changed.notify_one();
         }
-    };
-    tokio::select! {
-        () = shutdown.cancelled() => {}
-        () = watch => {}
+        // No exponential backoff: without a stream, container exits are noticed only every
+        // `RESYNC_INTERVAL`.
+        tokio::time::sleep(RUNTIME_RETRY_DELAY).await;
     }
 }

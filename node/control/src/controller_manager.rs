@@ -22,7 +22,7 @@ use std::{
 
 use quorate_objects::snapshot::{DependencyTracker, Difference, Snapshot, Stored};
 use quorate_proto::{
-    clock::{Instant, Timestamp},
+    clock::{Instant, Timestamp, distance},
     kv::{
         key::Key,
         txn::{MAX_OPERATIONS, MAX_TXN, Txn},
@@ -260,7 +260,7 @@ impl Premises {
 
     fn still_hold(&self, now: &Self) -> bool {
         let exact = |premises: &Self| (premises.event_lifetime, premises.is_cold_start, premises.leading_since);
-        let step = now.leader_start_time.duration_since(self.leader_start_time).unsigned_abs();
+        let step = distance(now.leader_start_time, self.leader_start_time);
         exact(self) == exact(now) && step <= MAX_CLOCK_STEP
     }
 }

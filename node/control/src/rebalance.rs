@@ -16,7 +16,10 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_policy::workload::disruption_budget::{self, DisruptionReason};
-use quorate_proto::{clock::Timestamp, kv::txn::Txn};
+use quorate_proto::{
+    clock::{Timestamp, distance},
+    kv::txn::Txn,
+};
 
 pub use crate::scheduler::rebalance_plan::{Move, Plan};
 use crate::{
@@ -87,7 +90,7 @@ pub fn reconcile(objects: &Snapshot, context: &ReconcileContext<'_>) -> Decision
 /// from another node's clock.
 fn is_recent(timestamp: Option<&str>, period: Duration, wall: Timestamp) -> bool {
     let timestamp = timestamp.and_then(|timestamp| timestamp.parse::<Timestamp>().ok());
-    timestamp.is_some_and(|timestamp| wall.duration_since(timestamp).unsigned_abs() < period)
+    timestamp.is_some_and(|timestamp| distance(wall, timestamp) < period)
 }
 
 #[cfg(test)]

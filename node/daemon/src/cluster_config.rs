@@ -14,6 +14,7 @@ use quorate_objects::{
     dual_stack::{DualStack, EXTRA_BITS, Ipv6Ranges},
     kinds::CLUSTERS,
     object::Object,
+    settings::read_cluster,
     snapshot::Snapshot,
 };
 use quorate_options::voters::{InvalidVoterCount, MAX_VOTERS, check_voters};
@@ -148,8 +149,8 @@ impl ClusterSettings {
     /// Reads the settings from a snapshot. Returns `None` before the cluster is bootstrapped.
     #[must_use]
     pub fn read(snapshot: &Snapshot) -> Option<Self> {
-        let stored = snapshot.find(&CLUSTERS, None, CLUSTER)?;
-        Self::deserialize(stored.object.at(&["spec"])?).ok()
+        let parse = |cluster: &Object| Self::deserialize(cluster.at(&["spec"])?).ok();
+        Option::clone(&read_cluster(snapshot, parse))
     }
 }
 

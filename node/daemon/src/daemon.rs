@@ -92,6 +92,9 @@ pub enum Engine {
     Simulated,
 }
 
+/// Maximum number of addresses tried per configured peer name.
+const MAX_RESOLVED: usize = 4;
+
 /// The daemon's configuration.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -143,6 +146,20 @@ pub struct Settings {
     /// The arguments with which this program runs the Ingress proxy, to which the daemon adds a
     /// directory. A simulated node runs no proxy.
     pub ingress_arguments: Vec<String>,
+}
+
+impl Settings {
+    /// Resolves the configured peer addresses. Names that do not resolve are skipped, and the caller retries later.
+    async fn resolve_peers(&self) -> Vec<SocketAddr> {
+        let mut found = Vec::new();
+        for peer in &self.peers {
+            match tokio::net::lookup_host(peer).await {
+                Ok(addresses) => found.extend(addresses.take(MAX_RESOLVED)),
+                Err(error) => tracing::debug!(peer, %error, "failed to resolve peer address"),
+            }
+        }
+        found
+    }
 }
 
 /// Returns whether a data directory contains a node or part of one. No cluster is bootstrapped over

@@ -34,13 +34,14 @@
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Read as _, Write as _},
+    net::SocketAddr,
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_mesh::join::Peer;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -119,6 +120,14 @@ pub(crate) struct NodeRecord {
     /// The pending cleanup of former members after a restore or recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<RecoveryKind>,
+}
+
+impl NodeRecord {
+    /// Returns the last known addresses of the members other than `own`.
+    pub(crate) fn peer_addresses(&self, own: NodeId) -> Vec<SocketAddr> {
+        let others = self.peers.iter().filter(|peer| peer.node != own);
+        others.flat_map(|peer| peer.addresses.clone()).collect()
+    }
 }
 
 /// The way in which a state lost its members. Stored as JSON.
@@ -547,10 +556,7 @@ fn strip_checksum(bytes: &[u8]) -> Option<&[u8]> {
 
 /// Treats `NotFound` from a removal as success.
 fn ignore_not_found(path: PathBuf, removed: io::Result<()>) -> Result<(), DataDirError> {
-    match removed {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(|source| DataDirError::File { path, doing: "remove", source }),
-    }
+    if_exists(removed).map(drop).map_err(|source| DataDirError::File { path, doing: "remove", source })
 }
 
 /// Returns the checksum of a JSON value. Fields are sorted, so it does not depend on the
@@ -561,10 +567,7 @@ fn checksum(value: &Value) -> String {
 
 fn read(path: &Path, max_bytes: u64) -> Result<Option<Vec<u8>>, DataDirError> {
     let failed = |source| DataDirError::File { path: path.to_owned(), doing: "read", source };
-    let file = match fs::File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(failed)?,
-    };
+    let Some(file) = if_exists(fs::File::open(path)).map_err(failed)? else { return Ok(None) };
     let mut bytes = Vec::new();
     file.take(max_bytes + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > max_bytes {

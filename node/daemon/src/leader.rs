@@ -170,7 +170,7 @@ impl LeaderTasks {
     fn spawn_controllers(&self, spawner: &Spawner, end: &CancellationToken) {
         let (recommendations_tx, recommended) = watch::channel(Arc::default());
         let sampler = self.metrics_task(recommendations_tx, spawner.tracker.clone());
-        spawner.spawn("autoscaler_metrics", |task| sampler.run(task, end.clone()));
+        spawner.spawn_until("autoscaler_metrics", end, |task| Arc::new(sampler).run(task));
         let admission = PodAdmission::new(spawner.tracker.clone(), end.clone());
         spawner.spawn("controllers", |task| self.clone().run_controllers(recommended, admission, task, end.clone()));
         spawner.spawn("api_services", |task| api_services::run(self.clone(), task, end.clone()));
@@ -179,7 +179,7 @@ impl LeaderTasks {
         spawner.spawn("rebalance", |task| rebalance::run(self.clone(), task, end.clone()));
         spawner.spawn_until("standby_images", end, |task| standby_images::run(self.clone(), task));
         spawner.spawn("ingress_certificates", |task| ingress_certificates::run(self.clone(), task, end.clone()));
-        spawner.spawn("token_secrets", |task| token_secrets::run(self.clone(), task, end.clone()));
+        spawner.spawn_until("token_secrets", end, |task| token_secrets::run(self.clone(), task));
         spawner.spawn("keys", |task| keys::run(self.clone(), task, end.clone()));
         spawner.spawn("notifications", |task| notifications::run(self.clone(), task, end.clone()));
         spawner.spawn("upgrade_planner", |task| upgrade::run(self.clone(), task, end.clone()));

@@ -45,7 +45,6 @@ use tokio::sync::OnceCell;
 use crate::{
     cache::Snapshots,
     local::LocalNode,
-    membership::registration,
     peer::api_call::{self, CallError},
 };
 
@@ -101,7 +100,7 @@ impl MetricsReader {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let reads = snapshot.list(&NODES).filter(|node| !node_role::is_witness(&node.object)).map(async |stored| {
             let node = stored.object.name().to_owned();
-            let read = match registration::node_id(&stored.object) {
+            let read = match stored.object.as_node().id() {
                 Some(id) if id == self.local.node => return self.read_local().await,
                 Some(id) => self.read_remote(id).await.map_err(|error| chain(&error)),
                 None => Err("the node is not a member".to_owned()),

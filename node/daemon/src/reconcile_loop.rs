@@ -40,12 +40,6 @@ impl Trigger {
     }
 }
 
-impl Default for Trigger {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 /// Runs passes until `shutdown` is cancelled or the snapshot channel closes.
 pub(crate) async fn run<Pass>(
     mut snapshots: Snapshots,

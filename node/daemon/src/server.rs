@@ -212,8 +212,7 @@ impl Services {
             }
             (ConnectionClass::Peer, StreamHeader::AddressLookup) => {
                 let sought = peer::receive::<Vec<NodeId>>(&mut reader, cap::API).await?;
-                peer::send(&mut writer, &self.links.peer_addresses(&sought), cap::API).await?;
-                writer.shutdown().await.map_err(LinkError::Broken)
+                respond(writer, &self.links.peer_addresses(&sought)).await
             }
             (ConnectionClass::Peer, StreamHeader::Clock) => respond(writer, &ClockReading::take(&*self.clock)).await,
             (ConnectionClass::Data, StreamHeader::Tunnel) => {

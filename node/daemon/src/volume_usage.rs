@@ -12,9 +12,7 @@ use std::{
     time::Duration,
 };
 
-use nix::sys::statvfs::statvfs;
 use quorate_agent::Reporter;
-use quorate_fs::submounts::is_mount_point;
 use quorate_objects::{capability::Capability, feature_gate, object::Object, snapshot::Snapshot};
 use quorate_proto::{
     error::chain,
@@ -31,7 +29,11 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::listing::list;
 use crate::{
-    metrics::{MetricsReader, reports::NodeReports, volume_meter::VolumeMeter},
+    metrics::{
+        MetricsReader,
+        reports::NodeReports,
+        volume_meter::{FileSystem, VolumeMeter},
+    },
     task::Spawner,
 };
 
@@ -119,28 +121,15 @@ async fn free_bytes(data_dir: &Path) -> Result<u64, VolumeError> {
     Ok(space.free_bytes)
 }
 
-/// The space in the file system of a replicated volume.
-#[derive(Debug, Clone, Copy)]
-struct FileSystem {
-    used_bytes: u64,
-    available_bytes: u64,
-}
-
-/// Measures those of the replicated volumes that are mounted. It reads no disk, so a frozen one answers too.
+/// Measures those of the replicated volumes that are mounted.
 async fn measure_file_systems(data_dir: &Path, slots: Vec<Slot>) -> Result<BTreeMap<Slot, FileSystem>, VolumeError> {
     let mounts = data_dir.join(DIRECTORY).join(MOUNTS);
     files::blocking("measure the volumes in", &mounts, move |mounts| {
         let mut measured = BTreeMap::new();
         for slot in slots {
-            let mount_point = mounts.join(slot.to_string());
-            // The bare mount point would give the figures of the node's disk.
-            if !is_mount_point(&mount_point)? {
-                continue;
+            if let Some(file_system) = FileSystem::measure(&mounts.join(slot.to_string()))? {
+                measured.insert(slot, file_system);
             }
-            let found = statvfs(&mount_point)?;
-            let used_bytes = found.blocks().saturating_sub(found.blocks_free()).saturating_mul(found.fragment_size());
-            let available_bytes = found.blocks_available().saturating_mul(found.fragment_size());
-            measured.insert(slot, FileSystem { used_bytes, available_bytes });
         }
         Ok(measured)
     })

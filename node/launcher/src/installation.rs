@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_process::ProgramError;
 use thiserror::Error;
 
@@ -364,10 +364,7 @@ impl Installation {
 
     fn read(&self) -> Result<State, InstallError> {
         let path = self.directory.join(STATE_FILE);
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(State::default()),
-            read => read.map_err(file_error(&path))?,
-        };
+        let Some(bytes) = if_exists(fs::read(&path)).map_err(file_error(&path))? else { return Ok(State::default()) };
         let mut state: State = serde_json::from_slice(&bytes).map_err(io::Error::from).map_err(file_error(&path))?;
         if state.upgrade.as_ref().is_some_and(|upgrade| UNRECORDED_TRIAL.get() == Some(&upgrade.id)) {
             state.fail_trial(UNRECORDED);
@@ -407,10 +404,7 @@ impl Installation {
     fn remove_unused_programs(&self) -> Result<(), InstallError> {
         let state = self.read()?;
         let programs = self.directory.join("programs");
-        let entries = match fs::read_dir(&programs) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            entries => entries.map_err(file_error(&programs))?,
-        };
+        let Some(entries) = if_exists(fs::read_dir(&programs)).map_err(file_error(&programs))? else { return Ok(()) };
         for entry in entries {
             let entry = entry.map_err(file_error(&programs))?;
             if !state.needs_program(&entry.file_name().to_string_lossy()) {

@@ -1,7 +1,7 @@
-//! The Identity and Node services of the Container Storage Interface, version 1.
+//! The Node service of the Container Storage Interface, version 1.
 //!
 //! Messages and fields have the names and numbers of the specification. Its nested types are in
-//! modules that are named after the enclosing message.
+//! modules that are named after the enclosing message. A message without fields is `()`.
 //!
 //! Invariant: `Debug` shows no secret. That includes the volume context, which carries service
 //! account tokens, and the mount flags, which may carry passwords.
@@ -14,12 +14,6 @@ use prost::Message;
 
 pub use self::client::NodeClient;
 
-/// The method that returns a driver's name and version.
-pub const GET_PLUGIN_INFO: &str = "/csi.v1.Identity/GetPluginInfo";
-/// The method that returns the services of a driver.
-pub const GET_PLUGIN_CAPABILITIES: &str = "/csi.v1.Identity/GetPluginCapabilities";
-/// The method that checks a driver's health.
-pub const PROBE: &str = "/csi.v1.Identity/Probe";
 /// The method that makes a volume available on the node.
 pub const NODE_STAGE_VOLUME: &str = "/csi.v1.Node/NodeStageVolume";
 /// The method that undoes [`NODE_STAGE_VOLUME`].
@@ -36,120 +30,6 @@ pub const NODE_EXPAND_VOLUME: &str = "/csi.v1.Node/NodeExpandVolume";
 pub const NODE_GET_CAPABILITIES: &str = "/csi.v1.Node/NodeGetCapabilities";
 /// The method that returns the node's ID, topology and volume limit.
 pub const NODE_GET_INFO: &str = "/csi.v1.Node/NodeGetInfo";
-
-/// The request of [`GET_PLUGIN_INFO`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct GetPluginInfoRequest {}
-
-/// The response of [`GET_PLUGIN_INFO`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct GetPluginInfoResponse {
-    /// The driver's name.
-    #[prost(string, tag = "1")]
-    pub name: String,
-    /// The driver's version.
-    #[prost(string, tag = "2")]
-    pub vendor_version: String,
-    /// Further facts about the driver.
-    #[prost(btree_map = "string, string", tag = "3")]
-    pub manifest: BTreeMap<String, String>,
-}
-
-/// The request of [`GET_PLUGIN_CAPABILITIES`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct GetPluginCapabilitiesRequest {}
-
-/// The response of [`GET_PLUGIN_CAPABILITIES`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct GetPluginCapabilitiesResponse {
-    /// What the driver supports.
-    #[prost(message, repeated, tag = "1")]
-    pub capabilities: Vec<PluginCapability>,
-}
-
-/// A feature of a driver as a whole.
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct PluginCapability {
-    /// The feature.
-    #[prost(oneof = "plugin_capability::Type", tags = "1, 2")]
-    pub r#type: Option<plugin_capability::Type>,
-}
-
-/// The nested types of [`PluginCapability`].
-pub mod plugin_capability {
-    /// The kinds of features.
-    #[derive(Clone, PartialEq, Eq, prost::Oneof)]
-    pub enum Type {
-        /// A service.
-        #[prost(message, tag = "1")]
-        Service(Service),
-        /// A kind of expansion.
-        #[prost(message, tag = "2")]
-        VolumeExpansion(VolumeExpansion),
-    }
-
-    /// A service of the driver.
-    #[derive(Clone, PartialEq, Eq, prost::Message)]
-    pub struct Service {
-        /// The service.
-        #[prost(enumeration = "service::Type", tag = "1")]
-        pub r#type: i32,
-    }
-
-    /// The nested types of [`Service`].
-    pub mod service {
-        /// The optional services.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
-        #[repr(i32)]
-        pub enum Type {
-            /// Not set, or of a later version.
-            Unknown = 0,
-            /// The Controller service.
-            ControllerService = 1,
-            /// Volumes have a topology.
-            VolumeAccessibilityConstraints = 2,
-            /// The GroupController service.
-            GroupControllerService = 3,
-            /// The SnapshotMetadata service.
-            SnapshotMetadataService = 4,
-        }
-    }
-
-    /// The support for expansion.
-    #[derive(Clone, PartialEq, Eq, prost::Message)]
-    pub struct VolumeExpansion {
-        /// When a volume can grow.
-        #[prost(enumeration = "volume_expansion::Type", tag = "1")]
-        pub r#type: i32,
-    }
-
-    /// The nested types of [`VolumeExpansion`].
-    pub mod volume_expansion {
-        /// The times at which a volume can grow.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
-        #[repr(i32)]
-        pub enum Type {
-            /// Not set, or of a later version.
-            Unknown = 0,
-            /// Also while it is published.
-            Online = 1,
-            /// Only while it is not published.
-            Offline = 2,
-        }
-    }
-}
-
-/// The request of [`PROBE`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct ProbeRequest {}
-
-/// The response of [`PROBE`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct ProbeResponse {
-    /// Whether the driver is ready. It is if this is absent.
-    #[prost(message, optional, tag = "1")]
-    pub ready: Option<bool>,
-}
 
 /// The way in which a volume is used.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -294,10 +174,6 @@ impl fmt::Debug for NodeStageVolumeRequest {
     }
 }
 
-/// The response of [`NODE_STAGE_VOLUME`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct NodeStageVolumeResponse {}
-
 /// The request of [`NODE_UNSTAGE_VOLUME`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct NodeUnstageVolumeRequest {
@@ -308,10 +184,6 @@ pub struct NodeUnstageVolumeRequest {
     #[prost(string, tag = "2")]
     pub staging_target_path: String,
 }
-
-/// The response of [`NODE_UNSTAGE_VOLUME`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct NodeUnstageVolumeResponse {}
 
 /// The request of [`NODE_PUBLISH_VOLUME`].
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -356,10 +228,6 @@ impl fmt::Debug for NodePublishVolumeRequest {
     }
 }
 
-/// The response of [`NODE_PUBLISH_VOLUME`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct NodePublishVolumeResponse {}
-
 /// The request of [`NODE_UNPUBLISH_VOLUME`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct NodeUnpublishVolumeRequest {
@@ -370,10 +238,6 @@ pub struct NodeUnpublishVolumeRequest {
     #[prost(string, tag = "2")]
     pub target_path: String,
 }
-
-/// The response of [`NODE_UNPUBLISH_VOLUME`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct NodeUnpublishVolumeResponse {}
 
 /// The request of [`NODE_GET_VOLUME_STATS`].
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -443,10 +307,6 @@ pub struct VolumeCondition {
     pub message: String,
 }
 
-/// The request of [`NODE_GET_CAPABILITIES`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct NodeGetCapabilitiesRequest {}
-
 /// The response of [`NODE_GET_CAPABILITIES`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct NodeGetCapabilitiesResponse {
@@ -504,10 +364,6 @@ pub mod node_service_capability {
         }
     }
 }
-
-/// The request of [`NODE_GET_INFO`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct NodeGetInfoRequest {}
 
 /// The response of [`NODE_GET_INFO`].
 #[derive(Clone, PartialEq, Eq, Message)]

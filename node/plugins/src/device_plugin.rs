@@ -33,10 +33,6 @@ const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of `PreStartContainer`, as the API defines it.
 const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A message without fields.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Empty {}
-
 /// The request of [`REGISTER`]. Its options are not decoded, because [`GET_OPTIONS`] overrides them.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RegisterRequest {
@@ -229,7 +225,7 @@ impl DevicePluginClient {
     /// # Errors
     /// Fails if the plugin is unreachable or returns an error.
     pub async fn options(&self) -> Result<DevicePluginOptions, Status> {
-        self.client.call(GET_OPTIONS, &Empty {}, QUERY_TIMEOUT).await
+        self.client.call(GET_OPTIONS, &(), QUERY_TIMEOUT).await
     }
 
     /// Calls [`LIST_AND_WATCH`]. The stream has no timeout.
@@ -237,7 +233,7 @@ impl DevicePluginClient {
     /// # Errors
     /// Fails if the plugin is unreachable.
     pub async fn list_and_watch(&self) -> Result<BoxStream<'static, Result<ListAndWatchResponse, Status>>, Status> {
-        self.client.stream(LIST_AND_WATCH, &Empty {}, QUERY_TIMEOUT).await
+        self.client.stream(LIST_AND_WATCH, &(), QUERY_TIMEOUT).await
     }
 
     /// Calls [`GET_PREFERRED_ALLOCATION`] for one container, and returns the chosen IDs.
@@ -270,8 +266,7 @@ impl DevicePluginClient {
     /// # Errors
     /// Fails if the plugin is unreachable or returns an error.
     pub async fn pre_start(&self, ids: Vec<String>) -> Result<(), Status> {
-        let _: Empty = self.client.call(PRE_START_CONTAINER, &DeviceIds { ids }, PRE_START_TIMEOUT).await?;
-        Ok(())
+        self.client.call(PRE_START_CONTAINER, &DeviceIds { ids }, PRE_START_TIMEOUT).await
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_apiserver::ObjectStore;
 use quorate_launcher::{Installation, LocalPhase, package::local_architecture};
 use quorate_objects::{node_role, upgrade::Upgrade};
@@ -95,18 +95,14 @@ struct Notes {
 }
 
 impl Machine {
-    fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock()
-    }
-
     /// Records the error of the installer's last step for the node's report.
     pub(super) fn set_setback(&self, setback: Option<Setback>) {
-        self.notes().setback = setback;
+        self.notes.lock().setback = setback;
     }
 
     /// Returns the digests of the uploads that a client may still start an upgrade with.
     pub(super) fn recent_uploads(&self) -> Vec<String> {
-        let mut notes = self.notes();
+        let mut notes = self.notes.lock();
         notes.uploads.retain(|_, last| last.elapsed() < UPLOAD_RETENTION);
         notes.uploads.keys().cloned().collect()
     }
@@ -125,7 +121,7 @@ impl Machine {
         });
         let preferred_format =
             *self.preferred_format.get_or_init(|| crate::settings::wire_format(self.installation.preferred_format()));
-        let setback = self.notes().setback.clone();
+        let setback = self.notes.lock().setback.clone();
         Ok(NodeReport {
             version: version.to_owned(),
             architecture: local_architecture().to_owned(),
@@ -174,7 +170,7 @@ impl UpgradeService {
         Box::pin(async move {
             let stored = self.on_machine(move |machine| {
                 super::packages::check(&sha256, size).map_err(|error| store_error(&error))?;
-                machine.notes().uploads.insert(sha256.clone(), Instant::now());
+                machine.notes.lock().uploads.insert(sha256.clone(), Instant::now());
                 machine.packages.append(&sha256, size, offset, &chunk).map_err(|error| store_error(&error))
             });
             stored.await.map_err(|error| ApiError { what: UPLOAD_FAILED.to_owned(), ..error })

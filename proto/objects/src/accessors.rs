@@ -40,7 +40,7 @@ pub use self::{
         Toleration, Volume, ephemeral_claim_name,
     },
     service::Service,
-    storage::{CsiSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Storage},
+    storage::{CsiSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Storage, VolumeAttachment},
     workload::{CronJob, Job, Workload},
 };
 

@@ -43,7 +43,7 @@ pub fn driver_field(volume: &Object) -> Option<&'static str> {
     if flex_volume::handle_of(volume).is_some() {
         return Some("`spec.flexVolume`");
     }
-    volume.at(&["spec", "local"])?;
+    volume.as_volume().local()?;
     if volume.as_volume().local_fs_type().is_some_and(|name| !name.is_empty()) {
         return Some("`spec.local.fsType`");
     }

@@ -70,10 +70,14 @@ impl DnsNames {
 /// Returns whether a name may be listed. Unlike a host name, it may contain `_`.
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
+    // `localhost` must always resolve to loopback (RFC 6761).
+    is_dns_name(name) && !name.eq_ignore_ascii_case("localhost")
+}
+
+pub(crate) fn is_dns_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_label = |label: &str| (1..=MAX_LABEL_LEN).contains(&label.len()) && label.bytes().all(is_allowed);
-    // `localhost` must always resolve to loopback (RFC 6761).
-    name.len() <= MAX_NAME_LEN && name.split('.').all(is_label) && !name.eq_ignore_ascii_case("localhost")
+    name.len() <= MAX_NAME_LEN && name.split('.').all(is_label)
 }
 
 /// Returns the entries of the annotation `key`, which is [`DNS_NAMES`] or [`DNS_NETWORKS`], in lowercase.

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use crate::{kinds::CLUSTERS, object::Object, snapshot::Snapshot};
+use crate::{object::Object, settings, snapshot::Snapshot};
 
 /// The number of bits by which an IPv6 address is longer than an IPv4 address.
 pub const EXTRA_BITS: u8 = 96;
@@ -75,13 +75,14 @@ impl DualStack {
     /// Reads the cluster's ranges.
     #[must_use]
     pub fn read(snapshot: &Snapshot) -> Self {
-        let read = || {
-            let spec = snapshot.find(&CLUSTERS, None, "cluster")?.object.at(&["spec"])?;
-            let ipv6 = Ipv6Ranges::deserialize(spec.get("ipv6")?).ok()?;
-            let range = |field: &str| spec[field].as_str()?.parse().ok();
-            Some(Self::new(range("serviceRange")?, range("podRange")?, Some(ipv6)))
-        };
-        read().unwrap_or_default()
+        *settings::read_cluster(snapshot, |cluster| Self::parse(cluster).unwrap_or_default())
+    }
+
+    fn parse(cluster: &Object) -> Option<Self> {
+        let spec = cluster.at(&["spec"])?;
+        let ipv6 = Ipv6Ranges::deserialize(spec.get("ipv6")?).ok()?;
+        let range = |field: &str| spec[field].as_str()?.parse().ok();
+        Some(Self::new(range("serviceRange")?, range("podRange")?, Some(ipv6)))
     }
 
     /// Returns whether the cluster has IPv6 ranges.

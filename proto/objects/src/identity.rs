@@ -4,7 +4,7 @@ pub mod token;
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
-use crate::{capability::Capability, feature_gate, kinds::CLUSTERS, snapshot::Snapshot};
+use crate::{capability::Capability, feature_gate, snapshot::Snapshot};
 
 /// The group whose members bypass RBAC.
 pub const MASTERS: &str = "system:masters";
@@ -131,5 +131,5 @@ pub fn encoded_root_ca(snapshot: &Snapshot) -> Option<&str> {
 }
 
 fn cluster_setting<'a>(snapshot: &'a Snapshot, path: &[&str]) -> Option<&'a str> {
-    snapshot.find(&CLUSTERS, None, "cluster")?.object.text(path)
+    snapshot.cluster()?.object.text(path)
 }

@@ -132,12 +132,6 @@ impl Kind {
         Registry::builtin().by_type_meta(api_version, kind)
     }
 
-    /// Looks up a built-in kind like [`Registry::by_key`].
-    #[must_use]
-    pub fn from_key(key: &Key) -> Option<&'static Self> {
-        Registry::builtin().by_key(key)
-    }
-
     /// Returns whether `key` belongs to this kind.
     #[must_use]
     pub fn matches_key(&self, key: &Key) -> bool {
@@ -178,7 +172,7 @@ mod tests {
             let key = kind.key(Some("shop"), "x").unwrap();
             assert!(key.as_str().starts_with(&kind.prefix(Some("shop"))));
             assert!(key.as_str().starts_with(&kind.prefix(None)));
-            assert_eq!(Kind::from_key(&key), Some(*kind));
+            assert_eq!(Registry::builtin().by_key(&key), Some(*kind));
         }
     }
 

@@ -16,6 +16,9 @@ use crate::object::Object;
 /// The label that lets a selector match a namespace by name.
 pub const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
+/// The label that names a node's zone.
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
 /// Returns a label of the namespace `name`, for a namespace selector. The name label is derived,
 /// because the namespaces from release 0.1 lack it.
 #[must_use]

@@ -13,7 +13,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_proto::kv::txn::{Document, MAX_TXN, Revision};
+use quorate_proto::{
+    clock::Timestamp,
+    kv::txn::{Document, MAX_TXN, Revision},
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use thiserror::Error;
@@ -274,6 +277,12 @@ impl Object {
         self.text(&["metadata", "namespace"])
     }
 
+    /// Returns `NAMESPACE/NAME`, by which messages refer to a namespaced object.
+    #[must_use]
+    pub fn namespaced_name(&self) -> String {
+        format!("{}/{}", self.namespace().unwrap_or_default(), self.name())
+    }
+
     /// `metadata.uid`; empty before the object is stored.
     #[must_use]
     pub fn uid(&self) -> &str {
@@ -371,6 +380,12 @@ impl Object {
         self.text(&["metadata", "deletionTimestamp"])
     }
 
+    /// `metadata.deletionGracePeriodSeconds`. It is 0 once only finalizers retain the object.
+    #[must_use]
+    pub fn deletion_grace_seconds(&self) -> Option<i64> {
+        self.at(&["metadata", "deletionGracePeriodSeconds"])?.as_i64()
+    }
+
     /// Returns whether deletion has been requested.
     #[must_use]
     pub fn is_terminating(&self) -> bool {
@@ -387,6 +402,12 @@ impl Object {
     #[must_use]
     pub fn creation_timestamp(&self) -> Option<&str> {
         self.text(&["metadata", "creationTimestamp"])
+    }
+
+    /// Returns the parsed [`Self::creation_timestamp`].
+    #[must_use]
+    pub fn creation_time(&self) -> Option<Timestamp> {
+        self.creation_timestamp()?.parse().ok()
     }
 
     /// Returns the object as it is served, with `metadata.resourceVersion` set.

@@ -2,7 +2,7 @@
 
 use crate::object::Object;
 
-/// A transport protocol of a service port.
+/// A transport protocol of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
     /// TCP.

@@ -1,13 +1,22 @@
 //! Quoting of users' text in messages.
 
 /// Maximum number of characters of manifest text that a message quotes.
-const MAX_QUOTED_CHARS: usize = 128;
+pub const MAX_QUOTED_CHARS: usize = 128;
 
 /// Sanitises manifest text for a message: one line, truncated, with terminal control characters
 /// escaped.
 #[must_use]
 pub fn sanitize(text: &str) -> String {
     one_line(text, MAX_QUOTED_CHARS)
+}
+
+/// Truncates user input for quoting in a message. Unlike [`sanitize`], it escapes nothing.
+#[must_use]
+pub fn truncate(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED_CHARS) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 /// Escapes `text` to one line and truncates it to `max_chars` characters.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::{
-    kinds::{CLUSTERS, Kind},
+    kinds::Kind,
     snapshot::{Snapshot, Stored},
 };
 
@@ -150,13 +150,13 @@ impl<T: RecordType> Record<T> {
 /// Returns the ID of the cluster that a snapshot belongs to.
 #[must_use]
 pub fn cluster_id(snapshot: &Snapshot) -> Option<ClusterId> {
-    snapshot.find(&CLUSTERS, None, "cluster")?.object.text(&["spec", "clusterId"])?.parse().ok()
+    snapshot.cluster()?.object.text(&["spec", "clusterId"])?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{object::Object, release::Release, upgrade::Upgrade};
+    use crate::{kinds::CLUSTERS, object::Object, release::Release, upgrade::Upgrade};
 
     fn put(snapshot: &mut Snapshot, name: &str, spec: &Value) {
         let object =

@@ -5,6 +5,7 @@ use serde_json::Value;
 use thiserror::Error;
 
 use crate::{
+    json_list::items,
     kinds::{NAMESPACES, RESOURCECLAIMS, RESOURCECLAIMTEMPLATES},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -200,7 +201,7 @@ pub fn allocated_devices(claim: &Object) -> Vec<AllocatedDevice<'_>> {
 /// Iterates over the ways to satisfy a request of a claim: its `exactly`, or its `firstAvailable` in order.
 pub fn alternatives(request: &Value) -> impl Iterator<Item = &Value> {
     let exact = request.get("exactly").filter(|exact| exact.is_object());
-    exact.into_iter().chain(request["firstAvailable"].as_array().into_iter().flatten())
+    exact.into_iter().chain(items(&request["firstAvailable"]))
 }
 
 fn text<'a>(parent: &'a Value, field: &str) -> &'a str {

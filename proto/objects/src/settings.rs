@@ -1,10 +1,10 @@
-//! Cluster settings, which users keep in `kube-system`: their cache, and the syntax of their entries.
+//! Cluster settings, which are in `kube-system` or the `Cluster` object: their cache, and their syntax.
 
 use std::sync::Arc;
 
 use thiserror::Error;
 
-use crate::{kinds::Kind, object::Object, snapshot::Snapshot};
+use crate::{dns_names::is_dns_name, kinds::Kind, object::Object, snapshot::Snapshot};
 
 /// The namespace of the objects that hold settings.
 pub const NAMESPACE: &str = "kube-system";
@@ -53,12 +53,24 @@ pub fn read<Settings: Default + Send + Sync + 'static>(
     name: &str,
     parse: fn(&Object) -> Settings,
 ) -> Arc<Settings> {
-    let Some(stored) = snapshot.find(kind, Some(NAMESPACE), name) else { return Arc::default() };
-    let parse_object = || Arc::new(parse(&stored.object));
-    let Some(cache) = &stored.object.cached().settings else { return parse_object() };
-    let cached = cache.0.get_or_init(|| parse_object());
-    // The cache holds only the type that was read first.
-    Arc::clone(cached).downcast().unwrap_or_else(|_| parse_object())
+    snapshot.find(kind, Some(NAMESPACE), name).map_or_else(Arc::default, |stored| parse_once(&stored.object, parse))
+}
+
+/// Like [`read`], for the settings in the `Cluster` object.
+pub fn read_cluster<Settings: Default + Send + Sync + 'static>(
+    snapshot: &Snapshot,
+    parse: fn(&Object) -> Settings,
+) -> Arc<Settings> {
+    snapshot.cluster().map_or_else(Arc::default, |stored| parse_once(&stored.object, parse))
+}
+
+/// Like [`read`], for a caller that has looked the object up. The result is cached by its type, so a
+/// type must have only one `parse`.
+pub fn parse_once<Settings: Send + Sync + 'static>(object: &Object, parse: fn(&Object) -> Settings) -> Arc<Settings> {
+    match &object.cached().settings {
+        Some(cache) => cache.get_or_parse(|| parse(object)),
+        None => Arc::new(parse(object)),
+    }
 }
 
 /// Returns the entries of a ConfigMap with settings. A value loses the byte order mark and the
@@ -99,12 +111,7 @@ pub fn words(text: &str) -> impl Iterator<Item = &str> {
 /// Fails for an invalid label, or for more than 253 characters.
 pub fn domain(text: &str) -> Result<String, SettingError> {
     let name = text.trim_end_matches('.').to_ascii_lowercase();
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    let is_valid = name.len() <= 253 && name.split('.').all(is_label);
-    if is_valid { Ok(name) } else { Err(invalid("a DNS name of at most 253 characters", text)) }
+    if is_dns_name(&name) { Ok(name) } else { Err(invalid("a DNS name of at most 253 characters", text)) }
 }
 
 #[cfg(test)]
@@ -140,6 +147,17 @@ mod tests {
         put(&mut snapshot, "network", "8080");
         assert_eq!(*port(&snapshot), "8080");
         assert_eq!(*port(&before), "80");
+    }
+
+    #[test]
+    fn each_type_of_settings_in_one_object_is_cached() {
+        let mut snapshot = Snapshot::default();
+        put(&mut snapshot, "network", "80");
+        let name_length = || read(&snapshot, &CONFIGMAPS, "network", |object| object.name().len());
+        let (first, second) = (port(&snapshot), name_length());
+        assert_eq!(*second, "network".len());
+        assert!(Arc::ptr_eq(&first, &port(&snapshot)));
+        assert!(Arc::ptr_eq(&second, &name_length()));
     }
 
     #[test]

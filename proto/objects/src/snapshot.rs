@@ -24,7 +24,7 @@ pub use self::{
 };
 use self::{dependencies::ReadLog, index::Index, term::Term};
 use crate::{
-    kinds::{CUSTOMRESOURCEDEFINITIONS, Definition, Kind, PERSISTENTVOLUMES, Registry},
+    kinds::{CLUSTERS, CUSTOMRESOURCEDEFINITIONS, Definition, Kind, NODES, PERSISTENTVOLUMES, Registry},
     object::{Object, ObjectError},
 };
 
@@ -172,6 +172,19 @@ impl Snapshot {
     #[must_use]
     pub fn find(&self, kind: &Kind, namespace: Option<&str>, name: &str) -> Option<&Arc<Stored>> {
         self.get(&kind.key(namespace, name).ok()?)
+    }
+
+    /// Returns the `Cluster` object, which exists once the cluster is bootstrapped.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&Stored> {
+        self.find(&CLUSTERS, None, "cluster").map(AsRef::as_ref)
+    }
+
+    /// Returns the Node with a name, unless its machine no longer belongs to the cluster.
+    #[must_use]
+    pub fn existing_node(&self, name: &str) -> Option<&Object> {
+        let node = &self.find(&NODES, None, name)?.object;
+        (!node.as_node().is_retired()).then_some(node)
     }
 
     /// Returns the PersistentVolume that a claim names. The volume need not name the claim in return.

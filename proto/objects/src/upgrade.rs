@@ -122,7 +122,7 @@ impl Upgrade {
     /// Fails if the record's key is invalid, which is a bug.
     pub fn write(&self, snapshot: &Snapshot) -> Result<Txn, ApiError> {
         let mut txn = Record::write(self, snapshot, Txn::new()).map_err(|error| internal(&error))?;
-        if let Some(cluster) = snapshot.find(&CLUSTERS, None, "cluster") {
+        if let Some(cluster) = snapshot.cluster() {
             txn = txn.expect(cluster.key.clone(), Some(cluster.modified));
         }
         Ok(txn)

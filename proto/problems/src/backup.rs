@@ -18,7 +18,7 @@ use quorate_storage::{
 
 use crate::{
     CLUSTER_KIND,
-    report::{Report, START_GRACE, created},
+    report::{Report, START_GRACE},
 };
 
 /// The limits of the seconds by which a backup may be late. Within them, it is half of the interval.
@@ -77,7 +77,7 @@ fn check_claim(
         let finding =
             Finding::warning("BackupOverdue", "it has a backup schedule, but the cluster has no backup target")
                 .hint(format!("ask an administrator to set a target, or set the annotation {EVERY} to `never`"))
-                .tolerated(created(volume), START_GRACE);
+                .tolerated(volume.creation_time(), START_GRACE);
         return schedule.map(|_| finding).into_iter().collect();
     };
 
@@ -88,7 +88,7 @@ fn check_claim(
     }));
     // The suspension is one problem of the cluster, instead of one of each claim.
     if let Some(schedule) = schedule.filter(|_| !target.is_suspended) {
-        let provisioned = created(volume).map_or(target.configured, Timestamp::as_second);
+        let provisioned = volume.creation_time().map_or(target.configured, Timestamp::as_second);
         let adherence = Adherence {
             every_seconds: schedule.every_seconds,
             history: History::of_claim(claim, target, now),

@@ -21,7 +21,7 @@ use quorate_routing::{
 
 use crate::{
     ingress::own_tls_entries,
-    report::{Report, SHORT_GRACE, created, seconds_between},
+    report::{Report, SHORT_GRACE, seconds_between},
 };
 
 /// Longest notice of an expiry, in seconds.
@@ -80,7 +80,7 @@ fn check_entries_without_hosts(inspector: Inspector<'_>, ingress: &Object, read:
         let Some(name) = entry.secret.as_deref() else { continue };
         if matches!(inspector.lookup(&SECRETS, ingress.namespace(), name), Lookup::Missing) {
             let finding = Finding::error("CertificateMissing", format!("the TLS Secret `{name}` does not exist"));
-            findings.push(finding.tolerated(created(ingress), SHORT_GRACE));
+            findings.push(finding.tolerated(ingress.creation_time(), SHORT_GRACE));
         }
         findings.extend(check(inspector, ingress, entry, read));
     }

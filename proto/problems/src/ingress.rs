@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_objects::{
     diagnosis::{Finding, Inspector, Lookup, enumerate, explain_command, near_match},
+    json_list::items,
     kinds::{INGRESSCLASSES, INGRESSES, SECRETS, SERVICES},
     object::Object,
 };
@@ -12,7 +13,7 @@ use quorate_routing::{
     endpoints::ingress_port_conflict,
     ingress::{
         Issuer, TlsEntry, class_name, class_of,
-        hosts::{Ownership, refused_ingresses, requested_hosts},
+        hosts::{is_foreign_host, refused_ingresses, requested_hosts},
         is_builtin, tls_entries,
     },
     ingress_findings::check_annotations,
@@ -21,7 +22,7 @@ use quorate_routing::{
 use serde_json::Value;
 
 use crate::{
-    report::{Report, SHORT_GRACE, created},
+    report::{Report, SHORT_GRACE},
     service::describe_port,
 };
 
@@ -65,8 +66,7 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
                 .extend(port_conflict.as_ref().map(|conflict| Finding::error("PortConflict", conflict.to_string())));
         }
         for violation in violations(&INGRESSES, ingress, snapshot) {
-            let cause = format!("`{}` {}", violation.field, violation.message);
-            findings.push(Finding::error("RequestsDenied", cause).hint(violation.hint));
+            findings.push(violation.into_finding("RequestsDenied"));
         }
         findings.extend(check_annotations(inspector, ingress));
         for route in routes(ingress) {
@@ -75,7 +75,8 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
                 findings.push(finding);
             }
         }
-        report.add(ingress, findings.into_iter().map(|finding| finding.tolerated(created(ingress), SHORT_GRACE)));
+        let created = ingress.creation_time();
+        report.add(ingress, findings.into_iter().map(|finding| finding.tolerated(created, SHORT_GRACE)));
         for entry in own_tls_entries(inspector, ingress) {
             report.add(ingress, check_tls_secret(inspector, ingress, &entry));
         }
@@ -112,13 +113,9 @@ pub fn check_class(inspector: Inspector<'_>, ingress: &Object) -> Option<Finding
 /// another namespace supplies.
 #[must_use]
 pub fn own_tls_entries(inspector: Inspector<'_>, ingress: &Object) -> Vec<TlsEntry> {
-    let is_own = |host: &String| {
-        let ownership = Ownership::of(inspector.snapshot, host);
-        ownership.is_none_or(|ownership| Some(ownership.namespace()) == ingress.namespace())
-    };
     let mut entries = tls_entries(ingress, Issuer::of(ingress));
     for entry in &mut entries {
-        entry.hosts.retain(is_own);
+        entry.hosts.retain(|host| !is_foreign_host(inspector.snapshot, ingress, host));
     }
     entries.retain(|entry| entry.secret.is_some() && !entry.hosts.is_empty());
     entries
@@ -138,11 +135,11 @@ pub fn check_tls_secret(inspector: Inspector<'_>, ingress: &Object, entry: &TlsE
         let finding = Finding::error("CertificateMissing", cause);
         let finding =
             if inspector.is_shared { finding.hint(format!("run `{}`", explain_command(ingress))) } else { finding };
-        return Some(finding.tolerated(created(ingress), ISSUANCE_GRACE));
+        return Some(finding.tolerated(ingress.creation_time(), ISSUANCE_GRACE));
     }
     let finding = Finding::error("CertificateMissing", format!("the TLS Secret `{name}` for {hosts} does not exist"));
     let similar = inspector.similar_name(&SECRETS, ingress.namespace(), name);
-    Some(finding.suggest(similar).tolerated(created(ingress), SHORT_GRACE))
+    Some(finding.suggest(similar).tolerated(ingress.creation_time(), SHORT_GRACE))
 }
 
 /// Returns the routes of an Ingress.
@@ -151,7 +148,7 @@ pub fn routes(ingress: &Object) -> Vec<Route<'_>> {
     let mut routes = Vec::new();
     for rule in ingress.items(&["spec", "rules"]) {
         let host = rule["host"].as_str().filter(|host| !host.is_empty()).unwrap_or("*");
-        for entry in rule["http"]["paths"].as_array().into_iter().flatten() {
+        for entry in items(&rule["http"]["paths"]) {
             let path = entry["path"].as_str().unwrap_or("/");
             routes.push(Route { requests: format!("{host}{path}"), backend: &entry["backend"] });
         }

@@ -16,7 +16,7 @@ use quorate_storage::{
     volume_space,
 };
 
-use crate::report::{Report, START_GRACE, created};
+use crate::report::{Report, START_GRACE};
 
 /// Seconds for which an operation may stay in a phase in which it copies nothing.
 const STUCK_GRACE: i64 = 600;
@@ -99,7 +99,7 @@ fn check_hold(claim: &Object, operations: &[&Operation]) -> Option<Finding> {
     let command = format!("quorate volume restore {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
     let finding = Finding::error("VolumeHeld", format!("its pods cannot start: {because}"));
     let hint = format!("run `{command}`, or delete the claim to start with an empty volume");
-    Some(finding.hint(hint).tolerated(created(claim), START_GRACE))
+    Some(finding.hint(hint).tolerated(claim.creation_time(), START_GRACE))
 }
 
 fn check_import(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
@@ -110,7 +110,7 @@ fn check_import(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
         return None; // The import is running.
     }
     let finding = Finding::warning("ImportInterrupted", "an import was interrupted, so its data is incomplete");
-    Some(finding.hint("run `quorate volume import` again").tolerated(created(claim), START_GRACE))
+    Some(finding.hint("run `quorate volume import` again").tolerated(claim.creation_time(), START_GRACE))
 }
 
 fn check_usage(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {

@@ -10,7 +10,7 @@ use quorate_objects::{
 };
 use quorate_routing::endpoints::host_ports;
 
-use crate::report::{Report, SHORT_GRACE, START_GRACE, changed, created, message};
+use crate::report::{Report, SHORT_GRACE, START_GRACE, changed, message};
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     for stored in inspector.snapshot.list(&NODES) {
@@ -35,7 +35,7 @@ fn check(node: &Object) -> Vec<Finding> {
     let status = node.as_node().status();
     let Some(ready) = status.condition("Ready") else {
         let finding = Finding::error("NodeNotReady", "it has not reported its status yet");
-        return vec![finding.since(created(node), START_GRACE)];
+        return vec![finding.since(node.creation_time(), START_GRACE)];
     };
     if ready.status() == Some("Unknown") {
         // Its other conditions are as old as its last heartbeat.

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::{
     Warnings,
-    report::{SHORT_GRACE, START_GRACE, changed, created, message, parse_time, seconds_between},
+    report::{SHORT_GRACE, START_GRACE, changed, message, parse_time, seconds_between},
     resource_claim, volume,
 };
 
@@ -79,7 +79,7 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     for container in status.init_container_statuses().chain(status.container_statuses()) {
         let finding = check_start(inspector, pod, container).or_else(|| check_restarts(pod, container, inspector.now));
         if let Some(finding) = finding {
-            return Some(finding.tolerated(created(pod), SHORT_GRACE));
+            return Some(finding.tolerated(pod.creation_time(), SHORT_GRACE));
         }
     }
     check_readiness(warnings, pod)
@@ -108,7 +108,7 @@ fn check_scheduling(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
     let why = scheduled.map_or("no scheduler has processed it", message);
     let mut finding = Finding::error("Unschedulable", format!("it is waiting for a node: {why}"));
     finding.hint = misspelt_reference(inspector, pod);
-    Some(finding.since(created(pod), SCHEDULING_GRACE))
+    Some(finding.since(pod.creation_time(), SCHEDULING_GRACE))
 }
 
 /// Finds an error that keeps a container from being started.
@@ -191,9 +191,9 @@ fn check_readiness(warnings: &Warnings, pod: &Object) -> Option<Finding> {
     };
     if status.phase() != Some("Running") {
         let cause = with_event("it has not started".to_owned(), &["FailedMount", "FailedCreatePodSandBox", "Failed"]);
-        return Some(Finding::error("NotStarted", cause).since(created(pod), CREATION_GRACE));
+        return Some(Finding::error("NotStarted", cause).since(pod.creation_time(), CREATION_GRACE));
     }
-    let unready_since = parse_time(status.ready_transition_time()).or_else(|| created(pod));
+    let unready_since = parse_time(status.ready_transition_time()).or_else(|| pod.creation_time());
     for container in status.container_statuses().filter(|container| !container.ready()) {
         let Some(running) = container.state().running() else { continue };
         let declared = spec.containers().find(|declared| declared.name() == container.name());

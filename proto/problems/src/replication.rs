@@ -18,7 +18,7 @@ use quorate_storage::{
     volume_copies, volume_space,
 };
 
-use crate::report::{Report, SHORT_GRACE, START_GRACE, created};
+use crate::report::{Report, SHORT_GRACE, START_GRACE};
 
 const UNSUPPORTED: &str = "ReplicationUnsupported";
 const UNAVAILABLE: &str = "VolumeUnavailable";
@@ -55,7 +55,7 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         }
         report.add(&claim, check_usage(&claim, volume, &state));
         let findings = check_copies(snapshot, &claim, &state);
-        report.add(&claim, findings.into_iter().map(|finding| finding.tolerated(created(volume), START_GRACE)));
+        report.add(&claim, findings.into_iter().map(|finding| finding.tolerated(volume.creation_time(), START_GRACE)));
     }
 }
 
@@ -78,7 +78,7 @@ fn check_support(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
     let details = if lacks.is_empty() { lacks } else { format!(" ({lacks})") };
     let cause = format!("it needs two nodes that support replication, and the cluster has {supported}{details}");
     let finding = Finding::error(UNSUPPORTED, cause).hint("`quorate doctor` on a node says what to install");
-    Some(finding.tolerated(created(claim), SHORT_GRACE))
+    Some(finding.tolerated(claim.creation_time(), SHORT_GRACE))
 }
 
 /// Warns of a volume that is nearly full. Its node reports the usage only then.
@@ -122,7 +122,7 @@ fn check_copies(snapshot: &Snapshot, claim: &Object, volume: &ReplicatedVolume) 
 fn check_spare(snapshot: &Snapshot, volume: &ReplicatedVolume, copies: &[CopyStatus]) -> Option<Finding> {
     let away = copies.iter().find(|copy| matches!(copy.state, CopyState::Unreachable | CopyState::Lost))?;
     let is_spare = |node: &Object| {
-        let is_cordoned = node.at(&["spec", "unschedulable"]).is_some_and(|value| *value == true);
+        let is_cordoned = node.as_node().spec().unschedulable();
         let is_usable = replicated_volume::is_supported(node) && node.as_node().is_ready() && !is_cordoned;
         is_usable && volume.record.replica(node.name()).is_none()
     };

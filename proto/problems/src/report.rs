@@ -60,10 +60,6 @@ pub(crate) fn parse_time(text: Option<&str>) -> Option<Timestamp> {
     text?.parse().ok()
 }
 
-pub(crate) fn created(object: &Object) -> Option<Timestamp> {
-    parse_time(object.creation_timestamp())
-}
-
 /// Returns the seconds from `start` to `end`.
 pub(crate) fn seconds_between(start: Timestamp, end: Timestamp) -> i64 {
     end.as_second() - start.as_second()

@@ -8,7 +8,7 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use crate::report::{SHORT_GRACE, created};
+use crate::report::SHORT_GRACE;
 
 const REASON: &str = "ResourceClaimNotReady";
 
@@ -31,7 +31,7 @@ pub fn check_pod(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
         }
         ClaimSource::NotNeeded => None,
     })?;
-    Some(finding.since(created(pod), SHORT_GRACE))
+    Some(finding.since(pod.creation_time(), SHORT_GRACE))
 }
 
 fn check_claim(inspector: Inspector<'_>, pod: &Object, claim: &Object) -> Option<Finding> {

@@ -18,7 +18,7 @@ use quorate_routing::{
 use serde_json::Value;
 
 use crate::{
-    report::{Report, SHORT_GRACE, START_GRACE, created},
+    report::{Report, SHORT_GRACE, START_GRACE},
     workload::CONTROLLERS,
 };
 
@@ -53,15 +53,15 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         for violation in
             violations(&SERVICES, &service, snapshot).into_iter().chain(slice_violations(&service, snapshot))
         {
-            let cause = format!("`{}` {}", violation.field, violation.message);
-            findings.push(Finding::error("AddressDenied", cause).hint(violation.hint));
+            findings.push(violation.into_finding("AddressDenied"));
         }
         let pods = selected_pods(inspector, &service);
         if pods.is_empty() {
             report.add(&service, check_selector(inspector, &service));
         }
         findings.extend(check_ports(&service, &pods));
-        report.add(&service, findings.into_iter().map(|finding| finding.tolerated(created(&service), SHORT_GRACE)));
+        let created = service.creation_time();
+        report.add(&service, findings.into_iter().map(|finding| finding.tolerated(created, SHORT_GRACE)));
     }
 }
 
@@ -128,9 +128,11 @@ pub fn check_selector(inspector: Inspector<'_>, service: &Object) -> Option<Find
     let pods = inspector.snapshot.list_in(&PODS, service.namespace()?).take(MAX_CANDIDATES);
     let nearest = pods.filter_map(|pod| near_miss(&labels, &pod.object)).min_by_key(|miss| miss.distance);
     Some(match nearest {
-        Some(miss) => Finding::error("NoPodsSelected", cause).hint(miss.hint).tolerated(created(service), TYPO_GRACE),
+        Some(miss) => {
+            Finding::error("NoPodsSelected", cause).hint(miss.hint).tolerated(service.creation_time(), TYPO_GRACE)
+        }
         // An operator may create the pods later, or only at times.
-        None => Finding::warning("NoPodsSelected", cause).tolerated(created(service), START_GRACE),
+        None => Finding::warning("NoPodsSelected", cause).tolerated(service.creation_time(), START_GRACE),
     })
 }
 

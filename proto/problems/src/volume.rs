@@ -13,7 +13,7 @@ use quorate_storage::{
 };
 use serde_json::Value;
 
-use crate::report::{Report, SHORT_GRACE, START_GRACE, created, parse_time};
+use crate::report::{Report, SHORT_GRACE, START_GRACE, parse_time};
 
 /// Seconds for which an attacher may work without a result.
 const ATTACH_GRACE: i64 = 120;
@@ -51,9 +51,9 @@ fn check_hold_for(inspector: Inspector<'_>, volume: &Object, node: &str) -> Opti
 
 /// Finds a VolumeAttachment whose volume the driver fails to detach.
 fn check_detach(attachment: &Object) -> Option<Finding> {
-    let error = attachment.text(&["status", "detachError", "message"])?;
-    let volume = attachment.text(&["spec", "source", "persistentVolumeName"]).unwrap_or(attachment.name());
-    let node = attachment.text(&["spec", "nodeName"]).unwrap_or_default();
+    let error = attachment.as_attachment().detach_error()?;
+    let volume = attachment.as_attachment().volume_name().unwrap_or(attachment.name());
+    let node = attachment.as_attachment().node_name().unwrap_or_default();
     let cause = format!("volume {volume} cannot be detached from node {node}: {error}");
     let since = parse_time(attachment.deletion_timestamp());
     Some(Finding::error("DetachFailed", cause).hint(ATTACHER_HINT).since(since, SHORT_GRACE))
@@ -91,7 +91,7 @@ pub fn check_pod(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
         let driver = csi::driver_of(&volume).unwrap_or_default();
         let held = check_hold_for(inspector, &volume, node).or_else(|| check_holder(inspector, &volume, node));
         if let Some(finding) = held.or_else(|| check_driver(inspector, driver, node)) {
-            return Some(finding.since(created(pod), START_GRACE));
+            return Some(finding.since(pod.creation_time(), START_GRACE));
         }
         if let Some(finding) = check_attach(inspector, &volume, node) {
             return Some(finding);
@@ -99,7 +99,7 @@ pub fn check_pod(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
     }
     let mut inline_drivers = used().filter_map(|volume| volume["csi"]["driver"].as_str());
     let finding = inline_drivers.find_map(|driver| check_driver(inspector, driver, node))?;
-    Some(finding.since(created(pod), START_GRACE))
+    Some(finding.since(pod.creation_time(), START_GRACE))
 }
 
 /// Finds the other node for which a single-node volume is reserved.
@@ -147,13 +147,13 @@ fn check_driver(inspector: Inspector<'_>, driver: &str, node: &str) -> Option<Fi
 fn check_attach(inspector: Inspector<'_>, volume: &Object, node: &str) -> Option<Finding> {
     let name = csi::attachment_name(csi::driver_of(volume)?, &csi::handle_of(volume)?, node);
     let Lookup::Found(attachment) = inspector.lookup(&VOLUMEATTACHMENTS, None, &name) else { return None };
-    if attachment.at(&["status", "attached"]).and_then(Value::as_bool) == Some(true) {
+    if attachment.as_attachment().attached() {
         return None;
     }
-    let (why, grace) = match attachment.text(&["status", "attachError", "message"]) {
+    let (why, grace) = match attachment.as_attachment().attach_error() {
         Some(error) => (error, SHORT_GRACE),
         None => ("the driver has not responded", ATTACH_GRACE),
     };
     let cause = format!("volume {} is not attached to node {node}: {why}", volume.name());
-    Some(Finding::error("VolumeNotAttached", cause).hint(ATTACHER_HINT).since(created(attachment), grace))
+    Some(Finding::error("VolumeNotAttached", cause).hint(ATTACHER_HINT).since(attachment.creation_time(), grace))
 }

@@ -18,7 +18,7 @@ use quorate_proto::rpc::problem::{Severity, Subject};
 
 use crate::{
     Warnings, pod,
-    report::{Report, SHORT_GRACE, changed, condition, created, message, parse_time, seconds_between, subject},
+    report::{Report, SHORT_GRACE, changed, condition, message, parse_time, seconds_between, subject},
 };
 
 /// The built-in kinds that control pods, directly or through another of them.
@@ -186,9 +186,9 @@ fn check_pod_creation(snapshot: &Snapshot, warnings: &Warnings, controller: &Obj
     };
     let event = warnings.latest(controller, &["FailedCreate"])?;
     let pods = snapshot.controlled_by(&PODS, controller);
-    let has_recovered = pods.iter().any(|pod| created(&pod.object).is_some_and(|time| time > event.last_seen));
+    let has_recovered = pods.iter().any(|pod| pod.object.creation_time().is_some_and(|time| time > event.last_seen));
     let is_short = (pods.len() as u64) < desired;
-    (is_short && !has_recovered).then(|| refused(&event.message).tolerated(created(controller), SHORT_GRACE))
+    (is_short && !has_recovered).then(|| refused(&event.message).tolerated(controller.creation_time(), SHORT_GRACE))
 }
 
 fn check_rollout(deployment: &Object) -> Option<Finding> {
@@ -235,7 +235,7 @@ fn check_cron_job(inspector: Inspector<'_>, cron_job: &Object) -> Option<Finding
     if jobs.iter().any(|job| !is_finished(&job.object)) {
         return None;
     }
-    let origin = created(cron_job)?;
+    let origin = cron_job.creation_time()?;
     // Validation has accepted the schedule.
     let schedule = Schedule::parse(cron_job.as_cron_job().schedule()?, cron_job.as_cron_job().time_zone()).ok()?;
     let last_run = parse_time(cron_job.as_cron_job().last_schedule_time()).unwrap_or(origin);

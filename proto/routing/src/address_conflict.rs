@@ -9,11 +9,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
-use quorate_objects::{
-    kinds::{CLUSTERS, NODES},
-    object::Object,
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
 use thiserror::Error;
 
 use crate::{
@@ -125,7 +121,7 @@ impl<'a> ConflictCheck<'a> {
     /// Reads the cluster's ranges and its members' reports.
     #[must_use]
     pub fn read(snapshot: &'a Snapshot) -> Self {
-        let cluster = snapshot.find(&CLUSTERS, None, "cluster").map(|stored| &stored.object);
+        let cluster = snapshot.cluster().map(|stored| &stored.object);
         let ranges = RANGE_FIELDS.iter().filter_map(|path| cluster?.text(path)?.parse().ok()).collect();
         let mut reported = BTreeMap::new();
         for member in snapshot.members() {

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::Ipv4Net;
 use quorate_objects::{
     dual_stack::DualStack,
-    kinds::{CLUSTERS, NAMESPACES, NETWORKPOLICIES, NODES, PODS, SERVICES},
+    kinds::{NAMESPACES, NETWORKPOLICIES, NODES, PODS, SERVICES},
     object::Object,
     settings::words,
     snapshot::Snapshot,
@@ -72,7 +72,7 @@ pub(crate) fn classify(address: IpAddr, snapshot: &Snapshot) -> AddressClass<'_>
 }
 
 fn is_in_range(address: Ipv4Addr, field: &str, snapshot: &Snapshot) -> bool {
-    let cluster = snapshot.find(&CLUSTERS, None, "cluster");
+    let cluster = snapshot.cluster();
     let range = cluster.and_then(|cluster| cluster.object.text(&["spec", field])?.parse::<Ipv4Net>().ok());
     range.is_some_and(|range| range.contains(&address))
 }
@@ -192,10 +192,13 @@ pub(crate) fn check_pod_address(user: &str, address: Ipv4Addr, snapshot: &Snapsh
 }
 
 fn check_node(user: &str, address: IpAddr, snapshot: &Snapshot) -> Result<(), BackendAccessError> {
+    if allows_node_backends(user, snapshot) { Ok(()) } else { Err(BackendAccessError::Node(address)) }
+}
+
+pub(crate) fn allows_node_backends(user: &str, snapshot: &Snapshot) -> bool {
     let namespace = snapshot.find(&NAMESPACES, None, user);
     let annotation = namespace.and_then(|namespace| namespace.object.annotation(ALLOW_NODE_BACKENDS));
-    let is_allowed = annotation.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
-    if is_allowed { Ok(()) } else { Err(BackendAccessError::Node(address)) }
+    annotation.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// Returns whether the namespace `owner` lets `user` use all of its pods and Services.

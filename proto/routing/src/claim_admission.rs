@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
+    json_list::items,
     kinds::INGRESSES,
     object::Object,
     ports::Protocol,
@@ -183,7 +184,7 @@ fn route_matches(ingress: &Object) -> BTreeSet<RouteMatch<'_>> {
     let mut routes = BTreeSet::new();
     for rule in ingress.items(&["spec", "rules"]) {
         let host = rule["host"].as_str().unwrap_or_default();
-        for entry in rule["http"]["paths"].as_array().into_iter().flatten() {
+        for entry in items(&rule["http"]["paths"]) {
             let path = entry["path"].as_str().unwrap_or_default();
             let path_type = entry["pathType"].as_str().unwrap_or_default();
             routes.insert(RouteMatch { host, path, path_type, is_regex });

@@ -6,9 +6,10 @@ use quorate_objects::{
     dns_names::{DNS_NETWORKS, DnsNames, SHARED_PREFIX, parse_list},
     object::Object,
     pod::container_options::PodDefinition,
+    ports::Protocol,
 };
 
-use crate::network_policy::{Connection, PolicyTable, Transport};
+use crate::network_policy::{Connection, PolicyTable};
 
 /// A pod that cluster DNS answers differently from others, because it lists networks or has its own servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +52,7 @@ impl DnsClient {
         client.servers.retain(|server| {
             // The rules for a pod's IPv4 address also cover IPv6 peers.
             let source = self.address.into();
-            let query = Connection { source, destination: server.ip(), transport: Transport::Udp, port: server.port() };
+            let query = Connection { source, destination: server.ip(), transport: Protocol::Udp, port: server.port() };
             policies.blocker(query).is_none()
         });
         client
@@ -93,7 +94,7 @@ mod tests {
         let server = IpAddr::from([192, 0, 2, 1]);
         let peers = Arc::new(Peers { id: "shop/egress".to_owned(), ranges: vec![server..=server] });
         for (port, expected) in [(53, "192.0.2.1:53 10.214.1.5:53"), (123, "10.214.1.5:53")] {
-            let rule = Rule { peers: Arc::clone(&peers), ports: Some((Transport::Udp, port..=port)) };
+            let rule = Rule { peers: Arc::clone(&peers), ports: Some((Protocol::Udp, port..=port)) };
             let isolation = Isolation { policies: Vec::new(), rules: vec![rule] };
             let policies = PolicyTable(BTreeMap::from([((IpAddr::V4(address), Direction::Egress), isolation)]));
             let allowed: Vec<_> = client.restricted_by(&policies).servers.iter().map(ToString::to_string).collect();

@@ -28,7 +28,7 @@ pub(crate) use self::options::skipped_warning;
 pub use self::{
     authentication::{BasicAuth, ClientCertificates, VerifyClient},
     cors::Cors,
-    forward_auth::{AuthHost, AuthUrl, ForwardAuth},
+    forward_auth::{AuthHost, AuthUrl, ForwardAuth, RESERVED_HEADERS},
     options::{BackendProtocol, Options, annotation_config_maps, annotation_secrets},
     pattern::{Pattern, PatternError, StepLimitExceeded},
     reader::AnnotationError,

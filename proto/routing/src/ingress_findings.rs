@@ -4,7 +4,8 @@
 use data_encoding::BASE64;
 use quorate_objects::{
     diagnosis::{Finding, Inspector, Lookup, enumerate, explain_command},
-    kinds::{CONFIGMAPS, INGRESSES, NAMESPACES, SECRETS, SERVICES},
+    json_list::items,
+    kinds::{CONFIGMAPS, INGRESSES, SECRETS, SERVICES},
     object::Object,
     settings,
     snapshot::{Claimable, Snapshot},
@@ -12,11 +13,11 @@ use quorate_objects::{
 use quorate_proto::clock::Timestamp;
 
 use crate::{
-    addresses::ALLOW_NODE_BACKENDS,
+    addresses::allows_node_backends,
     ingress::{
         AuthHost, AuthUrl, BasicAuth, CHALLENGE_PREFIX, ClientCertificates, ForwardAuth, Options,
         backend::{AuthServiceError, resolve_auth_service},
-        hosts::{Ownership, claimants, www_alias},
+        hosts::{Ownership, claimants, is_foreign_host, www_alias},
         htpasswd::unusable_entries,
         is_builtin, skipped_warning,
     },
@@ -42,8 +43,7 @@ pub fn check_annotations(inspector: Inspector<'_>, ingress: &Object) -> Vec<Find
         return findings;
     }
     for violation in outdated_node_violations(ingress, inspector.snapshot) {
-        let cause = format!("`{}` {}", violation.field, violation.message);
-        findings.push(Finding::error("AccessControlNotEnforced", cause).hint(violation.hint));
+        findings.push(violation.into_finding("AccessControlNotEnforced"));
     }
     findings.extend(options.basic_auth.as_ref().and_then(|auth| check_passwords(inspector, ingress, auth)));
     if let Some(certificates) = &options.client_certificates {
@@ -126,8 +126,7 @@ fn has_pem_certificate(secret: &Object) -> bool {
 fn check_hosts(inspector: Inspector<'_>, ingress: &Object, settings: &ClientCertificates) -> Option<Finding> {
     let denied = |cause: String| Some(Finding::error("ClientCaConflict", cause));
     for host in hosts(ingress) {
-        let ownership = Ownership::of(inspector.snapshot, host);
-        if ownership.is_some_and(|ownership| Some(ownership.namespace()) != ingress.namespace()) {
+        if is_foreign_host(inspector.snapshot, ingress, host) {
             return denied(format!("only the namespace that owns `{host}` can require client certificates for it"));
         }
     }
@@ -182,8 +181,7 @@ fn check_auth_host(inspector: Inspector<'_>, ingress: &Object, url: &AuthUrl) ->
         return Some(Finding::warning("AuthServiceNotFound", cause).hint(format!("write `{host}.svc`")));
     }
     let user = ingress.namespace().unwrap_or_default();
-    let node_access = snapshot.find(&NAMESPACES, None, user).and_then(|own| own.object.annotation(ALLOW_NODE_BACKENDS));
-    if node_access.is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
+    if allows_node_backends(user, snapshot) {
         return None;
     }
     let (namespace, name) = serving_service(snapshot, host, url.target.as_str())?;
@@ -200,7 +198,7 @@ fn serving_service<'a>(snapshot: &'a Snapshot, host: &str, target: &str) -> Opti
     let mut longest = None;
     for stored in snapshot.requesters(Claimable::Host(host)).filter(|stored| is_builtin(&stored.object, snapshot)) {
         let rules = stored.object.items(&["spec", "rules"]).iter().filter(|rule| rule["host"] == host);
-        for entry in rules.flat_map(|rule| rule["http"]["paths"].as_array().into_iter().flatten()) {
+        for entry in rules.flat_map(|rule| items(&rule["http"]["paths"])) {
             let path = entry["path"].as_str().unwrap_or_default();
             if target.starts_with(path) && Some(path.len()) > longest {
                 longest = Some(path.len());
@@ -241,7 +239,7 @@ fn rule_keys(ingress: &Object) -> Vec<RuleKey<'_>> {
     let mut keys = Vec::new();
     for rule in ingress.items(&["spec", "rules"]) {
         let host = rule["host"].as_str().unwrap_or_default();
-        for entry in rule["http"]["paths"].as_array().into_iter().flatten() {
+        for entry in items(&rule["http"]["paths"]) {
             let path = Some(entry["path"].as_str().unwrap_or_default());
             keys.push(RuleKey { host, path, is_exact: entry["pathType"] == "Exact" });
         }
@@ -285,9 +283,7 @@ fn check_canary(snapshot: &Snapshot, ingress: &Object, options: &Options) -> Opt
 
 /// Returns the first alias that `from-to-www-redirect` does not redirect.
 fn check_www_redirects(snapshot: &Snapshot, ingress: &Object) -> Option<Finding> {
-    let is_foreign = |host: &str| {
-        Ownership::of(snapshot, host).is_some_and(|ownership| Some(ownership.namespace()) != ingress.namespace())
-    };
+    let is_foreign = |host: &str| is_foreign_host(snapshot, ingress, host);
     for host in hosts(ingress) {
         let Some(alias) = www_alias(host) else { continue };
         let fault = if is_foreign(host) || is_foreign(&alias) {

@@ -10,6 +10,7 @@ use std::{fmt, net::IpAddr};
 
 use ipnet::IpNet;
 use quorate_objects::{
+    diagnosis::Finding,
     dns_names::{DNS_NAMES, DnsNames},
     json_list::items,
     kinds::{ENDPOINTS, ENDPOINTSLICES, INGRESSES, Kind, NODES, PODS, SERVICES},
@@ -43,6 +44,12 @@ pub struct Violation {
 impl Violation {
     fn new(field: impl Into<String>, message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { field: field.into(), message: message.into(), hint: hint.into() }
+    }
+
+    /// Returns the violation as an error of the stored object.
+    #[must_use]
+    pub fn into_finding(self, reason: &'static str) -> Finding {
+        Finding::error(reason, format!("`{}` {}", self.field, self.message)).hint(self.hint)
     }
 }
 

@@ -22,7 +22,7 @@ use quorate_objects::{
     kinds::{NAMESPACES, NETWORKPOLICIES, PODS},
     meta::{namespace_label, selector::Selector},
     object::Object,
-    ports::Protocol,
+    ports::{Protocol, protocol},
     snapshot::Snapshot,
 };
 use serde_json::{Value, json};
@@ -46,40 +46,6 @@ impl Direction {
         match self {
             Self::Ingress => ["Ingress", "ingress", "from"],
             Self::Egress => ["Egress", "egress", "to"],
-        }
-    }
-}
-
-/// A transport protocol that policies can name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Transport {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-    /// SCTP.
-    Sctp,
-}
-
-impl Transport {
-    /// Parses a `protocol` field, which defaults to TCP.
-    #[must_use]
-    pub fn parse(name: Option<&str>) -> Option<Self> {
-        match name {
-            None | Some("TCP") => Some(Self::Tcp),
-            Some("UDP") => Some(Self::Udp),
-            Some("SCTP") => Some(Self::Sctp),
-            Some(_) => None,
-        }
-    }
-}
-
-impl From<Protocol> for Transport {
-    fn from(protocol: Protocol) -> Self {
-        match protocol {
-            Protocol::Tcp => Self::Tcp,
-            Protocol::Udp => Self::Udp,
-            Protocol::Sctp => Self::Sctp,
         }
     }
 }
@@ -118,11 +84,11 @@ pub struct Rule {
     /// The peers.
     pub peers: Arc<Peers>,
     /// The destination ports. `None` allows every port and protocol.
-    pub ports: Option<(Transport, RangeInclusive<u16>)>,
+    pub ports: Option<(Protocol, RangeInclusive<u16>)>,
 }
 
 impl Rule {
-    fn allows(&self, peer: IpAddr, transport: Transport, port: u16) -> bool {
+    fn allows(&self, peer: IpAddr, transport: Protocol, port: u16) -> bool {
         self.peers.contains(peer)
             && self.ports.as_ref().is_none_or(|(allowed, ports)| *allowed == transport && ports.contains(&port))
     }
@@ -145,7 +111,7 @@ pub struct Connection {
     /// The server.
     pub destination: IpAddr,
     /// The protocol.
-    pub transport: Transport,
+    pub transport: Protocol,
     /// The server's port.
     pub port: u16,
 }
@@ -169,7 +135,7 @@ impl PolicyTable {
                     if !policy.items(&["spec", "policyTypes"]).iter().any(|listed| listed == policy_type) {
                         continue;
                     }
-                    let name = format!("{}/{}", policy.namespace().unwrap_or_default(), policy.name());
+                    let name = policy.namespaced_name();
                     let isolation = table.entry((address, direction)).or_default();
                     for (index, rule) in policy.items(&["spec", field]).iter().enumerate() {
                         isolation.rules.extend(resolver.rules(
@@ -224,7 +190,7 @@ impl ApiService {
         let ip = IpAddr::V4(*address.ip());
         let cluster_ip = Rule {
             peers: Peers::new(identity::API_SERVICE.to_owned(), vec![ip..=ip]),
-            ports: Some((Transport::Tcp, address.port()..=address.port())),
+            ports: Some((Protocol::Tcp, address.port()..=address.port())),
         };
         Some(Self { endpoints: identity::api_endpoints(snapshot), cluster_ip })
     }
@@ -232,7 +198,7 @@ impl ApiService {
     /// Returns the rule for the cluster IP if `egress` allows an endpoint. All of them serve the same API.
     fn rule(&self, egress: &Isolation) -> Option<Rule> {
         let is_allowed =
-            |to: &SocketAddr| egress.rules.iter().any(|rule| rule.allows(to.ip(), Transport::Tcp, to.port()));
+            |to: &SocketAddr| egress.rules.iter().any(|rule| rule.allows(to.ip(), Protocol::Tcp, to.port()));
         self.endpoints.iter().any(is_allowed).then(|| self.cluster_ip.clone())
     }
 }
@@ -285,8 +251,8 @@ fn port_number(number: Option<u64>) -> Option<u16> {
     u16::try_from(number?).ok()
 }
 
-fn named_port(pod: &Object, name: &str, transport: Transport) -> Option<u16> {
-    let mut ports = pod_ports(pod).filter(|port| Transport::parse(port.protocol()) == Some(transport));
+fn named_port(pod: &Object, name: &str, transport: Protocol) -> Option<u16> {
+    let mut ports = pod_ports(pod).filter(|port| protocol(port.protocol()) == Some(transport));
     port_number(ports.find(|port| port.name() == Some(name))?.container_port())
 }
 
@@ -329,7 +295,7 @@ impl Resolver<'_> {
         }
         let mut rules = Vec::new();
         for entry in items(&rule["ports"]) {
-            let Some(transport) = Transport::parse(entry["protocol"].as_str()) else { continue };
+            let Some(transport) = protocol(entry["protocol"].as_str()) else { continue };
             let ports = match (&entry["port"], direction) {
                 (Value::Null, _) => Some(0..=u16::MAX),
                 (Value::String(name), Direction::Ingress) => named_port(pod, name, transport).map(|port| port..=port),
@@ -383,7 +349,7 @@ impl Resolver<'_> {
     }
 
     /// Groups the pods among `peers` by the number that a port name has in each.
-    fn named_egress_rules(&mut self, peers: &Peers, name: &str, transport: Transport) -> Vec<Rule> {
+    fn named_egress_rules(&mut self, peers: &Peers, name: &str, transport: Protocol) -> Vec<Rule> {
         let id = format!("{}/{name}/{transport:?}", peers.id);
         let resolve = || {
             let mut by_port = BTreeMap::<u16, Vec<_>>::new();
@@ -433,7 +399,7 @@ mod tests {
         }
         let table = PolicyTable::build(&snapshot, snapshot.list(&PODS).map(|pod| &pod.object), Ipv4Addr::UNSPECIFIED);
         let (source, destination) = (IpAddr::from([10, 214, 1, 2]), IpAddr::from([10, 213, 0, 1]));
-        table.blocker(Connection { source, destination, transport: Transport::Tcp, port }).is_none()
+        table.blocker(Connection { source, destination, transport: Protocol::Tcp, port }).is_none()
     }
 
     #[test]

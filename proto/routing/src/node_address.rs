@@ -14,7 +14,8 @@ use std::{
 
 use ipnet::IpNet;
 use quorate_objects::{
-    kinds::{CLUSTERS, NODES},
+    kinds::NODES,
+    meta::ZONE_LABEL,
     node_role::{self, NodeRole},
     object::Object,
     snapshot::Snapshot,
@@ -28,8 +29,6 @@ pub const MAX_ADDRESSES: usize = 128;
 
 /// Maximum length of a DNS name in bytes.
 const MAX_HOST_NAME: usize = 253;
-
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The fields of the Cluster's spec that hold the pod and service ranges.
 pub(crate) const RANGE_FIELDS: [&[&str]; 4] =
@@ -72,7 +71,7 @@ impl<'a> AddressPolicy<'a> {
     /// Reads the cluster's ranges and network settings.
     #[must_use]
     pub fn read(snapshot: &'a Snapshot) -> Self {
-        let cluster = snapshot.find(&CLUSTERS, None, "cluster").map(|stored| &stored.object);
+        let cluster = snapshot.cluster().map(|stored| &stored.object);
         let ranges = RANGE_FIELDS.iter().filter_map(|path| cluster?.text(path)?.parse().ok()).collect();
         let domain = cluster.and_then(|cluster| cluster.text(&["spec", "zone"])).unwrap_or("cluster.local");
         let settings = NetworkSettings::read(snapshot);

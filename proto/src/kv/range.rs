@@ -18,7 +18,7 @@ pub const MAX_BOUND: usize = MAX_KEY + 1;
 
 /// The half-open key range from `from` (inclusive) to `to` (exclusive).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "Bounds", into = "Bounds")]
+#[serde(try_from = "Bounds")]
 pub struct KeyRange {
     from: String,
     to: Option<String>,
@@ -41,7 +41,7 @@ pub enum RangeError {
 }
 
 /// The unvalidated wire form of a range.
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Bounds {
     from: String,
     to: Option<String>,
@@ -168,12 +168,6 @@ impl TryFrom<Bounds> for KeyRange {
 
     fn try_from(bounds: Bounds) -> Result<Self, RangeError> {
         Self::new(bounds.from, bounds.to)
-    }
-}
-
-impl From<KeyRange> for Bounds {
-    fn from(range: KeyRange) -> Self {
-        Self { from: range.from, to: range.to }
     }
 }
 

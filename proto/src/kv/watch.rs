@@ -91,12 +91,6 @@ impl WatchSpec {
 }
 
 impl Event {
-    /// Returns whether the event created the key.
-    #[must_use]
-    pub fn is_create(&self) -> bool {
-        self.now.as_ref().is_some_and(|row| row.created == row.modified)
-    }
-
     /// Returns the bytes that the event counts towards a buffer limit.
     #[must_use]
     pub fn weight(&self) -> usize {

@@ -9,7 +9,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Closes a connection.
 type Close = Box<dyn FnOnce() + Send>;
@@ -47,7 +47,7 @@ impl<Client: Ord + Clone> ConnectionPool<Client> {
     /// connection is evicted later.
     #[must_use]
     pub fn admit(&self, client: Client, close: impl FnOnce() + Send + 'static) -> Slot<Client> {
-        let mut connections = self.lock();
+        let mut connections = self.connections.lock();
         let evicted = if connections.count >= self.capacity { connections.evict() } else { None };
         let id = connections.next_id;
         connections.next_id += 1;
@@ -63,12 +63,7 @@ impl<Client: Ord + Clone> ConnectionPool<Client> {
     /// Returns the number of connections in the pool.
     #[must_use]
     pub fn in_use(&self) -> usize {
-        self.lock().count
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Connections<Client>> {
-        // A panic cannot leave the set partly updated.
-        self.connections.lock()
+        self.connections.lock().count
     }
 }
 
@@ -96,7 +91,7 @@ impl<Client: Ord + Clone> Connections<Client> {
 impl<Client: Ord + Clone> Drop for Slot<Client> {
     fn drop(&mut self) {
         // An evicted connection has already been removed.
-        drop(self.pool.lock().remove(&self.client, self.id));
+        drop(self.pool.connections.lock().remove(&self.client, self.id));
     }
 }
 
@@ -119,7 +114,7 @@ mod tests {
         }
         drop(slots);
         assert_eq!(pool.in_use(), 0);
-        assert!(pool.lock().by_client.is_empty());
+        assert!(pool.connections.lock().by_client.is_empty());
         closed.try_iter().collect()
     }
 

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// A pool of permits with per-client accounting. Clones share the pool.
 #[derive(Debug, Clone)]
@@ -67,7 +67,7 @@ impl<Client: Ord + Clone> FairShareLimiter<Client> {
     /// Acquires `amount` permits, or returns `None` if they exceed the client's share.
     #[must_use]
     pub fn try_acquire_many(&self, client: &Client, amount: usize) -> Option<Permit<Client>> {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         let Usage { held, available } = self.usage_in(&counts, client);
         if amount > available {
             return None;
@@ -80,24 +80,19 @@ impl<Client: Ord + Clone> FairShareLimiter<Client> {
     /// Returns what a client holds, and what it could still acquire.
     #[must_use]
     pub fn usage(&self, client: &Client) -> Usage {
-        self.usage_in(&self.lock(), client)
+        self.usage_in(&self.counts.lock(), client)
     }
 
     /// Returns the number of permits in use.
     #[must_use]
     pub fn in_use(&self) -> usize {
-        self.lock().all
+        self.counts.lock().all
     }
 
     fn usage_in(&self, counts: &PermitCounts<Client>, client: &Client) -> Usage {
         let held = counts.by_client.get(client).copied().unwrap_or_default();
         let free = self.capacity - counts.all;
         Usage { held, available: self.max_per_client.min(free).saturating_sub(held) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PermitCounts<Client>> {
-        // A panic cannot leave the counts partly updated.
-        self.counts.lock()
     }
 }
 
@@ -117,7 +112,7 @@ impl FairShareLimiter<IpAddr> {
 
 impl<Client: Ord + Clone> Drop for Permit<Client> {
     fn drop(&mut self) {
-        let mut counts = self.limiter.lock();
+        let mut counts = self.limiter.counts.lock();
         let PermitCounts { all, by_client } = &mut *counts;
         *all -= self.amount;
         match by_client.get_mut(&self.client) {
@@ -144,7 +139,7 @@ mod tests {
         let second = limiter.try_acquire(other);
         assert!(second.is_some() && limiter.try_acquire(third).is_none());
         drop((first, second));
-        assert_eq!((limiter.in_use(), limiter.lock().by_client.len()), (0, 0));
+        assert_eq!((limiter.in_use(), limiter.counts.lock().by_client.len()), (0, 0));
         assert!(limiter.try_acquire(one).is_some());
     }
 

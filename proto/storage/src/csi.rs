@@ -87,13 +87,13 @@ pub fn is_attach_required(snapshot: &Snapshot, driver: &str) -> bool {
 /// Returns whether a node may use a volume.
 #[must_use]
 pub fn is_granted(node: &Object, unique_name: &str) -> bool {
-    node.items(&["status", "volumesAttached"]).iter().any(|granted| granted["name"] == unique_name)
+    node.as_node().granted_volumes().any(|name| name == unique_name)
 }
 
 /// Returns whether a node may have a volume staged.
 #[must_use]
 pub fn is_in_use(node: &Object, unique_name: &str) -> bool {
-    node.items(&["status", "volumesInUse"]).iter().any(|name| name.as_str() == Some(unique_name))
+    node.as_node().volumes_in_use().any(|name| name == unique_name)
 }
 
 /// Returns an unparsed copy of the CSI volume that is bound to a claim. A claim's author can name any

@@ -10,6 +10,7 @@
 //! not have the data.
 
 use quorate_objects::{
+    json_list::items,
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STORAGECLASSES},
     meta::selector::Requirement,
     object::Object,
@@ -122,13 +123,12 @@ pub fn is_accessible_from(volume: &Object, node: &Object) -> bool {
         Requirement::new(key, operator, &values).is_ok_and(|requirement| requirement.holds(actual))
     };
     let matches = |term: &Value| {
-        let rules =
-            |field: &str, is_field| term[field].as_array().into_iter().flatten().map(move |rule| (rule, is_field));
+        let rules = |field: &str, is_field| items(&term[field]).iter().map(move |rule| (rule, is_field));
         let mut rules = rules("matchExpressions", false).chain(rules("matchFields", true)).peekable();
         rules.peek().is_some() && rules.all(|(rule, is_field)| holds(rule, is_field))
     };
     let required = volume.as_volume().required_node_affinity();
-    required.is_none_or(|required| required["nodeSelectorTerms"].as_array().into_iter().flatten().any(matches))
+    required.is_none_or(|required| items(&required["nodeSelectorTerms"]).iter().any(matches))
 }
 
 /// The name of the node that has a volume.

@@ -78,7 +78,7 @@ pub fn volumes_in_use(node: &Object) -> Vec<&str> {
     if is_powered_off(node) {
         return Vec::new();
     }
-    node.items(&IN_USE).iter().filter_map(Value::as_str).collect()
+    node.as_node().volumes_in_use().collect()
 }
 
 /// Returns the oldest PersistentVolume of each single-node volume to which a node may be writing.
@@ -114,7 +114,7 @@ pub fn in_use_generation(node: &Object) -> u64 {
 /// generation, even if the entries exist, and a withdrawal from an earlier one has no effect.
 pub fn apply_in_use_report(node: &mut Object, listed: BTreeSet<String>, observed: Option<u64>) {
     let generation = in_use_generation(node);
-    let stored = node.items(&IN_USE).iter().filter_map(Value::as_str);
+    let stored = node.as_node().volumes_in_use();
     let mut entries: BTreeSet<String> = stored.map(str::to_owned).collect();
     match observed {
         None if !listed.is_empty() => {

@@ -3,7 +3,7 @@
 //! Invariant: a copy counts as current only if its node responds and the record lets it take over. A
 //! node's own report is not enough, because its peer may have continued alone.
 
-use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
+use quorate_objects::{object::Object, snapshot::Snapshot};
 use quorate_proto::rpc::volume::{CopyState, CopyStatus};
 
 use crate::replicated_volume::{Health, ReplicatedVolume, record::Phase};
@@ -50,13 +50,12 @@ pub fn on_node(snapshot: &Snapshot, node: &str) -> NodeCopies {
 
 fn describe_copy(snapshot: &Snapshot, volume: &ReplicatedVolume, node: &str) -> CopyStatus {
     let unreported = |state| CopyStatus { node: node.to_owned(), state, is_serving: false, waiting: None };
-    let Some(object) = existing_node(snapshot, node) else { return unreported(CopyState::Lost) };
+    let Some(object) = snapshot.existing_node(node) else { return unreported(CopyState::Lost) };
     if is_silent(object) {
         return unreported(CopyState::Unreachable);
     }
     let Some(report) = volume.reports.get(node) else { return unreported(CopyState::Pending) };
-    let is_peer_reachable =
-        existing_node(snapshot, &volume.record.peer(node).node).is_some_and(|peer| !is_silent(peer));
+    let is_peer_reachable = snapshot.existing_node(&volume.record.peer(node).node).is_some_and(|peer| !is_silent(peer));
     let state = match report.health {
         Health::Failed => CopyState::Failed,
         Health::Behind => CopyState::Behind,
@@ -65,11 +64,6 @@ fn describe_copy(snapshot: &Snapshot, volume: &ReplicatedVolume, node: &str) -> 
         Health::InSync | Health::Current => CopyState::Current,
     };
     CopyStatus { node: node.to_owned(), state, is_serving: report.is_serving, waiting: report.waiting.clone() }
-}
-
-fn existing_node<'a>(snapshot: &'a Snapshot, name: &str) -> Option<&'a Object> {
-    let node = &snapshot.find(&NODES, None, name)?.object;
-    (!node.as_node().is_retired()).then_some(node)
 }
 
 fn is_silent(node: &Object) -> bool {

@@ -36,7 +36,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/sys/process", &[]),
     ("node/sys/http", &[]),
     ("node/sys/tar", &[]),
-    ("node/plugins", &["node/sys/offload", "node/sys/http"]),
+    ("node/plugins", &["proto", "node/sys/offload", "node/sys/http"]),
     ("node/storage/volume", &["proto", "proto/storage", "node/sys/fs", "node/sys/process", "node/sys/offload"]),
     ("node/storage/drbd", &["proto/storage"]),
     ("node/runtime/image", &["node/sys/fs", "node/sys/tar"]),

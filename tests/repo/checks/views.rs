@@ -14,11 +14,13 @@ const REPLACED_METHODS: [(&str, &str); 4] = [
 ];
 
 /// Paths that kinds without such a view have too.
-const SHARED_PATHS: [&str; 4] = [
+const SHARED_PATHS: [&str; 6] = [
+    r#"["spec", "nodeName"]"#,
     r#"["spec", "selector"]"#,
     r#"["status", "capacity"]"#,
     r#"["status", "loadBalancer", "ingress"]"#,
     r#"["status", "phase"]"#,
+    r#"["status", "startTime"]"#,
 ];
 
 /// Returns the call that the accessor declared on a line replaces.

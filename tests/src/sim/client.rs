@@ -166,8 +166,11 @@ impl Sim {
             responses.inspect(move |response| _ = observed_tx.send((key.clone(), response.clone()))).boxed()
         };
         let (clock, random) = (Arc::clone(&self.world.clock), Arc::clone(&self.world.random));
-        let printed =
-            timeout(CONVERGENCE_TIMEOUT, quorate::run_in_process(line, input, Box::new(handler), clock, random)).await;
+        let printed = timeout(
+            CONVERGENCE_TIMEOUT,
+            super::in_process::run_in_process(line, input, Box::new(handler), clock, random),
+        )
+        .await;
         let printed = printed.unwrap_or_else(|_| panic!("`{line}` timed out:\n{}", self.diagnostics()));
         while let Ok((key, response)) = observed_rx.try_recv() {
             let response = if let Response::Error(error) = response { Err(error) } else { Ok(response) };

@@ -6,7 +6,7 @@
 use std::{fs, net::SocketAddr, process::Command, sync::Arc};
 
 use quorate_host::clock::SystemClock;
-use quorate_mesh::{ANY_NODE, UserIdentity, connect_insecure};
+use quorate_mesh::{ANY_NODE, UserIdentity, connect_probe};
 use quorate_tests::{
     e2e::{
         output::CommandOutput,
@@ -148,7 +148,7 @@ async fn begin_upload(
     size: usize,
 ) -> (String, impl AsyncRead + AsyncWrite + Unpin + use<>) {
     let stream = TcpStream::connect(address).await.unwrap();
-    let mut stream = connect_insecure(stream, "n1".to_owned(), Arc::new(SystemClock::start())).await.unwrap();
+    let mut stream = connect_probe(stream, "n1".to_owned(), Arc::new(SystemClock::start())).await.unwrap();
     let head = format!(
         "POST {REVIEWS} HTTP/1.1\r\nhost: n1\r\nauthorization: Bearer {token}\r\ncontent-type: application/json\r\n\
          expect: 100-continue\r\ncontent-length: {size}\r\n\r\n"

@@ -5,20 +5,18 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures_util::{StreamExt as _, stream};
 use quorate_host::clock::SystemClock;
-use quorate_mesh::{
-    Client, ClientError, ReceiveStream, SendStream, UserIdentity,
-    quic::frame::{self, FrameError},
-};
+use quorate_mesh::{Client, ClientError, ReceiveStream, SendStream, UserIdentity, quic::frame::FrameError};
 use quorate_proto::{
     clock::{Clock as _, Timestamp},
     codec::cap,
     error::{ApiError, Reason},
-    rpc::{Request, Response, login::BearerHeader},
+    rpc::{Request, login::BearerHeader},
 };
 
-use super::{CONNECT_FAILED, Connection, Credential, Endpoint, bearer, chain, connection_lost, request_too_large};
+use super::{
+    CONNECT_FAILED, Connection, Credential, Endpoint, bearer, chain, connection_lost, read_responses, request_too_large,
+};
 use crate::{
     client::{InputSender, ResponseStream},
     config::Context,
@@ -135,15 +133,7 @@ impl QuicConnection {
 
 /// Returns the response stream, which keeps the connection alive until it is dropped.
 fn response_stream(receive: ReceiveStream, connection: QuicConnection) -> ResponseStream {
-    let responses = stream::unfold(Some((receive, connection)), |state| async {
-        let (mut receive, connection) = state?;
-        match frame::read::<Response>(&mut receive, cap::API).await {
-            Ok(Some(response)) => Some((Ok(response), Some((receive, connection)))),
-            Ok(None) => None,
-            Err(error) => Some((Err(connection.stream_error(&error)), None)),
-        }
-    });
-    responses.boxed()
+    read_responses(receive, move |error| connection.stream_error(&error))
 }
 
 #[async_trait]

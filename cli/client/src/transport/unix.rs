@@ -5,17 +5,16 @@
 use std::{io, path::PathBuf, sync::Arc};
 
 use async_trait::async_trait;
-use futures_util::{StreamExt as _, stream};
 use quorate_args::socket_url::{self, DAEMON_SOCKET, SCHEME};
 use quorate_mesh::quic::frame::{self, FrameError};
 use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason},
-    rpc::{Request, Response},
+    rpc::Request,
 };
 use tokio::{io::AsyncRead, net::UnixStream, sync::Mutex};
 
-use super::{CONNECT_FAILED, Connection, Endpoint, connection_lost, request_too_large};
+use super::{CONNECT_FAILED, Connection, Endpoint, connection_lost, read_responses, request_too_large};
 use crate::client::{InputSender, ResponseStream};
 
 /// A daemon's Unix socket.
@@ -82,15 +81,7 @@ impl UnixConnection {
 }
 
 fn response_stream(reader: impl AsyncRead + Send + Unpin + 'static) -> ResponseStream {
-    let responses = stream::unfold(Some(reader), |state| async {
-        let mut reader = state?;
-        match frame::read::<Response>(&mut reader, cap::API).await {
-            Ok(Some(response)) => Some((Ok(response), Some(reader))),
-            Ok(None) => None,
-            Err(error) => Some((Err(connection_lost(&error)), None)),
-        }
-    });
-    responses.boxed()
+    read_responses(reader, |error| connection_lost(&error))
 }
 
 #[async_trait]

@@ -14,8 +14,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::query::ReadConsistency,
-    rpc::{Propagation, Request},
+    rpc::Propagation,
 };
 use tokio::time::{Instant, sleep};
 
@@ -33,10 +32,10 @@ pub const SUPPORT_KINDS: &[&Kind] = &[&NETWORKPOLICIES, &CONFIGMAPS, &SECRETS];
 
 /// Lists the objects of a project in the session's namespace.
 pub async fn list(session: &Session<'_>, project: &str, kinds: &[&Kind]) -> Result<Vec<Object>, ApiError> {
-    let filter = Filter { labels: format!("{PROJECT_LABEL}={project}"), ..Filter::default() };
+    let filter = Filter::labelled(format!("{PROJECT_LABEL}={project}"));
     let mut objects = Vec::new();
     for kind in kinds {
-        objects.extend(session.list(kind, &filter).await?.1);
+        objects.extend(session.list(kind, &filter).await?);
     }
     Ok(objects)
 }
@@ -54,19 +53,12 @@ fn kind_of(object: &Object) -> Result<&'static Kind, ApiError> {
 
 /// Returns the stored object with the kind and name of `object`, if there is one.
 pub async fn find(session: &Session<'_>, object: &Object) -> Result<Option<Object>, ApiError> {
-    match session.get(kind_of(object)?, object.name(), ReadConsistency::Linearizable).await {
-        Err(error) if error.reason == Reason::NotFound => Ok(None),
-        found => found.map(Some),
-    }
+    session.find(kind_of(object)?, object.name()).await
 }
 
 /// Deletes an object, unless it is already gone.
 pub async fn delete(session: &Session<'_>, object: &Object, propagation: Propagation) -> Result<(), ApiError> {
-    let (request, object) = (session.client.request_id(), session.reference(kind_of(object)?, object.name()));
-    match session.write(Request::Delete { request, object, grace_seconds: None, propagation }).await {
-        Err(error) if error.reason != Reason::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    session.delete_if_exists(kind_of(object)?, object.name(), None, propagation).await
 }
 
 /// Deletes objects and prints their names. Skips those that a controller manages, which inherit

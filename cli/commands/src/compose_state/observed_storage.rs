@@ -31,7 +31,7 @@ pub const MOUNTS_KEY: &str = "mounts";
 pub fn storage<'a>(session: &'a Session<'_>, project: &'a str) -> LocalBoxFuture<'a, Result<Cluster, ApiError>> {
     Box::pin(async move {
         let record: Option<MountRecord> = record::read(session, project, MOUNTS_KEY).await?;
-        let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?.1;
+        let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
         let volumes = if claims.is_empty() { Vec::new() } else { list_if_allowed(session, &PERSISTENTVOLUMES).await? };
         let pods = inventory::list(session, project, &[&PODS]).await?;
         let mut cluster = Cluster { record, ..Cluster::default() };
@@ -52,7 +52,7 @@ pub fn storage<'a>(session: &'a Session<'_>, project: &'a str) -> LocalBoxFuture
 pub async fn list_if_allowed(session: &Session<'_>, kind: &Kind) -> Result<Vec<Object>, ApiError> {
     match session.list(kind, &Filter::default()).await {
         Err(error) if error.reason == Reason::Forbidden => Ok(Vec::new()),
-        listed => Ok(listed?.1),
+        listed => listed,
     }
 }
 

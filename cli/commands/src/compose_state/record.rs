@@ -8,8 +8,7 @@ use quorate_compose::{RECORD_LABEL, dns_label};
 use quorate_objects::{kinds::CONFIGMAPS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::{query::ReadConsistency, txn::Document},
-    rpc::{Propagation, Request},
+    rpc::Propagation,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
@@ -25,10 +24,7 @@ pub async fn read<T: DeserializeOwned + Default>(
     project: &str,
     key: &str,
 ) -> Result<T, ApiError> {
-    let record = match session.get(&CONFIGMAPS, &name(project), ReadConsistency::Linearizable).await {
-        Err(error) if error.reason == Reason::NotFound => return Ok(T::default()),
-        found => found?,
-    };
+    let Some(record) = session.find(&CONFIGMAPS, &name(project)).await? else { return Ok(T::default()) };
     let Some(text) = record.text(&["data", key]) else { return Ok(T::default()) };
     serde_json::from_str(text).map_err(|error| {
         let what = format!("failed to read the record of project {project}");
@@ -49,8 +45,7 @@ pub async fn write<T: Serialize>(session: &Session<'_>, project: &str, key: &str
     }
     let metadata = json!({"name": name(project), "namespace": session.namespace(), "labels": {RECORD_LABEL: project}});
     let record = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": patch["data"]});
-    let (request, object) = (session.client.request_id(), Document(record.to_string().into()));
-    session.write(Request::Create { request, object, dry_run: false }).await.map(drop)
+    session.create(&record).await.map(drop)
 }
 
 /// Removes all entries of the record but one.
@@ -67,10 +62,5 @@ pub async fn retain(session: &Session<'_>, project: &str, key: &str) -> Result<(
 
 /// Deletes the record, unless the project has none.
 pub async fn delete(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
-    let (request, object) = (session.client.request_id(), session.reference(&CONFIGMAPS, &name(project)));
-    let deletion = Request::Delete { request, object, grace_seconds: None, propagation: Propagation::Background };
-    match session.write(deletion).await {
-        Err(error) if error.reason != Reason::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    session.delete_if_exists(&CONFIGMAPS, &name(project), None, Propagation::Background).await
 }

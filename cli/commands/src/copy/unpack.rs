@@ -13,6 +13,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use quorate_fs::atomic_file::directory_of;
 use quorate_tar::{Dialect, Entry, Kind, Reader, as_path};
 use tempfile::NamedTempFile;
 
@@ -198,8 +199,7 @@ fn write_named(content: &mut impl Read, mode: u32, to: &Path) -> io::Result<()> 
 /// Writes a file atomically. Replaces an existing symlink rather than its target.
 fn write(content: &mut impl Read, mode: u32, to: &Path) -> io::Result<()> {
     let failed = |error: io::Error| with_path(to, &error);
-    let directory = to.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-    let mut file = NamedTempFile::new_in(directory).map_err(failed)?;
+    let mut file = NamedTempFile::new_in(directory_of(to)).map_err(failed)?;
     copy_content(content, file.as_file_mut(), to)?;
     file.as_file().set_permissions(Permissions::from_mode(mode)).map_err(failed)?;
     file.persist(to).map_err(|error| failed(error.error))?;

@@ -4,6 +4,7 @@
 
 use quorate_objects::{
     accessors::{Container, ContainerState, ContainerStatus, EnvVar, Toleration},
+    json_list::items,
     k8s::api::core::v1::Pod,
     object::Object,
     pod::resources::{QosClass, is_pod_level_set},
@@ -75,10 +76,6 @@ pub(super) fn template(owner: &Object, lines: &mut DescribeWriter) {
 fn qos_class(pod: &Object) -> Option<&str> {
     let computed = || Some(QosClass::from_pod_spec(&pod.view::<Pod>().ok()?.spec?).name());
     pod.as_pod().status().qos_class().or_else(computed)
-}
-
-fn list(value: Option<&Value>) -> impl Iterator<Item = &Value> {
-    value.and_then(Value::as_array).into_iter().flatten()
 }
 
 fn or_none(parts: &[String], separator: &str) -> String {
@@ -207,7 +204,7 @@ fn probe(probe: &Value) -> String {
     } else if let Some(grpc) = probe.get("grpc") {
         format!("grpc :{} {}", grpc.get("port").map(scalar).unwrap_or_default(), str_field(grpc, "service"))
     } else {
-        let words: Vec<_> = list(probe.get("exec").and_then(|exec| exec.get("command"))).map(scalar).collect();
+        let words: Vec<_> = items(&probe["exec"]["command"]).iter().map(scalar).collect();
         format!("exec [{}]", words.join(" "))
     };
     format!(

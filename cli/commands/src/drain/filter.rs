@@ -3,11 +3,10 @@
 //! Invariant: each pod is skipped, is evicted, or blocks the drain of its node.
 
 use quorate_args::Drain;
+use quorate_client::output::namespaced_name;
 use quorate_compose::PROJECT_LABEL;
 use quorate_objects::{kinds::DAEMONSETS, object::Object};
 use thiserror::Error;
-
-use super::namespaced_name;
 
 /// The result of filtering a node's pods.
 #[derive(Debug, Default)]

@@ -1,14 +1,15 @@
 //! Warnings about pods whose persistent volumes no other node can mount.
 
-use quorate_client::session::{Filter, Session};
+use quorate_client::{
+    output::namespaced_name,
+    session::{Filter, Session},
+};
 use quorate_objects::{
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
 };
 use quorate_proto::error::{ApiError, Reason};
 use quorate_storage::{persistent_volume, replicated_volume::Slot};
-
-use super::namespaced_name;
 
 /// Returns whether a pod is running with data that its replacement will need.
 pub(super) fn has_claims(pod: &Object) -> bool {
@@ -33,7 +34,7 @@ pub(super) async fn warnings(
     let volumes = session.list(&PERSISTENTVOLUMES, &all).await;
     let nodes = session.list(&NODES, &all).await;
     match (volumes, nodes) {
-        (Ok((_, mut volumes)), Ok((_, mut others))) => {
+        (Ok(mut volumes), Ok(mut others)) => {
             volumes.retain(|volume| !(move_volumes && persistent_volume::is_provisioned(volume)));
             volumes.retain(|volume| Slot::of(volume).is_none());
             others.retain(|other| other.name() != node);

@@ -1,14 +1,17 @@
 //! The check of pods whose replicated volumes must switch to their other copy.
 
 use quorate_args::Drain;
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session};
+use quorate_client::{
+    error::CliError,
+    output::{escape_control_chars, namespaced_name},
+    session::Session,
+};
 use quorate_objects::object::Object;
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::VolumeSummary,
 };
 
-use super::namespaced_name;
 use crate::volume::claims;
 
 /// What the eviction of some pods means to their replicated volumes.

@@ -47,7 +47,7 @@ impl ListOptions {
         if table.rows.is_empty() || self.sort_by.is_none() && !self.labels && self.columns.is_empty() {
             return Ok(());
         }
-        let (_, objects) = session.list(kind, filter).await?;
+        let objects = session.list(kind, filter).await?;
         let key = |object: &Object| (object.namespace().unwrap_or_default().to_owned(), object.name().to_owned());
         let objects: BTreeMap<(String, String), &Object> = objects.iter().map(|found| (key(found), found)).collect();
         let object_of = |row: &TableRow| objects.get(&(row.namespace.clone(), row.name.clone())).copied();

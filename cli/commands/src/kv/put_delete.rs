@@ -3,16 +3,13 @@
 //! Each is one transaction, optionally conditional on a revision (compare-and-swap). Values are
 //! stored byte for byte.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::{fs::File, io::Read, path::Path};
 
 use quorate_args::{KvDelete, KvPut};
 use quorate_client::{
     client::{Client, unexpected},
     error::CliError,
+    input::read_limited,
     session::Session,
 };
 use quorate_proto::{
@@ -92,10 +89,10 @@ pub(super) fn read_value(
 ) -> Result<Vec<u8>, ApiError> {
     let (name, read) = match (literal, file) {
         (_, Some(file)) if file != Path::new(STDIN) => {
-            (file.display().to_string(), File::open(file).and_then(|mut file| read_limited(&mut file)))
+            (file.display().to_string(), File::open(file).and_then(|file| read_limited(file, MAX_TXN)))
         }
         (Some(literal), None) if literal != STDIN => return Ok(literal.into_bytes()),
-        _ => ("standard input".to_owned(), read_limited(stdin)),
+        _ => ("standard input".to_owned(), read_limited(stdin, MAX_TXN)),
     };
     let bytes = read.map_err(|error| {
         ApiError::new(Reason::NotFound, WRITE_FAILED, format!("{name}: {error}")).hint("check the file name")
@@ -104,12 +101,5 @@ pub(super) fn read_value(
         let because = format!("{name} exceeds the transaction size limit of {MAX_TXN} bytes (1.5 MiB)");
         return Err(ApiError::new(Reason::TooLarge, WRITE_FAILED, because).hint("split the value"));
     }
-    Ok(bytes)
-}
-
-/// Reads at most one byte past the size limit, which is enough to detect an oversized value.
-fn read_limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    source.take(MAX_TXN as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

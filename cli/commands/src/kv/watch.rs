@@ -10,6 +10,7 @@ use quorate_args::{KvWatch, WatchOutput};
 use quorate_client::{
     client::{Client, ReconnectBackoff, ResponseStream, is_retryable, unexpected},
     error::CliError,
+    output::decode_error,
     session::Session,
 };
 use quorate_proto::{
@@ -150,10 +151,8 @@ impl ResumableWatch {
 
     /// Decodes the buffered delivery and advances the resume revision.
     fn decode_delivery(&mut self) -> Result<Option<Delivery>, ApiError> {
-        let delivery: Delivery = codec::decode(&self.buffer.split(), MAX_DELIVERY).map_err(|error| {
-            ApiError::new(Reason::Internal, "failed to decode the response", chain(&error))
-                .hint("compare `quorate --version` with the node versions in `quorate nodes`")
-        })?;
+        let delivery: Delivery =
+            codec::decode(&self.buffer.split(), MAX_DELIVERY).map_err(|error| decode_error(chain(&error)))?;
         self.spec.from = WatchFrom::After(match &delivery {
             Delivery::Update(update) => update.revision,
             Delivery::Progress(revision) => *revision,

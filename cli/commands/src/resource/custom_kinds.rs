@@ -33,8 +33,8 @@ pub async fn load(session: &Session<'_>) -> Result<Registry, ApiError> {
         match session.list(&CUSTOMRESOURCEDEFINITIONS, &Filter::default()).await {
             // A node of release 0.1 has no CRDs.
             Err(error) if error.reason == Reason::BadRequest => return Ok(Registry::default()),
-            Ok((_, found)) if found.iter().any(is_new) && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            result => break result?.1,
+            Ok(found) if found.iter().any(is_new) && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            result => break result?,
         }
     };
     let mut registry = Registry::default();

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_args::Files;
-use quorate_client::error::CliError;
+use quorate_client::{error::CliError, input::read_limited};
 use quorate_compose::Project;
 use quorate_manifest::manifest::{self, MAX_FILE_BYTES, ManifestObject, ManifestReport};
 use quorate_objects::kinds::{KINDS, Kind};
@@ -136,9 +136,9 @@ fn read_all<T>(
 /// Returns a file's display name and contents.
 fn contents(path: &Path, stdin: &mut dyn Read) -> (String, io::Result<Vec<u8>>) {
     if path.as_os_str() == STDIN {
-        return (STDIN_NAME.to_owned(), read_limited(stdin));
+        return (STDIN_NAME.to_owned(), read_limited(stdin, MAX_FILE_BYTES));
     }
-    (path.display().to_string(), fs::File::open(path).and_then(|mut file| read_limited(&mut file)))
+    (path.display().to_string(), fs::File::open(path).and_then(|file| read_limited(file, MAX_FILE_BYTES)))
 }
 
 fn no_objects_error(what: &str) -> ApiError {
@@ -176,13 +176,6 @@ fn search(directory: &Path, recursive: bool, what: &str, found: &mut Vec<PathBuf
 fn is_manifest(path: &Path) -> bool {
     let extension = path.extension().and_then(|extension| extension.to_str());
     matches!(extension, Some("yaml" | "yml" | "json")) && path.is_file()
-}
-
-/// Reads at most one byte past the size limit, which is enough to detect an oversized manifest.
-fn read_limited(source: &mut dyn Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
 }
 
 fn read_error(what: &str, name: &str, error: &io::Error) -> ApiError {

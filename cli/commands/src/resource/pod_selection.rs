@@ -113,7 +113,7 @@ pub(crate) async fn list_pods(
     let name = target.name.as_deref().unwrap_or_default();
     let owner = session.get(target.kind, name, ReadConsistency::Linearizable).await?;
     let mut pods = match selector(target, &owner) {
-        Some(labels) => session.list(&PODS, &Filter { labels, ..Filter::default() }).await?.1,
+        Some(labels) => session.list(&PODS, &Filter::labelled(labels)).await?,
         None => Vec::new(),
     };
     pods.sort_by_key(|pod| {

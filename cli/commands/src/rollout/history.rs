@@ -50,7 +50,7 @@ pub(super) async fn revisions(
     name: &str,
 ) -> Result<(Object, Vec<(i64, Object)>), ApiError> {
     let owner = session.get(kind, name, ReadConsistency::Linearizable).await?;
-    let (_, stored) = session.list(rollout::revision_kind(&owner), &Filter::default()).await?;
+    let stored = session.list(rollout::revision_kind(&owner), &Filter::default()).await?;
     let revisions = rollout::history(&owner, stored);
     Ok((owner, revisions))
 }

@@ -4,12 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate_args::volume::TransferArgs;
-use quorate_client::{
-    error::CliError,
-    output::escape_control_chars,
-    session::{Filter, Session},
-    terminal,
-};
+use quorate_client::{error::CliError, output::escape_control_chars, session::Session, terminal};
 use quorate_compose::dns_label;
 use quorate_objects::{
     compose::{COPY_IMAGE, FILL_SOURCE},
@@ -19,16 +14,18 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::{query::ReadConsistency, txn::Document},
-    rpc::{Propagation, Request},
+    rpc::Propagation,
 };
 use quorate_storage::volume_operation::create::held_reason;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::volume_copy::{
-    copy_pod::{CopyPod, PodModel},
-    transfer::RemoteDirectory,
+use crate::{
+    compose_state::observed_storage::list_if_allowed,
+    volume_copy::{
+        copy_pod::{CopyPod, PodModel},
+        transfer::RemoteDirectory,
+    },
 };
 
 /// The container of the pod that the copy pod is modelled on.
@@ -77,7 +74,8 @@ pub(super) async fn with_files(
 ) -> Result<(), CliError> {
     let name = dns_label(&format!("{}-volume-{purpose}", claim.name()));
     // An interrupted command may have left its pod behind.
-    if let Some(leftover) = find_pod(session, &name).await?.filter(|pod| pod.annotation(FILL_SOURCE).is_some()) {
+    let existing = Box::pin(session.find(&PODS, &name)).await?;
+    if let Some(leftover) = existing.filter(|pod| pod.annotation(FILL_SOURCE).is_some()) {
         remove(session, &leftover).await?;
     }
     let mut model = model_spec(claim.name(), placement(session, claim).await?);
@@ -92,14 +90,14 @@ pub(super) async fn with_files(
         return Err(CliError::Exit(code?));
     }
     let mut copier = build(session.namespace(), &model);
-    let pod = match create(session, &copier).await {
+    let pod = match Box::pin(session.create(&copier.manifest)).await {
         // A quota rejects a container that omits a resource which it counts.
         Err(error) if error.reason == Reason::Forbidden => {
             let requests = json!({"cpu": "0", "memory": "0"});
             let limits = json!({"cpu": "50m", "memory": "32Mi"});
             model["containers"][0]["resources"] = json!({"requests": requests, "limits": limits});
             copier = build(session.namespace(), &model);
-            create(session, &copier).await?
+            Box::pin(session.create(&copier.manifest)).await?
         }
         created => created?,
     };
@@ -124,11 +122,7 @@ async fn placement(session: &Session<'_>, claim: &Object) -> Result<Value, ApiEr
         return Ok(json!({"tolerations": [{"operator": "Exists", "effect": "NoSchedule"}]}));
     }
     // The copy pod binds the claim, so it must go where the claim's workload can follow.
-    let deployments = match session.list(&DEPLOYMENTS, &Filter::default()).await {
-        Ok((_, deployments)) => deployments,
-        Err(error) if error.reason == Reason::Forbidden => Vec::new(),
-        Err(error) => return Err(error),
-    };
+    let deployments = list_if_allowed(session, &DEPLOYMENTS).await?;
     let mut specs = deployments.iter().filter_map(|deployment| deployment.as_workload().pod_spec_json());
     Ok(specs.find(|spec| names_claim(spec, claim.name())).cloned().unwrap_or_else(|| json!({})))
 }
@@ -146,38 +140,17 @@ fn model_spec(claim: &str, mut spec: Value) -> Value {
     spec
 }
 
-async fn create(session: &Session<'_>, copier: &CopyPod) -> Result<Object, ApiError> {
-    let object = Document(copier.manifest.to_string().into());
-    let request = Request::Create { request: session.client.request_id(), object, dry_run: false };
-    Ok(Box::pin(session.write(request)).await?.object)
-}
-
-async fn find_pod(session: &Session<'_>, name: &str) -> Result<Option<Object>, ApiError> {
-    match Box::pin(session.get(&PODS, name, ReadConsistency::Linearizable)).await {
-        Err(error) if error.reason == Reason::NotFound => Ok(None),
-        found => found.map(Some),
-    }
-}
-
 /// Deletes a pod unless another command has replaced it, and waits until it is gone.
 async fn remove(session: &Session<'_>, pod: &Object) -> Result<(), ApiError> {
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    while let Some(stored) = find_pod(session, pod.name()).await?.filter(|stored| stored.uid() == pod.uid()) {
+    while let Some(stored) = Box::pin(session.find(&PODS, pod.name())).await?.filter(|stored| stored.uid() == pod.uid())
+    {
         if Instant::now() >= deadline {
             let what = format!("timed out waiting for pod/{} to be deleted", pod.name());
             return Err(ApiError::new(Reason::Timeout, what, "its node has not confirmed that it stopped"));
         }
         if !stored.is_terminating() {
-            let request = Request::Delete {
-                request: session.client.request_id(),
-                object: session.reference(&PODS, pod.name()),
-                grace_seconds: None,
-                propagation: Propagation::Background,
-            };
-            match Box::pin(session.write(request)).await {
-                Err(error) if error.reason != Reason::NotFound => return Err(error),
-                _ => {}
-            }
+            Box::pin(session.delete_if_exists(&PODS, pod.name(), None, Propagation::Background)).await?;
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -27,14 +27,6 @@ pub(crate) async fn summaries(session: &Session<'_>, all_namespaces: bool) -> Re
     Ok(list.items)
 }
 
-/// Gets a claim in the session's namespace, if it exists.
-pub(super) async fn find(session: &Session<'_>, name: &str) -> Result<Option<Object>, ApiError> {
-    match session.get(&PERSISTENTVOLUMECLAIMS, name, ReadConsistency::Linearizable).await {
-        Err(error) if error.reason == Reason::NotFound => Ok(None),
-        found => found.map(Some),
-    }
-}
-
 /// Gets a claim in the session's namespace.
 pub(super) async fn get(session: &Session<'_>, name: &str) -> Result<Object, ApiError> {
     match session.get(&PERSISTENTVOLUMECLAIMS, name, ReadConsistency::Linearizable).await {
@@ -45,7 +37,7 @@ pub(super) async fn get(session: &Session<'_>, name: &str) -> Result<Object, Api
 
 /// Lists the pods that have or may start a program on a claim. A copy pod has none.
 pub(super) async fn users(session: &Session<'_>, claim: &Object) -> Result<Vec<Object>, ApiError> {
-    let (_, mut pods) = session.list(&PODS, &Filter::default()).await?;
+    let mut pods = session.list(&PODS, &Filter::default()).await?;
     pods.retain(|pod| pod.as_pod().uses_claim(claim) && !pod.as_pod().is_finished());
     pods.retain(|pod| pod.annotation(FILL_SOURCE).is_none());
     Ok(pods)
@@ -71,8 +63,7 @@ pub(super) async fn with_suggestion(session: &Session<'_>, error: ApiError, name
 /// Returns a question that names the claim that one of `names` may stand for.
 pub(super) async fn suggestion(session: &Session<'_>, names: &[String]) -> Option<String> {
     // A Compose project has a namespace of its own, but the user may lack the right to look there.
-    let everywhere = Filter { all_namespaces: true, ..Filter::default() };
-    let (_, claims) = match session.list(&PERSISTENTVOLUMECLAIMS, &everywhere).await {
+    let claims = match session.list(&PERSISTENTVOLUMECLAIMS, &Filter::everywhere()).await {
         Ok(listed) => listed,
         Err(_) => session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await.ok()?,
     };

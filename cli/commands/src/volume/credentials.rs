@@ -3,12 +3,11 @@
 use std::{
     env,
     fs::File,
-    io::Read as _,
     path::{Path, PathBuf},
 };
 
 use quorate_args::volume::TargetCredentialArgs;
-use quorate_client::{error::CliError, passphrase};
+use quorate_client::{error::CliError, input::read_limited, passphrase};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
@@ -22,7 +21,7 @@ use quorate_storage::backup_target::{
 const READ_FAILED: &str = "failed to read the credentials of the backup target";
 
 /// Maximum size of a file with credentials, in bytes.
-const MAX_FILE_BYTES: u64 = 256 << 10;
+const MAX_FILE_BYTES: usize = 256 << 10;
 
 /// Reads the credentials for `location`. With `confirm_password`, a prompt asks twice.
 ///
@@ -88,10 +87,9 @@ fn collect(
 
 fn read_text(path: &Path) -> Result<String, ApiError> {
     let invalid = |because: &str| ApiError::new(Reason::Invalid, READ_FAILED, format!("{}: {because}", path.display()));
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
-    read.map_err(|error| invalid(&error.to_string()).hint("check the file's name and permissions"))?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
+    let read = File::open(path).and_then(|file| read_limited(file, MAX_FILE_BYTES));
+    let bytes = read.map_err(|error| invalid(&error.to_string()).hint("check the file's name and permissions"))?;
+    if bytes.len() > MAX_FILE_BYTES {
         return Err(invalid(&format!("the file exceeds the limit of {MAX_FILE_BYTES} bytes")));
     }
     String::from_utf8(bytes).map_err(|_| invalid("the file is not valid UTF-8").hint("save it as UTF-8"))

@@ -69,8 +69,7 @@ pub(crate) async fn claims_on(session: &Session<'_>, node: &str) -> Result<Vec<L
     if summaries.is_empty() {
         return Ok(Vec::new());
     }
-    let everywhere = Filter { all_namespaces: true, ..Filter::default() };
-    let (_, mut discarded) = session.list(&PERSISTENTVOLUMECLAIMS, &everywhere).await?;
+    let mut discarded = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::everywhere()).await?;
     // These claims end with their pods, which a move would delete.
     discarded.retain(|claim| claim.is_terminating() || claim.controller().is_some_and(|it| it.kind == PODS.kind));
     summaries.retain(|summary| {

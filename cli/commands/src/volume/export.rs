@@ -152,7 +152,7 @@ fn prepare(path: &Path, format: Format) -> io::Result<Destination> {
     Ok(match format {
         Format::Stdout => Destination::Stdout,
         Format::Tar | Format::Gzip => {
-            let file = NamedTempFile::with_prefix_in(extract::TEMPORARY_PREFIX, extract::parent_of(path))?;
+            let file = NamedTempFile::with_prefix_in(extract::TEMPORARY_PREFIX, atomic_file::directory_of(path))?;
             Destination::Archive { file, is_gzip: format == Format::Gzip }
         }
         Format::Directory => Destination::Directory(Staging::create(path)?),

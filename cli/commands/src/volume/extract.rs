@@ -12,7 +12,7 @@ use std::{
 };
 
 use nix::unistd::{geteuid, syncfs};
-use quorate_fs::if_exists;
+use quorate_fs::{atomic_file::directory_of, if_exists};
 use quorate_tar::{
     Dialect, Entry, Kind, Metadata, Reader,
     extract::{Options, create_at, finish_directory},
@@ -26,11 +26,6 @@ pub(super) const TEMPORARY_PREFIX: &str = ".quorate-export-";
 
 /// The name of the volume's root in the temporary directory, which only its owner can enter.
 const TREE: &str = "volume";
-
-/// Returns the directory that holds a path.
-pub(super) fn parent_of(path: &Path) -> &Path {
-    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
 
 /// A temporary directory on the file system of the destination. Dropping it deletes its contents.
 pub(super) struct Staging {
@@ -46,7 +41,7 @@ impl Staging {
         let exists = destination.is_dir();
         let destination = if exists { destination.canonicalize()? } else { destination.to_owned() };
         let is_merged = exists && fs::read_dir(&destination)?.next().is_some();
-        let place = if exists { destination.as_path() } else { parent_of(&destination) };
+        let place = if exists { destination.as_path() } else { directory_of(&destination) };
         let directory = TempDir::with_prefix_in(TEMPORARY_PREFIX, place)?;
         fs::set_permissions(directory.path(), Permissions::from_mode(0o700))?;
         Ok(Self { directory, destination, is_merged })

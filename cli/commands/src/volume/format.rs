@@ -1,25 +1,15 @@
 //! The text of sizes, times, schedules and operations.
 
-use std::io::{self, Write};
-
 use indicatif::HumanBytes;
-use quorate_client::{error::CliError, output};
+use quorate_client::output::short_backup_id;
 use quorate_objects::meta::{age::human_duration, duration};
 use quorate_proto::{
     clock::Timestamp,
     rpc::volume::{OperationStatus, Progress, Schedule},
 };
-use serde::Serialize;
 
 /// The cell of a value that does not exist.
 pub(super) const NONE: &str = "<none>";
-
-/// The number of digits with which restic shows the ID of a snapshot.
-const SHORT_ID_LENGTH: usize = 8;
-
-pub(super) fn print_json(value: &impl Serialize, out: &mut dyn Write) -> Result<(), CliError> {
-    output::json(&serde_json::to_value(value).map_err(io::Error::from)?, out)
-}
 
 pub(super) fn size(bytes: u64) -> String {
     HumanBytes(bytes).to_string()
@@ -39,10 +29,6 @@ pub(super) fn schedule(schedule: Option<Schedule>) -> String {
         Some(Schedule { every_seconds, keep }) => format!("every {}, keep {keep}", duration::format(every_seconds)),
         None => "off".to_owned(),
     }
-}
-
-pub(super) fn short_id(snapshot: &str) -> &str {
-    snapshot.get(..SHORT_ID_LENGTH).unwrap_or(snapshot)
 }
 
 pub(super) fn progress(progress: Progress) -> String {
@@ -76,7 +62,7 @@ pub(super) fn verb(operation: &OperationStatus) -> String {
 /// Describes the result of an operation that has succeeded.
 pub(super) fn result(operation: &OperationStatus, current: &str) -> String {
     let subject = subject(operation, current);
-    let snapshot = short_id(operation.snapshot.as_deref().unwrap_or(NONE));
+    let snapshot = short_backup_id(operation.snapshot.as_deref().unwrap_or(NONE));
     match (operation.action.as_str(), operation.frozen_millis) {
         ("Move", _) => format!("{subject} moved to node/{}", operation.target_node.as_deref().unwrap_or(NONE)),
         ("Backup", Some(millis @ 1..)) => format!("{subject} backed up as snapshot {snapshot}, frozen for {millis} ms"),

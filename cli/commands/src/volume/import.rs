@@ -95,7 +95,7 @@ async fn check_claim(session: &Session<'_>, claim: &Object, force: bool, what: &
     let mut users = Box::pin(claims::users(session, claim)).await?;
     if is_import_unfinished(claim) {
         // These wait for the import.
-        users.retain(|pod| pod.text(&["status", "phase"]) != Some("Pending"));
+        users.retain(|pod| pod.as_pod().status().phase() != Some("Pending"));
     }
     if users.is_empty() {
         return Ok(());

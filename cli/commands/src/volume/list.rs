@@ -6,7 +6,7 @@ use quorate_args::{
 };
 use quorate_client::{
     error::CliError,
-    output::{TableWriter, escape_control_chars, progress::Progress},
+    output::{self, TableWriter, escape_control_chars, progress::Progress, short_backup_id},
     session::{Filter, Session},
     volumes,
 };
@@ -27,7 +27,7 @@ const OPERATIONS_FAILED: &str = "failed to list volume operations";
 pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> Result<(), CliError> {
     let items = claims::summaries(session, arguments.all_namespaces).await?;
     if arguments.output == StatusOutput::Json {
-        return format::print_json(&VolumeList { items }, session.console.out);
+        return output::json(&VolumeList { items }, session.console.out);
     }
     let headings =
         ["NAMESPACE", "CLAIM", "STATUS", "NODE", "USED", "REQUESTED", "COPIES", "LAST BACKUP", "SCHEDULE", "OPERATION"];
@@ -44,7 +44,7 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
         }
     }
     let filter = Filter { all_namespaces: arguments.all_namespaces, ..Filter::default() };
-    let (_, stored) = session.list(&PERSISTENTVOLUMECLAIMS, &filter).await?;
+    let stored = session.list(&PERSISTENTVOLUMECLAIMS, &filter).await?;
     for claim in stored.iter().filter(|claim| is_import_unfinished(claim)) {
         let name = format::claim(claim.namespace().unwrap_or_default(), claim.name(), session.namespace());
         session.warn(&[format!("{name} is incomplete: an import into it is running or was interrupted")])?;
@@ -92,7 +92,7 @@ pub(super) async fn snapshots(session: &mut Session<'_>, arguments: &SnapshotsAr
         Err(error) => return Err(claims::with_suggestion(session, error, arguments.claim.as_slice()).await.into()),
     };
     if arguments.output == StatusOutput::Json {
-        return format::print_json(&snapshots, session.console.out);
+        return output::json(&snapshots, session.console.out);
     }
     let now = session.clock.wall();
     let rows = snapshots.iter().map(|snapshot| snapshot_row(snapshot, &namespace, now)).collect();
@@ -111,7 +111,7 @@ fn snapshot_row(snapshot: &BackupSnapshot, namespace: &str, now: Timestamp) -> V
     let trigger = if snapshot.is_scheduled { "schedule" } else { "manual" };
     vec![
         namespace.to_owned(),
-        format::short_id(&snapshot.id).to_owned(),
+        short_backup_id(&snapshot.id).to_owned(),
         Timestamp::from_second(snapshot.time).map_or_else(|_| "<invalid>".to_owned(), |time| time.to_string()),
         format::age(snapshot.time, now),
         trigger.to_owned(),
@@ -127,7 +127,7 @@ pub(super) async fn operations(session: &mut Session<'_>, arguments: &Operations
         volumes::request(&session.client, VolumeRequest::Operations { namespace, id: None }, OPERATIONS_FAILED).await?
     };
     if arguments.output == StatusOutput::Json {
-        return format::print_json(&operations, session.console.out);
+        return output::json(&operations, session.console.out);
     }
     let headings = ["NAMESPACE", "ID", "ACTION", "CLAIMS", "NODE", "PHASE", "AGE", "DETAIL"];
     let now = session.clock.wall();
@@ -147,7 +147,7 @@ fn operation_row(operation: &OperationStatus, now: Timestamp) -> Vec<String> {
         details.extend(operation.waiting.clone());
         details.extend(operation.progress.map(format::progress));
     }
-    details.extend(operation.snapshot.as_deref().map(|id| format!("snapshot {}", format::short_id(id))));
+    details.extend(operation.snapshot.as_deref().map(|id| format!("snapshot {}", short_backup_id(id))));
     vec![
         operation.namespace.as_deref().unwrap_or(NONE).to_owned(),
         operation.id.clone(),

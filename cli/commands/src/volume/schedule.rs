@@ -168,7 +168,7 @@ fn row(scope: &str, object: &Object, effective: Option<Schedule>, is_partial: bo
 /// Returns a row for each claim of the namespace, with the schedule that the cluster applies to it.
 async fn claim_rows(session: &Session<'_>) -> Result<Vec<Vec<String>>, ApiError> {
     let summaries = claims::summaries(session, false).await?;
-    let (_, stored) = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+    let stored = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
     let rows = summaries.iter().filter_map(|summary| {
         let claim = stored.iter().find(|claim| claim.name() == summary.claim)?;
         Some(row("pvc", claim, summary.schedule, false))

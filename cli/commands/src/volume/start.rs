@@ -7,6 +7,7 @@ use std::{
 
 use quorate_args::volume::{BackupArgs, CancelArgs, MigrateArgs, MoveArgs, RestoreArgs};
 use quorate_client::{confirmation::ask, error::CliError, output::progress::Progress, session::Session, volumes};
+use quorate_objects::kinds::PERSISTENTVOLUMECLAIMS;
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{Intent, MAX_VOLUMES, OperationStatus, VolumeRequest},
@@ -110,7 +111,7 @@ async fn confirm_restore(
 ) -> Result<(), CliError> {
     let mut replaced = Vec::new();
     for name in names {
-        match claims::find(session, name).await {
+        match session.find(&PERSISTENTVOLUMECLAIMS, name).await {
             Ok(Some(claim)) if claim.as_claim().bound_volume().is_some() => replaced.push(format!("pvc/{name}")),
             Ok(_) => {}
             Err(error) => return Err(claims::with_suggestion(session, error, names).await.into()),

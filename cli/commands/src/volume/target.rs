@@ -6,7 +6,7 @@ use quorate_args::{
 };
 use quorate_client::{
     error::CliError,
-    output::{TableWriter, progress::Progress},
+    output::{self, TableWriter, progress::Progress},
     session::Session,
     volumes,
 };
@@ -46,7 +46,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: TargetArgs) -> Res
         }
     };
     if arguments.output == StatusOutput::Json {
-        return format::print_json(&target, session.console.out);
+        return output::json(&target, session.console.out);
     }
     let Some(target) = target else {
         return Ok(writeln!(session.console.out, "No backup target is set. `quorate volume target set` sets one.")?);

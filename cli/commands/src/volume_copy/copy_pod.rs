@@ -231,10 +231,11 @@ enum Readiness<'a> {
 
 fn readiness(pod: &Object) -> Readiness<'_> {
     if pod.is_terminating() || pod.as_pod().is_finished() {
-        return Readiness::Failed(pod.text(&["status", "message"]).unwrap_or("the pod that fills it was stopped"));
+        return Readiness::Failed(pod.as_pod().status().message().unwrap_or("the pod that fills it was stopped"));
     }
-    if let Some(condition) = pod.condition("PodScheduled").filter(|condition| condition["status"] == "False") {
-        return Readiness::Waiting(condition["message"].as_str());
+    let scheduled = pod.as_pod().status().condition("PodScheduled");
+    if let Some(condition) = scheduled.filter(|condition| condition.status() == Some("False")) {
+        return Readiness::Waiting(condition.message());
     }
     for container in [IMAGE_CONTAINER, VOLUMES_CONTAINER] {
         let status = pod.as_pod().status().container_statuses().find(|status| status.name() == Some(container));

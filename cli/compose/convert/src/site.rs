@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use quorate_proto::rpc::image_config::ImageConfig;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ExistingClaim, MountRecord};
 
 /// The place where a project is deployed.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +19,18 @@ pub struct Site {
     pub cluster: Option<Cluster>,
     /// The images that have been resolved, by their names in the file.
     pub images: BTreeMap<String, ResolvedImage>,
+}
+
+impl Site {
+    /// Returns the claim of that name, if the cluster has one.
+    pub(crate) fn claim(&self, name: &str) -> Option<&ExistingClaim> {
+        self.cluster.as_ref()?.claims.get(name)
+    }
+
+    /// Returns the record of the previous deployment, if the cluster has one.
+    pub(crate) fn record(&self) -> Option<&MountRecord> {
+        self.cluster.as_ref()?.record.as_ref()
+    }
 }
 
 /// The image that a name refers to for one deployment.

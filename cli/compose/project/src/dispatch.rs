@@ -9,6 +9,7 @@ use quorate_args::{
 };
 use quorate_client::{
     error::CliError,
+    input::read_limited,
     output::{self, Console, progress},
     session::Session,
 };
@@ -114,7 +115,7 @@ fn offline(options: Options, command: &ComposeCommand, console: &mut Console<'_>
 fn options(arguments: &ComposeArgs, namespace: Option<String>, stdin: &mut dyn Read) -> Result<Options, ApiError> {
     let (files, mut input) = (arguments.files(), Vec::new());
     if files.iter().any(|file| file.as_os_str() == "-") {
-        stdin.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut input).map_err(|error| {
+        input = read_limited(stdin, MAX_FILE_BYTES).map_err(|error| {
             ApiError::new(Reason::BadRequest, "failed to read the Compose file", format!("stdin: {error}"))
         })?;
     }

@@ -160,7 +160,7 @@ async fn release_record(session: &Session<'_>, project: &str, claims: &[Object])
 
 /// Returns the claims of pods outside the project. Docker does not delete a volume that is in use either.
 async fn claims_of_other_pods(session: &Session<'_>, project: &str) -> Result<BTreeSet<String>, ApiError> {
-    let pods = session.list(&PODS, &Filter::default()).await?.1;
+    let pods = session.list(&PODS, &Filter::default()).await?;
     let others = pods.iter().filter(|pod| pod.label(PROJECT_LABEL) != Some(project));
     Ok(others.flat_map(|pod| pod.as_pod().named_claims()).map(str::to_owned).collect())
 }

@@ -25,7 +25,7 @@ use quorate_proto::{
 };
 
 use self::{
-    engine::{Engine, EngineImage},
+    engine::EngineImage,
     entry::{Entry, Origin},
     policy::{Pull, Source},
 };
@@ -106,7 +106,7 @@ pub(crate) struct Resolver {
     loaded: Vec<LoadedImage>,
     /// The project's ReplicaSets that have pods.
     deployed: Vec<Object>,
-    engine: Option<Engine>,
+    engine_id: Option<String>,
     /// Whether the cluster has refused to resolve names.
     is_unsupported: bool,
     is_quiet: bool,
@@ -119,8 +119,8 @@ impl Resolver {
         let mut deployed = inventory::list(session, project, &[&REPLICASETS]).await?;
         deployed.retain(|set| set.as_workload().replicas().is_some_and(|replicas| replicas != 0));
         let loaded = build::loaded_images(session).await?;
-        let engine = Engine::find().await;
-        Ok(Self { entries: saved.clone(), saved, loaded, deployed, engine, is_unsupported: false, is_quiet })
+        let engine_id = engine::id().await;
+        Ok(Self { entries: saved.clone(), saved, loaded, deployed, engine_id, is_unsupported: false, is_quiet })
     }
 
     /// Writes the entries to the record, if they have changed.
@@ -220,13 +220,13 @@ impl Resolver {
         })?;
         let recorded = self.entries.get(name).cloned();
         // A digest means the same image everywhere.
-        let engine = self.engine.clone().filter(|_| parsed.digest().is_none());
-        let local = engine::image(engine.as_ref(), name).await;
+        let engine_id = self.engine_id.clone().filter(|_| parsed.digest().is_none());
+        let local = if engine_id.is_some() { engine::image(name).await } else { None };
         let pinned = self.pinned_source(name);
         let source = policy::source(&policy::Facts {
             recorded: recorded.as_ref(),
             loaded_ids: &build::loaded_ids(&self.loaded, name),
-            engine_id: engine.as_ref().map(|engine| engine.id.as_str()),
+            engine_id: engine_id.as_deref(),
             local_id: local.as_ref().map(|image| image.id.as_str()),
             is_deployed: pinned.is_some(),
         });
@@ -268,10 +268,10 @@ impl Resolver {
         };
         entry.loaded_ids = build::loaded_ids(&self.loaded, name);
         entry.engines = recorded.map(|entry| entry.engines).unwrap_or_default();
-        if let Some(engine) = &engine {
+        if let Some(engine_id) = &engine_id {
             // A pull has moved the tag if this machine is the node.
-            let local = engine::image(Some(engine), name).await;
-            entry.remember_engine(&engine.id, local.map(|image| image.id));
+            let local = engine::image(name).await;
+            entry.remember_engine(engine_id, local.map(|image| image.id));
         }
         self.entries.insert(name.to_owned(), entry);
         Ok(())

@@ -260,16 +260,7 @@ pub(crate) async fn shorten_grace_period(session: &Session<'_>, pod: &Object, se
     if current.is_some_and(|current| current <= u64::from(seconds)) {
         return Ok(());
     }
-    let deletion = Request::Delete {
-        request: session.client.request_id(),
-        object: session.reference(&PODS, pod.name()),
-        grace_seconds: Some(seconds),
-        propagation: Propagation::Background,
-    };
-    match session.write(deletion).await {
-        Err(error) if error.reason != Reason::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    session.delete_if_exists(&PODS, pod.name(), Some(seconds), Propagation::Background).await
 }
 
 /// Starts services in their order, and waits until they satisfy `goal`. Those in `requested` also run

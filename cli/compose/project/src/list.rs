@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_args::compose::{ComposeList, ContainerState, ListFormat};
 use quorate_client::{
     error::CliError,
-    output::TableWriter,
+    output,
     session::{Filter, Session},
 };
 use quorate_commands::compose_state::inventory::{WORKLOAD_KINDS, service_of};
@@ -72,11 +72,10 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &ComposeList) -> R
         });
         writeln!(session.console.out, "{}", entries.collect::<Value>())?;
     } else {
-        let mut rows = vec![["NAME", "STATUS", "NAMESPACE", "CONFIG FILES"].map(str::to_owned).to_vec()];
-        for ((name, namespace), project) in projects {
-            rows.push(vec![name.to_owned(), project.status(), namespace.to_owned(), project.files]);
-        }
-        TableWriter::default().print(&rows, session.console.out)?;
+        let rows = projects.into_iter().map(|((name, namespace), project)| {
+            vec![name.to_owned(), project.status(), namespace.to_owned(), project.files]
+        });
+        output::table(&["NAME", "STATUS", "NAMESPACE", "CONFIG FILES"], rows, session.console.out)?;
     }
     Ok(())
 }
@@ -89,7 +88,7 @@ async fn fetch(session: &Session<'_>, all_namespaces: bool) -> Result<Vec<Object
     let mut objects = Vec::new();
     for (kind, label) in queries {
         let filter = Filter { all_namespaces, labels: label.to_owned(), ..Filter::default() };
-        objects.extend(session.list(kind, &filter).await?.1);
+        objects.extend(session.list(kind, &filter).await?);
     }
     Ok(objects)
 }

@@ -20,11 +20,10 @@ pub(crate) async fn warn(session: &mut Session<'_>, project: &Project, services:
     if mounts.is_empty() {
         return Ok(());
     }
-    let everywhere = Filter { all_namespaces: true, ..Filter::default() };
-    let claims = match session.list(&PERSISTENTVOLUMECLAIMS, &everywhere).await {
+    let claims = match session.list(&PERSISTENTVOLUMECLAIMS, &Filter::everywhere()).await {
         // A user whose rights end at the namespace could not use the other claim either.
         Err(error) if error.reason == Reason::Forbidden => return Ok(()),
-        listed => listed?.1,
+        listed => listed?,
     };
     let names: BTreeSet<&str> = mounts.iter().map(|mount| mount.claim.as_str()).collect();
     for name in names {

@@ -3,7 +3,7 @@
 use quorate_args::compose::ComposePort;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::inventory::{self, service_of};
-use quorate_objects::{kinds::SERVICES, object::Object};
+use quorate_objects::{accessors::Container, kinds::SERVICES, object::Object};
 use quorate_proto::error::{ApiError, Reason};
 use serde::Serialize;
 use serde_json::Value;
@@ -44,13 +44,11 @@ pub(crate) async fn run(session: &mut Session<'_>, project: &str, arguments: &Co
 /// Returns the ports through which clients outside the cluster reach a pod. `objects` are those of
 /// its project.
 pub(crate) fn publishers(pod: &Object, objects: &[Object]) -> Vec<Publisher> {
-    let node_address = pod.text(&["status", "hostIP"]).unwrap_or("0.0.0.0");
+    let node_address = pod.as_pod().status().host_ip().unwrap_or("0.0.0.0");
     let mut publishers = Vec::new();
-    for container in pod.items(&["spec", "containers"]) {
-        for port in container["ports"].as_array().into_iter().flatten() {
-            let address = port["hostIP"].as_str().unwrap_or(node_address);
-            publishers.extend(publisher(address, port, "hostPort", "containerPort"));
-        }
+    for port in pod.as_pod().spec().containers().flat_map(Container::ports) {
+        let address = port.host_ip().unwrap_or(node_address);
+        publishers.extend(publisher(address, port.as_json(), "hostPort", "containerPort"));
     }
     let is_own = |object: &&Object| object.kind() == SERVICES.kind && service_of(object) == service_of(pod);
     for service in objects.iter().filter(is_own) {

@@ -11,7 +11,7 @@ use quorate_client::{
 use quorate_commands::compose_state::inventory::{self, ROUTING_KINDS, WORKLOAD_KINDS, service_of};
 use quorate_compose::{ONE_OFF_LABEL, Options, PROJECT_LABEL, dns_label};
 use quorate_objects::{
-    accessors::Container,
+    accessors::{Container, ContainerPort},
     kinds::{INGRESSES, PODS},
     object::Object,
     pod::container_options::has_container_completed,
@@ -110,7 +110,7 @@ async fn print_table(session: &mut Session<'_>, project: &str, entries: &[Entry]
     if entries.is_empty() {
         return Ok(session.print_no_resources(true)?);
     }
-    let filter = Filter { labels: format!("{PROJECT_LABEL}={project}"), ..Filter::default() };
+    let filter = Filter::labelled(format!("{PROJECT_LABEL}={project}"));
     let table = session.query_for_display(async |session| session.table(&PODS, &filter).await).await??;
     let columns = POD_COLUMNS.map(|name| table.columns.iter().position(|column| column.name == name));
     let headings = ["SERVICE"].into_iter().chain(POD_COLUMNS).chain(["ADDRESSES"]);
@@ -230,12 +230,12 @@ pub(crate) fn addresses(objects: &[Object], service: &str) -> Vec<String> {
 
 fn host_ports(pod: &Object) -> Vec<String> {
     let Some(node) = pod.as_pod().spec().node_name() else { return Vec::new() };
-    let ports = pod.items(&["spec", "containers"]).iter().filter_map(|container| container["ports"].as_array());
-    let format = |port: &Value| match port["hostIP"].as_str() {
-        Some(address) => format!("{} on {node}", mapping(address, port, "hostPort", "containerPort")),
-        None => mapping(node, port, "hostPort", "containerPort"),
+    let ports = pod.as_pod().spec().containers().flat_map(Container::ports);
+    let format = |port: ContainerPort<'_>| match port.host_ip() {
+        Some(address) => format!("{} on {node}", mapping(address, port.as_json(), "hostPort", "containerPort")),
+        None => mapping(node, port.as_json(), "hostPort", "containerPort"),
     };
-    ports.flatten().filter(|port| port.get("hostPort").is_some()).map(format).collect()
+    ports.filter(|port| port.host_port().is_some()).map(format).collect()
 }
 
 /// Formats a port as `docker ps` does. `published` and `target` name its fields.

@@ -3,7 +3,7 @@
 use quorate_commands::compose_state::inventory::service_of;
 use quorate_compose::{Condition, ONE_OFF_LABEL};
 use quorate_objects::{
-    accessors::ContainerStatus,
+    accessors::{self, ContainerStatus},
     kinds::{DAEMONSETS, JOBS, PODS},
     object::Object,
     pod::container_options::{has_completed, has_container_completed},
@@ -127,8 +127,8 @@ fn lacks_address(service: &Object) -> bool {
 }
 
 fn condition_message(object: &Object, condition: &str, status: &str) -> Option<String> {
-    let condition = object.condition(condition).filter(|condition| condition["status"] == status)?;
-    Some(condition["message"].as_str().unwrap_or_default().to_owned())
+    let condition = accessors::Condition::new(object.condition(condition)?);
+    (condition.status() == Some(status)).then(|| condition.message().unwrap_or_default().to_owned())
 }
 
 /// What keeps a container from running, from the mildest to the most serious.
@@ -164,7 +164,7 @@ pub(crate) fn has_restarted(pod: &Object) -> bool {
 
 /// Returns the reason why a pod is not running normally, if there is one.
 pub(crate) fn pod_problem(pod: &Object) -> Option<String> {
-    let can_restart = pod.text(&["spec", "restartPolicy"]) == Some("Always");
+    let can_restart = pod.as_pod().spec().restart_policy() == Some("Always");
     condition_message(pod, "PodScheduled", "False")
         .or_else(|| unfinished_containers(pod).find_map(|it| container_problem(it, can_restart)))
 }

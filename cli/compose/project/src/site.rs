@@ -8,6 +8,7 @@ use std::{fs, io, path::Path};
 
 use quorate_args::socket_url::DAEMON_SOCKET;
 use quorate_client::{
+    administration,
     client::unexpected,
     local_node::{self, PROBE_TIMEOUT},
     session::Session,
@@ -30,11 +31,7 @@ use quorate_proto::{
 
 /// Returns the site of a project, without its images. The session is in the project's namespace.
 pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Site, ApiError> {
-    let request = Request::Status;
-    let status = match session.client.request(request.clone()).await? {
-        Response::Status(status) => status,
-        response => return Err(unexpected(&request, &response)),
-    };
+    let status = administration::fetch_status(&session.client).await?;
     let mut nodes = list_if_allowed(session, &NODES).await?;
     nodes.retain(|node| !node_role::is_witness(node));
     let summary = node_summary(session).await?.unwrap_or(NodeSummary {

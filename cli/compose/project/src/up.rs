@@ -53,8 +53,8 @@ use crate::{
 /// The key of the record that lists the project's files.
 pub(crate) const FILES_KEY: &str = "files";
 
-/// The settings that `up` and `run` share.
-#[derive(Debug, Clone, Default)]
+/// The settings of a deployment by `up` or `run`.
+#[derive(Debug, Default)]
 pub(crate) struct UpSettings {
     pub(crate) pull: Option<PullFlag>,
     pub(crate) no_build: bool,
@@ -68,21 +68,16 @@ pub(crate) struct UpSettings {
     /// workload is not written, nothing is pruned, and dependencies that already run are left as they
     /// are. Progress goes to stderr.
     pub(crate) one_off: Option<String>,
-}
-
-/// The settings that only `up` has.
-#[derive(Debug, Default)]
-struct UpOnlySettings {
-    forces_build: bool,
-    recreates_dependencies: bool,
-    keeps_running: bool,
-    no_start: bool,
-    quiet_pull: bool,
-    quiet_build: bool,
+    pub(crate) forces_build: bool,
+    pub(crate) recreates_dependencies: bool,
+    pub(crate) keeps_running: bool,
+    pub(crate) no_start: bool,
+    pub(crate) quiet_pull: bool,
+    pub(crate) quiet_build: bool,
     /// The longest time that a replaced pod gets to stop.
-    stop_seconds: Option<u32>,
+    pub(crate) stop_seconds: Option<u32>,
     /// Numbers of pods that override the file's, by the service's name in the file.
-    replicas: BTreeMap<String, u16>,
+    pub(crate) replicas: BTreeMap<String, u16>,
 }
 
 pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments: &ComposeUp) -> Result<(), CliError> {
@@ -97,8 +92,6 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments:
         waits_for_health: arguments.wait || !arguments.detach,
         wait_timeout: arguments.wait_timeout,
         one_off: None,
-    };
-    let up_only = UpOnlySettings {
         forces_build: arguments.build,
         recreates_dependencies: arguments.always_recreate_deps,
         keeps_running: arguments.no_recreate,
@@ -109,21 +102,17 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments:
         replicas: arguments.scale.iter().map(|scale| (scale.service.clone(), scale.replicas)).collect(),
     };
     let options = prepare::open(session, &options).await?;
-    Box::pin(deploy(session, options, &settings, &up_only)).await.map(drop)
+    Box::pin(deploy(session, options, &settings)).await.map(drop)
 }
 
 /// Deploys the services that `options.services` selects, and switches the session to their namespace.
-/// Returns the project as it was finally converted.
+/// Returns the project as it was finally converted. For `run`, so all output goes to stderr.
 pub(crate) async fn bring_up(
     session: &mut Session<'_>,
     options: &Options,
     settings: &UpSettings,
 ) -> Result<Project, CliError> {
     let options = prepare::open(session, options).await?;
-    let up_only = UpOnlySettings::default();
-    if settings.one_off.is_none() {
-        return Box::pin(deploy(session, options, settings, &up_only)).await;
-    }
     // Standard output belongs to the one-off command.
     let stderr = RefCell::new(&mut *session.console.err);
     let (mut out, mut err) = (SharedWriter(&stderr), SharedWriter(&stderr));
@@ -134,23 +123,18 @@ pub(crate) async fn bring_up(
         clock: Arc::clone(&session.clock),
         console: Console { out: &mut out, err: &mut err },
     };
-    Box::pin(deploy(&mut redirected, options, settings, &up_only)).await
+    Box::pin(deploy(&mut redirected, options, settings)).await
 }
 
-async fn deploy(
-    session: &mut Session<'_>,
-    mut options: Options,
-    settings: &UpSettings,
-    up_only: &UpOnlySettings,
-) -> Result<Project, CliError> {
+async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSettings) -> Result<Project, CliError> {
     // The overlay of `run` concerns only its pod, so the project is converted and recorded without it.
     let one_off_overlay = settings.one_off.as_ref().and_then(|name| Some((name, options.overlay.take()?)));
     // The objects depend on the images, and only a conversion tells which images there are.
-    let draft = adjust(prepare::draft(&options)?, &options, settings, up_only)?;
+    let draft = adjust(prepare::draft(&options)?, &options, settings)?;
     write::create_namespace(session, &draft).await?;
     Box::pin(storage::check(session, &draft)).await?;
     Box::pin(volume_fill::ensure_directories_are_idle(&draft, options.site.local_node.as_deref())).await?;
-    let resolver = Box::pin(obtain_images(session, &draft, settings, up_only)).await?;
+    let resolver = Box::pin(obtain_images(session, &draft, settings)).await?;
     options.site.images = resolver.resolved();
     let mut project = compose::load(&options, session.console.err)?;
     if let Some((service, document)) = one_off_overlay {
@@ -158,11 +142,11 @@ async fn deploy(
         let warnings = overlay::apply(&mut project, &options, service, document, &random[..8])?;
         compose::warn(&warnings, session.console.err)?;
     }
-    let project = adjust(project, &options, settings, up_only)?;
+    let project = adjust(project, &options, settings)?;
     let name = &project.id.name;
 
     let mut kept = BTreeMap::new();
-    if settings.one_off.is_some() || up_only.keeps_running {
+    if settings.one_off.is_some() || settings.keeps_running {
         kept = running_workloads(session, &project).await?;
         kept.retain(|service, _| Some(service) != settings.one_off.as_ref());
     }
@@ -175,7 +159,7 @@ async fn deploy(
     Box::pin(storage::commit(session, &project)).await?;
     record_files(session, name, &options).await?;
     // Pods that are not replaced still need the objects that the files no longer define.
-    let prunes = settings.one_off.is_none() && !up_only.no_start;
+    let prunes = settings.one_off.is_none() && !settings.no_start;
     if prunes {
         // Obsolete workloads go first, because they may hold ports and volumes that new ones need. The
         // predecessors of a service stay until the fill has saved the data in their containers.
@@ -185,7 +169,7 @@ async fn deploy(
     }
     Box::pin(fill_volumes(session, &project, &updated, &options.services, settings)).await?;
     let deadline = Instant::now() + settings.wait_timeout;
-    if !up_only.no_start {
+    if !settings.no_start {
         let mut written = updated.clone();
         written.retain(|service| settings.one_off.as_ref() != Some(&service.name));
         write::remove_predecessors(session, &project, &written, deadline).await?;
@@ -196,7 +180,7 @@ async fn deploy(
     // Every name resolves and every policy applies before the first pod starts. This follows the fill,
     // because a changed ConfigMap can replace the pods that `quorate apply` has deployed.
     let mut versions = Box::pin(write_resources(session, &updated, deadline)).await?;
-    if up_only.no_start {
+    if settings.no_start {
         return Ok(project);
     }
 
@@ -211,14 +195,14 @@ async fn deploy(
             inputs.extend(service.images.iter().flat_map(|image| resolver.loaded_ids(image)));
             let recreates = match prepare::is_named(service, &options.services) {
                 true => settings.force_recreate || settings.renew_anon_volumes,
-                false => up_only.recreates_dependencies,
+                false => settings.recreates_dependencies,
             };
             Action::Write(Update { inputs, recreates })
         };
         steps.push(Step { service, action });
     }
     let goal = if settings.waits_for_health { Condition::Healthy } else { Condition::Started };
-    Box::pin(start::run(session, name, steps, goal, up_only.stop_seconds, deadline)).await?;
+    Box::pin(start::run(session, name, steps, goal, settings.stop_seconds, deadline)).await?;
 
     if prunes {
         write::prune(session, &project, SUPPORT_KINDS, &kept_names).await?;
@@ -229,16 +213,11 @@ async fn deploy(
 }
 
 /// Applies `--no-deps` and `--scale` to a converted project.
-fn adjust(
-    mut project: Project,
-    options: &Options,
-    settings: &UpSettings,
-    up_only: &UpOnlySettings,
-) -> Result<Project, CliError> {
+fn adjust(mut project: Project, options: &Options, settings: &UpSettings) -> Result<Project, CliError> {
     if settings.no_deps {
         prepare::deselect_dependencies(&mut project, &options.services);
     }
-    for (name, replicas) in &up_only.replicas {
+    for (name, replicas) in &settings.replicas {
         let refuse =
             |because: &str, hint: &str| CliError::usage(format!("failed to scale service {name}"), because, hint);
         let Some(service) = project.services.iter_mut().find(|it| it.is_selected && prepare::runs(it, name)) else {
@@ -261,18 +240,17 @@ async fn obtain_images(
     session: &mut Session<'_>,
     project: &Project,
     settings: &UpSettings,
-    up_only: &UpOnlySettings,
 ) -> Result<Resolver, CliError> {
     let mode = if settings.no_build {
         BuildMode::Never
-    } else if up_only.forces_build {
+    } else if settings.forces_build {
         BuildMode::Always
     } else {
         BuildMode::ByPolicy
     };
-    let mut resolver = Resolver::open(session, &project.id.name, up_only.quiet_pull).await?;
+    let mut resolver = Resolver::open(session, &project.id.name, settings.quiet_pull).await?;
     for image in images::wanted(&prepare::selected(project), settings.pull) {
-        Box::pin(resolver.build_or_obtain(session, &image, mode, up_only.quiet_build)).await?;
+        Box::pin(resolver.build_or_obtain(session, &image, mode, settings.quiet_build)).await?;
         // A later failure must not cost this pull.
         resolver.save(session, project).await?;
     }

@@ -20,7 +20,7 @@ use std::{
 
 use quorate_compose::{PROJECT_LABEL, Project, Resource, Service, dns_label};
 use quorate_objects::{
-    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry},
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS, Registry},
     object::Object,
 };
 use quorate_proto::{
@@ -88,8 +88,8 @@ pub(crate) async fn run(
     if targets.is_empty() {
         return Ok(());
     }
-    let claims = list(session, &PERSISTENTVOLUMECLAIMS).await?;
-    let pods = list(session, &PODS).await?;
+    let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+    let pods = session.list(&PODS, &Filter::default()).await?;
     let engine = if settings.import_volumes || plan::has_interrupted_import(&targets, &claims) {
         Some(EngineVolumes::observe(&project.engine_name).await?)
     } else if plan::has_new_claim(&targets, &claims) {
@@ -138,11 +138,6 @@ pub(crate) async fn run(
     let mut written = services.to_vec();
     written.retain(|service| settings.one_off.as_ref() != Some(&service.name));
     Box::pin(filler.remove_stopped_services(session, &written)).await
-}
-
-async fn list(session: &Session<'_>, kind: &Kind) -> Result<Vec<Object>, ApiError> {
-    let (_revision, objects) = session.list(kind, &Filter::default()).await?;
-    Ok(objects)
 }
 
 /// The progress of one claim in this command.
@@ -440,7 +435,7 @@ impl Filler<'_> {
     async fn stop_container(&self, session: &Session<'_>, pod: &Object, container: &str) -> Result<(), ApiError> {
         let patch = json!({"spec": {"containers": [{"name": container, "image": ABSENT_IMAGE}]}});
         session.strategic_patch(&PODS, pod.name(), &patch, false).await?;
-        let grace = pod.at(&["spec", "terminationGracePeriodSeconds"]).and_then(serde_json::Value::as_u64);
+        let grace = pod.as_pod().spec().termination_grace_period_seconds().and_then(|it| u64::try_from(it).ok());
         let deadline = self.step_deadline() + Duration::from_secs(grace.unwrap_or_default().min(u32::MAX.into()));
         loop {
             let pod = session.get(&PODS, pod.name(), ReadConsistency::Linearizable).await?;
@@ -461,7 +456,7 @@ impl Filler<'_> {
     /// is in claims now, and their pods would be mistaken for failures of the new version.
     async fn remove_stopped_services(&self, session: &mut Session<'_>, services: &[&Service]) -> Result<(), CliError> {
         let mut pods = inventory::list(session, &self.project.id.name, &[&PODS]).await?;
-        pods.retain(|pod| pod.items(&["spec", "containers"]).iter().any(|it| it["image"] == ABSENT_IMAGE));
+        pods.retain(|pod| pod.as_pod().spec().containers().any(|it| it.image() == Some(ABSENT_IMAGE)));
         for service in services {
             if pods.iter().any(|pod| service_of(pod) == Some(service.name.as_str())) {
                 self.remove_workloads(session, &service.name).await?;

@@ -8,6 +8,7 @@ use std::{
 
 use quorate_args::{BackupKey, SaveBackup};
 use quorate_client::{error::CliError, output::Console, passphrase};
+use quorate_fs::atomic_file;
 use quorate_node::recovery::backup_encryption::{DecryptionKey, EncryptionKey, generate_identity};
 use quorate_proto::error::{ApiError, Reason};
 
@@ -68,10 +69,9 @@ pub(super) fn generate(file: &Path, console: &mut Console<'_>) -> Result<(), Cli
 
 /// Atomically and durably creates a file with mode 0600, unless it exists.
 fn create_private_file(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    let mut file = tempfile::NamedTempFile::new_in(atomic_file::directory_of(path))?;
     file.write_all(contents)?;
     file.as_file().sync_all()?;
     file.persist_noclobber(path).map_err(|error| error.error)?;
-    File::open(directory)?.sync_all()
+    atomic_file::sync_parent(path)
 }

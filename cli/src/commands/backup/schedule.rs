@@ -2,14 +2,12 @@
 
 use std::io::{self, Write};
 
-use bytes::Bytes;
 use quorate_args::BackupSchedule;
 use quorate_client::{error::CliError, session::Session};
 use quorate_node::recovery::backup_schedule::{NAME, NAMESPACE, Schedule, ScheduleError};
 use quorate_objects::{kinds::CONFIGMAPS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
-    kv::{query::ReadConsistency, txn::Document},
     rpc::{Propagation, Reference, Request},
 };
 use serde_json::json;
@@ -17,10 +15,7 @@ use serde_json::json;
 const SET_FAILED: &str = "failed to set the backup schedule";
 
 pub(super) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) -> Result<(), CliError> {
-    let stored = match session.get_by_reference(reference(), ReadConsistency::Linearizable).await {
-        Err(error) if error.reason == Reason::NotFound => None,
-        found => Some(found?),
-    };
+    let stored = session.find_by_reference(reference()).await?;
     let BackupSchedule { every, keep, recipient, off } = arguments;
     let current = stored.as_ref().map(Schedule::parse);
     let schedule = if off {
@@ -76,19 +71,18 @@ async fn store(session: &Session<'_>, stored: Option<Object>, schedule: &Schedul
         ),
         error => CliError::usage(SET_FAILED, error.to_string(), "see `quorate backup schedule --help`"),
     })?;
-    let (request, data) = (session.client.request_id(), json!(schedule.to_data()));
-    let request = match stored {
+    let data = json!(schedule.to_data());
+    match stored {
         Some(mut object) => {
             object.set(&["data"], data);
-            Request::Replace { request, object: object.to_document(), dry_run: false }
+            session.replace(&object).await?;
         }
         None => {
             let metadata = json!({"name": NAME, "namespace": NAMESPACE});
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-            Request::Create { request, object: Document(Bytes::from(object.to_string())), dry_run: false }
+            session.create(&object).await?;
         }
-    };
-    session.write(request).await?;
+    }
     Ok(())
 }
 

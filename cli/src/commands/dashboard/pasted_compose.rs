@@ -21,7 +21,6 @@ use quorate_manifest::manifest::ManifestObject;
 use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::query::ReadConsistency,
     rpc::Reference,
 };
 use serde_json::Value;
@@ -108,11 +107,7 @@ async fn find(session: &Session<'_>, object: &Object) -> Result<Option<Object>, 
         namespace: object.namespace().map(str::to_owned),
         name: object.name().to_owned(),
     };
-    match session.get_by_reference(reference, ReadConsistency::Linearizable).await {
-        Ok(stored) => Ok(Some(stored)),
-        Err(error) if error.reason == Reason::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    session.find_by_reference(reference).await
 }
 
 /// Checks that a project may overwrite a stored object.

@@ -2,6 +2,7 @@
 
 use std::{fs, io, path::Path};
 
+use quorate_fs::if_exists;
 use quorate_node::daemon::kubelet_dir::{KubeletDirError, KubeletDirState};
 
 use super::finding::Finding;
@@ -47,10 +48,7 @@ pub(super) fn kubelet_dir(path: &Path, state: Result<KubeletDirState, KubeletDir
 
 /// Lists the names of the files in a directory, which may be missing.
 pub(super) fn file_names(directory: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_exists(fs::read_dir(directory))? else { return Ok(Vec::new()) };
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 

@@ -130,8 +130,8 @@ impl Fetcher<'_, '_> {
     /// Fetches the pods that take up the nodes' capacity. Without them, the free capacity is
     /// overstated, and the explanation gives it as an upper bound.
     async fn pods_of_other_namespaces(&mut self) {
-        match self.session.list(&PODS, &Filter { all_namespaces: true, ..Filter::default() }).await {
-            Ok((_, pods)) => pods.iter().for_each(|pod| self.context.add(&PODS, pod)),
+        match self.session.list(&PODS, &Filter::everywhere()).await {
+            Ok(pods) => pods.iter().for_each(|pod| self.context.add(&PODS, pod)),
             Err(error) => tracing::debug!(?error, "failed to list the pods of all namespaces"),
         }
     }
@@ -207,7 +207,7 @@ impl Fetcher<'_, '_> {
             namespace: namespace.map(str::to_owned),
             ..self.session.selection(kind, &Filter::default(), OutputFormat::Objects)
         };
-        match self.session.list_selection(selection).await {
+        match self.session.client.list(selection).await {
             Ok((_, objects)) => objects.iter().for_each(|object| self.context.add(kind, object)),
             Err(error) => self.skip(kind, error)?,
         }
@@ -233,9 +233,9 @@ impl Fetcher<'_, '_> {
 
     /// Fetches one object, if it exists.
     async fn get(&mut self, kind: &Kind, name: &str) -> Result<(), ApiError> {
-        match self.session.get(kind, name, ReadConsistency::Linearizable).await {
-            Ok(object) => self.context.add(kind, &object),
-            Err(error) if error.reason == Reason::NotFound => {}
+        match self.session.find(kind, name).await {
+            Ok(Some(object)) => self.context.add(kind, &object),
+            Ok(None) => {}
             Err(error) => self.skip(kind, error)?,
         }
         Ok(())

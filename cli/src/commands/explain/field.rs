@@ -5,7 +5,7 @@
 
 use quorate_client::{
     error::CliError,
-    output::{Console, TableWriter},
+    output::{self, Console},
 };
 use quorate_commands::resource::targets;
 use quorate_proto::error::{ApiError, Reason};
@@ -39,8 +39,7 @@ pub(crate) fn run(query: &str, console: &mut Console<'_>) -> Result<(), CliError
             .hint(format!("`quorate explain {parent}` lists the available fields"))
             .into());
     }
-    rows.insert(0, ["FIELD", "TYPE", "SUPPORT"].map(str::to_owned).to_vec());
-    Ok(TableWriter::default().print(&rows, console.out)?)
+    Ok(output::table(&["FIELD", "TYPE", "SUPPORT"], rows, console.out)?)
 }
 
 fn row(name: String, field: &Field) -> Vec<String> {

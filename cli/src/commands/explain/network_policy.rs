@@ -13,17 +13,18 @@ use quorate_objects::{
     accessors::Container,
     kinds::{PODS, SERVICES},
     object::Object,
+    ports::{Protocol, protocol},
     snapshot::Snapshot,
 };
 use quorate_routing::{
     endpoints::{self, Endpoint},
-    network_policy::{Connection, Direction, PolicyTable, Transport},
+    network_policy::{Connection, Direction, PolicyTable},
 };
 
 use super::context::Explanation;
 
 /// The pods that serve each port, with the port number in each. `None` stands for all ports.
-type Ports<'a> = BTreeMap<Option<(u16, Transport)>, Vec<(&'a Object, u16)>>;
+type Ports<'a> = BTreeMap<Option<(u16, Protocol)>, Vec<(&'a Object, u16)>>;
 
 /// Appends the policies that isolate `server`, or with `client` the verdict for each port. Appends
 /// nothing unless `server` is a pod or a Service.
@@ -50,7 +51,7 @@ pub(super) fn explain(objects: &Snapshot, server: &Object, client: Option<&Objec
         }
     }
     for (port, backends) in ports {
-        let transport = port.map_or(Transport::Tcp, |(_, transport)| transport);
+        let transport = port.map_or(Protocol::Tcp, |(_, transport)| transport);
         let mut verdicts = BTreeMap::<String, usize>::new();
         for (pod, port) in backends {
             let Some(destination) = pod.as_pod().ip() else { continue };
@@ -98,11 +99,11 @@ fn describe<'a>(direction: Direction, policies: impl IntoIterator<Item = &'a Str
     format!("{direction} by {kind} {}", names.join(", "))
 }
 
-const fn name_of(transport: Transport) -> &'static str {
+const fn name_of(transport: Protocol) -> &'static str {
     match transport {
-        Transport::Tcp => "TCP",
-        Transport::Udp => "UDP",
-        Transport::Sctp => "SCTP",
+        Protocol::Tcp => "TCP",
+        Protocol::Udp => "UDP",
+        Protocol::Sctp => "SCTP",
     }
 }
 
@@ -111,7 +112,7 @@ fn pod_ports(pod: &Object) -> Ports<'_> {
     let sidecars = spec.init_containers().filter(|init| init.restart_policy().is_some());
     let ports = spec.containers().chain(sidecars).flat_map(Container::ports).filter_map(|port| {
         let number = u16::try_from(port.container_port()?).ok()?;
-        Some((Some((number, Transport::parse(port.protocol())?)), vec![(pod, number)]))
+        Some((Some((number, protocol(port.protocol())?)), vec![(pod, number)]))
     });
     ports.collect()
 }
@@ -123,9 +124,8 @@ fn service_ports<'a>(objects: &'a Snapshot, service: &Object) -> (Vec<&'a Object
     let Some(found) = found else { return Default::default() };
     let pod = |endpoint: &Endpoint| Some(&objects.find(&PODS, service.namespace(), &endpoint.pod)?.object);
     let ports = found.ports.iter().map(|port| {
-        let transport = Transport::from(port.protocol);
         let backends = port.endpoints.iter().filter_map(|target| Some((pod(&target.endpoint)?, target.port)));
-        (Some((port.port, transport)), backends.collect())
+        (Some((port.port, port.protocol)), backends.collect())
     });
     (found.pods.iter().filter_map(pod).collect(), ports.collect())
 }

@@ -39,20 +39,14 @@ pub(super) fn explain(context: &ExplainContext, object: &Object, depth: usize, e
         None => format!("{name} exists"),
     });
     explanation.line(depth, &headline);
-    for condition in object.items(&["status", "conditions"]).iter() {
-        let kind = condition.get("type").and_then(Value::as_str).unwrap_or_default();
+    for condition in object.items(&["status", "conditions"]).iter().map(Condition::new) {
+        let kind = condition.type_().unwrap_or_default();
         let desired = if POSITIVE_CONDITIONS.contains(&kind) { "True" } else { "False" };
         // A deployment copies this condition from a ReplicaSet, which reports it below.
         let is_copy = kind == "ReplicaFailure" && object.kind() == DEPLOYMENTS.kind;
-        if condition["status"] != desired && !is_copy {
-            explanation.line(
-                depth + 1,
-                &format!(
-                    "{kind} is {}: {}",
-                    condition["status"].as_str().unwrap_or("?"),
-                    condition_message(Condition::new(condition))
-                ),
-            );
+        if condition.status() != Some(desired) && !is_copy {
+            let status = condition.status().unwrap_or("?");
+            explanation.line(depth + 1, &format!("{kind} is {status}: {}", condition_message(condition)));
         }
     }
     // The conditions above have the cause.
@@ -91,10 +85,11 @@ fn has_faulty_ready_pod(context: &ExplainContext, workload: &Object) -> bool {
 
 /// Returns the ready and desired pod counts.
 fn pod_counts(object: &Object) -> Option<(u64, u64)> {
-    let number = |path: &[&str]| object.at(path).and_then(Value::as_u64);
-    let ready = ["readyReplicas", "numberReady", "succeeded"].iter().find_map(|field| number(&["status", field]));
-    let desired = number(&["status", "desiredNumberScheduled"])
-        .or_else(|| number(&["spec", "replicas"]))
-        .or_else(|| number(&["spec", "completions"]))?;
+    let (workload, job) = (object.as_workload(), object.as_job());
+    let count = |field: Option<i64>| field.and_then(|number| u64::try_from(number).ok());
+    let ready_daemons = object.at(&["status", "numberReady"]).and_then(Value::as_u64);
+    let ready = count(workload.ready_replicas()).or(ready_daemons).or(count(job.succeeded()));
+    let desired =
+        [workload.desired_number_scheduled(), workload.replicas(), job.completions()].into_iter().find_map(count)?;
     Some((ready.unwrap_or_default(), desired))
 }

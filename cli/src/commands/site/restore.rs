@@ -17,7 +17,7 @@ use std::{
 use quorate_args::{Global, Node, site::SiteRestoreArgs};
 use quorate_client::{
     error::CliError,
-    output::{Console, progress::Progress},
+    output::{Console, progress::Progress, short_backup_id},
     session::Session,
 };
 use quorate_host::clock::{SystemClock, SystemRandom};
@@ -78,7 +78,7 @@ pub(crate) async fn run(
     }
 
     let plan = if let Some(plan) = begun {
-        writeln!(console.out, "Continuing the restore of site backup {}.", target::short_id(&plan.backup))?;
+        writeln!(console.out, "Continuing the restore of site backup {}.", short_backup_id(&plan.backup))?;
         plan
     } else {
         report::print_choice(selected, &backups, &mut console)?;

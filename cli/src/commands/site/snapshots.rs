@@ -3,12 +3,12 @@
 use quorate_args::{StatusOutput, site::SiteSnapshotsArgs};
 use quorate_client::{
     error::CliError,
-    output::{self, Console, TableWriter, progress::Progress},
+    output::{self, Console, progress::Progress, short_backup_id},
 };
 use quorate_operations::site::catalog::SiteBackup;
 use serde_json::json;
 
-use super::target::{self, short_id, time_text};
+use super::target::{self, time_text};
 
 pub(crate) async fn run(arguments: &SiteSnapshotsArgs, console: &mut Console<'_>) -> Result<(), CliError> {
     let target = target::read(&arguments.target, "failed to list the site's backups")?;
@@ -19,9 +19,7 @@ pub(crate) async fn run(arguments: &SiteSnapshotsArgs, console: &mut Console<'_>
         StatusOutput::Json => output::json(&json!(backups), console.out)?,
         StatusOutput::Table if backups.is_empty() => writeln!(console.err, "No site backups found")?,
         StatusOutput::Table => {
-            let headings = ["ID", "TIME", "TYPE", "IMAGES", "CLUSTER"].map(str::to_owned).to_vec();
-            let rows: Vec<_> = [headings].into_iter().chain(backups.iter().map(row)).collect();
-            TableWriter::default().print(&rows, console.out)?;
+            output::table(&["ID", "TIME", "TYPE", "IMAGES", "CLUSTER"], backups.iter().map(row), console.out)?;
         }
     }
     Ok(())
@@ -31,5 +29,11 @@ fn row(backup: &SiteBackup) -> Vec<String> {
     let kind = if backup.is_scheduled { "scheduled" } else { "manual" };
     let saved = backup.images.len();
     let images = format!("{saved}/{}", saved + backup.missing_images.len());
-    vec![short_id(&backup.id).to_owned(), time_text(backup.time), kind.to_owned(), images, backup.cluster.clone()]
+    vec![
+        short_backup_id(&backup.id).to_owned(),
+        time_text(backup.time),
+        kind.to_owned(),
+        images,
+        backup.cluster.clone(),
+    ]
 }

@@ -1,6 +1,6 @@
 //! The backup target on the command line of `quorate site`, and the display of its backups.
 
-use quorate_args::site::SiteTargetArgs;
+use quorate_args::volume::TargetLocationArgs;
 use quorate_client::error::CliError;
 use quorate_commands::volume::credentials;
 use quorate_operations::site::offline::SiteTarget;
@@ -10,20 +10,13 @@ use quorate_proto::{
 };
 use quorate_storage::backup_target::location::Location;
 
-/// The number of characters of a snapshot's ID that restic shows.
-const SHORT_ID_LENGTH: usize = 8;
-
 /// Parses the location and reads the credentials. `what` is the summary line of errors.
-pub(super) fn read(arguments: &SiteTargetArgs, what: &str) -> Result<SiteTarget, CliError> {
+pub(super) fn read(arguments: &TargetLocationArgs, what: &str) -> Result<SiteTarget, CliError> {
     let location = Location::parse(&arguments.location).map_err(|error| {
         CliError::usage(what, chain(&error), "use the location that `quorate volume target` showed")
     })?;
     let credentials = credentials::read(&arguments.location, &arguments.credentials, false)?;
     Ok(SiteTarget::new(location, credentials)?)
-}
-
-pub(super) fn short_id(id: &str) -> &str {
-    id.get(..SHORT_ID_LENGTH).unwrap_or(id)
 }
 
 /// Formats a Unix timestamp.

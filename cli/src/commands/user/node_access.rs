@@ -11,11 +11,7 @@ use quorate_policy::{
     pod_security::{ENFORCE, PodSecurityDefaults, SecurityLevel},
     security_settings::{self, SecuritySettings},
 };
-use quorate_proto::{
-    error::{ApiError, Reason},
-    kv::query::ReadConsistency,
-    rpc::Reference,
-};
+use quorate_proto::{error::ApiError, kv::query::ReadConsistency, rpc::Reference};
 
 /// The resources, each with its API group, through which a user chooses what a pod runs.
 const WORKLOADS: [(&str, &str); 10] = [
@@ -59,17 +55,16 @@ impl Grant {
         let role = session.get(&CLUSTERROLES, role, read).await?;
         let namespaces = match namespace {
             Some(name) => vec![session.get(&NAMESPACES, name, read).await?],
-            None => session.list(&NAMESPACES, &Filter::default()).await?.1,
+            None => session.list(&NAMESPACES, &Filter::default()).await?,
         };
         let settings = Reference {
             kind: CONFIGMAPS.request_name(),
             namespace: Some(settings::NAMESPACE.to_owned()),
             name: security_settings::NAME.to_owned(),
         };
-        let defaults = match session.get_by_reference(settings, read).await {
-            Ok(config_map) => SecuritySettings::parse(&config_map).0.pod_security,
-            Err(error) if error.reason == Reason::NotFound => PodSecurityDefaults::default(),
-            Err(error) => return Err(error),
+        let defaults = match session.find_by_reference(settings).await? {
+            Some(config_map) => SecuritySettings::parse(&config_map).0.pod_security,
+            None => PodSecurityDefaults::default(),
         };
         Ok(Self { role, is_cluster_wide: namespace.is_none(), namespaces, defaults })
     }

@@ -3,17 +3,12 @@
 //!
 //! Invariant: the state is never locked during I/O.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{clock::Clock, task_health::TaskHandle};
-use quorate_runtime::{Container, RuntimeInfo, simulated};
+use quorate_runtime::{Container, KeyedLocks, RuntimeInfo, simulated};
 use tokio::sync::{Notify, watch};
 
 use super::{
@@ -58,6 +53,8 @@ pub(crate) struct DeviceManager {
     pub(super) connected: watch::Sender<()>,
     /// Changes whenever a DRA driver registers or a claim is released.
     pub(super) dra_changed: watch::Sender<()>,
+    /// The locks that order the calls for each claim, by its UID.
+    pub(super) claim_locks: KeyedLocks,
 }
 
 /// The mutable state of the device manager.
@@ -70,8 +67,6 @@ pub(super) struct State {
     pub(super) new_sessions: BTreeMap<String, Arc<Session>>,
     /// The registered DRA drivers, by name.
     pub(super) dra_drivers: BTreeMap<String, Driver>,
-    /// The locks that order the calls for each claim, by its UID.
-    pub(super) claim_locks: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
     /// Whether the runtime only simulates containers.
     pub(super) is_simulated: bool,
     /// Whether the claims of running pods were lost with the checkpoint, and are yet to be recovered.
@@ -99,6 +94,7 @@ impl DeviceManager {
             registered: Notify::new(),
             connected: watch::Sender::new(()),
             dra_changed: watch::Sender::new(()),
+            claim_locks: KeyedLocks::default(),
         })
     }
 

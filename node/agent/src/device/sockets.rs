@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_fs::if_exists;
 use quorate_plugins::{
-    device_plugin::{Empty, REGISTER, RegisterRequest},
+    device_plugin::{REGISTER, RegisterRequest},
     grpc::{self, Code, Reply, Service, Status},
 };
 use quorate_proto::task_health::TaskHandle;
@@ -124,6 +124,6 @@ impl Service for Registration {
             tracing::warn!(%error, "refused the registration of a device plugin");
             Status::new(Code::InvalidArgument, error.to_string())
         })?;
-        Ok(grpc::reply(&Empty {}))
+        Ok(grpc::reply(&()))
     }
 }

@@ -38,7 +38,6 @@ use quorate_proto::{
 use quorate_runtime::{Container, DiskSpace, LocalImage, RunState, Runtime, RuntimeError};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
-use tokio_util::sync::CancellationToken;
 
 use crate::image::ImagePeers;
 
@@ -201,7 +200,7 @@ async fn wait_for_next_run(disk_full: &Notify) -> (u64, u64) {
     }
 }
 
-/// Runs garbage collection periodically, and whenever `disk_full` is notified, until shutdown.
+/// Runs garbage collection periodically, and whenever `disk_full` is notified.
 pub(crate) async fn run(
     runtime: Arc<dyn Runtime>,
     peers: Arc<dyn ImagePeers>,
@@ -209,22 +208,18 @@ pub(crate) async fn run(
     clock: Arc<dyn Clock>,
     disk_full: Arc<Notify>,
     task: TaskHandle,
-    shutdown: CancellationToken,
 ) {
     // When each image was last seen in use, or else first seen.
     let mut last_used = BTreeMap::new();
-    while let Some(thresholds) = shutdown.run_until_cancelled(wait_for_next_run(&disk_full)).await {
+    loop {
+        let thresholds = wait_for_next_run(&disk_full).await;
         let snapshot = Arc::clone(&snapshots.borrow());
-        match shutdown
-            .run_until_cancelled(collect_garbage(&*runtime, &*peers, &snapshot, &mut last_used, &*clock, thresholds))
-            .await
-        {
-            Some(Err(error)) => {
+        match collect_garbage(&*runtime, &*peers, &snapshot, &mut last_used, &*clock, thresholds).await {
+            Ok(()) => task.succeeded(),
+            Err(error) => {
                 tracing::warn!(%error, "image garbage collection failed");
                 task.failed(error);
             }
-            Some(Ok(())) => task.succeeded(),
-            None => return,
         }
     }
 }

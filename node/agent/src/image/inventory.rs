@@ -11,7 +11,6 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 use quorate_proto::{rpc::image::ImageName, task_health::TaskHandle};
 use quorate_runtime::{LocalImage, OWNERSHIP_TAG_REPOSITORY, RUNTIME_RETRY_DELAY, Runtime};
 use tokio::sync::{Notify, watch};
-use tokio_util::sync::CancellationToken;
 
 /// Interval of the periodic refresh.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -56,9 +55,11 @@ impl Inventory {
         }
     }
 
-    /// Keeps the inventory up to date until shutdown.
-    pub(crate) async fn run(self, runtime: Arc<dyn Runtime>, task: TaskHandle, shutdown: CancellationToken) {
-        while shutdown.run_until_cancelled(self.refresh_and_wait(&*runtime, &task)).await.is_some() {}
+    /// Keeps the inventory up to date.
+    pub(crate) async fn run(self, runtime: Arc<dyn Runtime>, task: TaskHandle) {
+        loop {
+            self.refresh_and_wait(&*runtime, &task).await;
+        }
     }
 
     /// Lists the images, then waits until the next refresh is due.

@@ -8,7 +8,7 @@
 //! Invariant: the result depends only on the pod and the snapshot. A missing source produces an
 //! error that names it.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
 
 use quorate_objects::{
     identity::API_SERVICE,
@@ -19,8 +19,9 @@ use quorate_objects::{
     kinds::{CONFIGMAPS, SECRETS, SERVICES},
     meta::quantity::Quantity,
     pod::resources::{effective_limit, request},
-    snapshot::Snapshot,
+    snapshot::{Snapshot, Stored},
 };
+use serde::de::DeserializeOwned;
 
 use crate::{
     Ipv6Config,
@@ -255,14 +256,7 @@ fn find_config_map(
     name: &str,
     optional: Option<bool>,
 ) -> Result<Option<ConfigMap>, SourceError> {
-    let Some(stored) = snapshot.find(&CONFIGMAPS, Some(namespace), name) else {
-        return missing("configmap", name, optional);
-    };
-    stored.object.view().map(Some).map_err(|source| SourceError::Malformed {
-        kind: "configmap",
-        name: name.to_owned(),
-        source,
-    })
+    decode_source(snapshot.find(&CONFIGMAPS, Some(namespace), name), "configmap", name, optional)
 }
 
 /// Returns the entries of a Secret, or `None` if it is optional and missing.
@@ -272,22 +266,24 @@ pub(crate) fn secret(
     name: &str,
     optional: Option<bool>,
 ) -> Result<Option<Entries>, SourceError> {
-    let Some(stored) = snapshot.find(&SECRETS, Some(namespace), name) else {
-        return missing("secret", name, optional);
-    };
-    let secret: Secret = stored.object.view().map_err(|source| SourceError::Malformed {
-        kind: "secret",
-        name: name.to_owned(),
-        source,
-    })?;
+    let stored = snapshot.find(&SECRETS, Some(namespace), name);
+    let Some(secret) = decode_source::<Secret>(stored, "secret", name, optional)? else { return Ok(None) };
     Ok(Some(secret.data.unwrap_or_default().into_iter().map(|(key, ByteString(value))| (key, value)).collect()))
 }
 
-fn missing<T>(kind: &'static str, name: &str, optional: Option<bool>) -> Result<Option<T>, SourceError> {
-    if optional == Some(true) {
-        return Ok(None);
+/// Decodes a ConfigMap or Secret. Returns `None` if it is optional and missing.
+fn decode_source<T: DeserializeOwned>(
+    stored: Option<&Arc<Stored>>,
+    kind: &'static str,
+    name: &str,
+    optional: Option<bool>,
+) -> Result<Option<T>, SourceError> {
+    let name = name.to_owned();
+    match stored {
+        Some(stored) => stored.object.view().map(Some).map_err(|source| SourceError::Malformed { kind, name, source }),
+        None if optional == Some(true) => Ok(None),
+        None => Err(SourceError::NotFound { kind, name }),
     }
-    Err(SourceError::NotFound { kind, name: name.to_owned() })
 }
 
 /// Returns the variables for a Service with a cluster IP: those of Kubernetes (`WEB_SERVICE_HOST`)

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use quorate_runtime::{Container, Role, RunState};
+use quorate_runtime::{Container, RunState};
 
 use crate::pod::{BoundPod, Stage};
 
@@ -40,7 +40,7 @@ pub(crate) fn exit_code(bound: &BoundPod, container: &Container, observed: &[&Co
 pub(crate) fn is_evidence(bound: &BoundPod, sandbox: &Container, observed: &[&Container]) -> bool {
     let is_affected = |container: &&Container| match container.state {
         RunState::Exited { code, .. } => code == 0 && exited_with_sandbox(container, sandbox),
-        _ => container.is_running() && has_joined(container, sandbox),
+        _ => container.is_running() && container.has_joined(&sandbox.id),
     };
     applies_to(bound) && observed.iter().any(is_affected)
 }
@@ -54,10 +54,6 @@ fn applies_to(bound: &BoundPod) -> bool {
     !bound.is_deleting() && can_complete
 }
 
-fn has_joined(container: &Container, sandbox: &Container) -> bool {
-    matches!(&container.role, Role::Container { sandbox: joined, .. } if *joined == sandbox.id)
-}
-
 /// Returns whether a container exited at about the same time as its sandbox, or later.
 fn exited_with_sandbox(container: &Container, sandbox: &Container) -> bool {
     let (RunState::Exited { finished, .. }, RunState::Exited { finished: sandbox_finished, message, .. }) =
@@ -68,5 +64,5 @@ fn exited_with_sandbox(container: &Container, sandbox: &Container) -> bool {
     // The difference is negative, and treated as zero, if the container exited after the sandbox.
     let before = Duration::try_from(sandbox_finished.duration_since(*finished)).unwrap_or_default();
     // If the engine reports an error for the sandbox, its exit time is unreliable.
-    has_joined(container, sandbox) && message.is_empty() && before <= SHUTDOWN_SIGNAL_WINDOW
+    container.has_joined(&sandbox.id) && message.is_empty() && before <= SHUTDOWN_SIGNAL_WINDOW
 }

@@ -27,7 +27,6 @@ use quorate_runtime::PodRef;
 use serde_json::Value;
 use thiserror::Error;
 use tokio::{sync::Notify, time::Instant};
-use tokio_util::sync::CancellationToken;
 
 use crate::pod::BoundPod;
 
@@ -250,32 +249,19 @@ impl Outbox {
         }
     }
 
-    /// Sends pending updates until shutdown.
-    pub(crate) async fn run(
-        self: Arc<Self>,
-        reporter: Arc<dyn Reporter>,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
+    /// Sends pending updates as they become due.
+    pub(crate) async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>, task: TaskHandle) {
         let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
         let mut batch_delay = Duration::ZERO;
         loop {
-            let due = async {
-                self.wait_for(Urgency::CanWait).await;
-                tokio::time::timeout(batch_delay, self.wait_for(Urgency::Immediate)).await.unwrap_or_default();
-            };
-            if shutdown.run_until_cancelled(due).await.is_none() {
-                return;
-            }
+            self.wait_for(Urgency::CanWait).await;
+            tokio::time::timeout(batch_delay, self.wait_for(Urgency::Immediate)).await.unwrap_or_default();
             let (batch, sent_at) = (self.next_batch(), Instant::now());
             if batch.updates.is_empty() {
                 task.succeeded();
                 continue;
             }
-            let result = tokio::select! {
-                () = shutdown.cancelled() => return,
-                result = tokio::time::timeout(REPORT_TIMEOUT, reporter.report(batch.updates.clone())) => result,
-            };
+            let result = tokio::time::timeout(REPORT_TIMEOUT, reporter.report(batch.updates.clone())).await;
             let because: Box<dyn std::error::Error + Send + Sync> = match result {
                 Ok(Ok(())) => {
                     self.mark_acknowledged(batch);
@@ -290,10 +276,7 @@ impl Outbox {
             tracing::debug!(%because, facts = batch.updates.len(), "failed to report status updates; retrying");
             task.failed(because);
             self.requeue_events(batch);
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(backoff.next_delay()) => {}
-            }
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }
@@ -364,11 +347,7 @@ mod tests {
         store.pod("web", json!({"containers": [{"name": "c", "image": "web"}]}));
         let pod = BoundPod::from_stored(store.watch().borrow().list(&PODS).next().unwrap(), "n1").unwrap();
         let (outbox, (sender, mut reports)) = (Arc::new(Outbox::default()), mpsc::unbounded_channel());
-        TaskTracker::new().spawn(Arc::clone(&outbox).run(
-            Arc::new(SlowReporter(sender)),
-            TaskHandle::default(),
-            CancellationToken::new(),
-        ));
+        TaskTracker::new().spawn(Arc::clone(&outbox).run(Arc::new(SlowReporter(sender)), TaskHandle::default()));
         let set_status = |status| outbox.set_status(&pod, Arc::new(status));
         set_status(json!({"phase": "Pending"}));
         assert_eq!(reports.recv().await, Some(1));

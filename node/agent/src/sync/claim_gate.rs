@@ -6,21 +6,16 @@
 //!
 //! Invariant: locks are taken in the order of the claims' names, so no two holders deadlock.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Weak},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
-use parking_lot::Mutex;
+use quorate_runtime::KeyedLocks;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, RwLockReadGuard};
-
-/// The locks by `namespace/claim`.
-type Locks = BTreeMap<String, Weak<RwLock<()>>>;
 
 /// The locks of all claims that are in use. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct ClaimGate {
-    locks: Arc<Mutex<Locks>>,
+    /// The locks by `namespace/claim`.
+    locks: Arc<KeyedLocks<RwLock<()>>>,
 }
 
 /// The locks of some claims, in order.
@@ -29,19 +24,7 @@ pub(crate) struct ClaimLocks(Vec<Arc<RwLock<()>>>);
 
 impl ClaimGate {
     pub(crate) fn locks(&self, namespace: &str, claims: &BTreeSet<String>) -> ClaimLocks {
-        if claims.is_empty() {
-            return ClaimLocks::default();
-        }
-        let mut known = self.locks.lock();
-        known.retain(|_, lock| lock.strong_count() > 0);
-        let mut locks = Vec::new();
-        for claim in claims {
-            let entry = known.entry(format!("{namespace}/{claim}")).or_default();
-            let lock = entry.upgrade().unwrap_or_default();
-            *entry = Arc::downgrade(&lock);
-            locks.push(lock);
-        }
-        ClaimLocks(locks)
+        ClaimLocks(claims.iter().map(|claim| self.locks.get(&format!("{namespace}/{claim}"))).collect())
     }
 }
 

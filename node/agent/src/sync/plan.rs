@@ -447,7 +447,7 @@ fn hook_call(bound: &BoundPod, observed: &[&Container], hook: Hook, context: Con
 /// sandbox, or all have exited permanently.
 fn is_past_init(bound: &BoundPod, observed: &[&Container], sandbox: Option<&Container>) -> bool {
     let mains: Vec<_> = bound.spec.containers.iter().map(|container| current(observed, &container.name)).collect();
-    let in_network = |container: &Container| matches!((&container.role, sandbox), (Role::Container { sandbox: joined, .. }, Some(sandbox)) if *joined == sandbox.id);
+    let in_network = |container: &Container| sandbox.is_some_and(|sandbox| container.has_joined(&sandbox.id));
     let ended = |container: &Container| {
         let Role::Container { name, .. } = &container.role else { return false };
         let code = interrupted_exit::exit_code(bound, container, observed);

@@ -16,7 +16,7 @@ impl SyncLoop {
     pub(super) async fn adopt_orphaned_volumes(&mut self, listed: &[Container]) -> Result<(), RuntimeError> {
         let now = self.clock.now();
         let mut uids = self.executor.volumes.pods().await?;
-        uids.extend(self.device_manager.pods_with_claims());
+        uids.extend(self.executor.device_manager.pods_with_claims());
         for uid in uids {
             if !listed.iter().any(|container| container.pod.uid == uid) {
                 let reference = PodRef { namespace: String::new(), name: String::new(), uid: uid.clone() };

@@ -14,7 +14,7 @@ use std::{
 
 use nix::mount::MsFlags;
 use quorate_fs::{
-    if_exists,
+    if_exists, list_paths,
     submounts::{detach_stack, is_mount_point, make_private},
 };
 use quorate_runtime::{Volume, VolumeSource, host::volume::component};
@@ -59,8 +59,7 @@ pub(super) fn unbind(kubelet_dir: &Path, uid: &str) -> io::Result<()> {
     let volumes = pod.join("volumes");
     for kind in TYPES {
         let dir = volumes.join(kind);
-        for entry in if_exists(fs::read_dir(&dir))?.into_iter().flatten() {
-            let target = entry?.path();
+        for target in list_paths(&dir)? {
             unbind_directory(&target).map_err(|error| with_path(&target, &error))?;
         }
         if_exists(fs::remove_dir(dir))?;

@@ -157,5 +157,5 @@ const fn extent(source: &VolumeSource) -> Option<VolumeExtent> {
 
 /// Returns the conversion of an I/O error to the failure that `what` describes.
 fn failed(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
-    move |error| RuntimeError::Host { what: what.to_owned(), because: error.to_string() }
+    move |error| RuntimeError::host(what, error)
 }

@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 
 use kube_cel::cel::Value;
+use quorate_objects::quoting::truncate;
 use serde_json::Value as Json;
 
 use super::{
     budget::Budget,
-    error::{CompileError, EvaluationError, truncate},
+    error::{CompileError, EvaluationError},
     library,
     operations::{failure, type_name},
     parser::{Access, Operation},

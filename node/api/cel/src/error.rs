@@ -4,9 +4,6 @@ use thiserror::Error;
 
 use super::limits::{MAX_EXPRESSION_COST, MAX_TOTAL_COST};
 
-/// Maximum number of characters of user input quoted in a message.
-const MAX_QUOTED_CHARS: usize = 128;
-
 /// The reason why an expression does not compile.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{message} at offset {offset}")]
@@ -25,12 +22,4 @@ pub enum EvaluationError {
     /// An operation failed, for the given reason.
     #[error("{0}")]
     Failed(String),
-}
-
-/// Truncates user input for quoting in a message.
-pub(super) fn truncate(text: &str) -> String {
-    match text.char_indices().nth(MAX_QUOTED_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    }
 }

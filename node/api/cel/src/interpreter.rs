@@ -9,10 +9,11 @@ use kube_cel::cel::{
     Value,
     objects::{Key, Map},
 };
+use quorate_objects::quoting::truncate;
 
 use super::{
     budget::Budget,
-    error::{EvaluationError, truncate},
+    error::EvaluationError,
     operations::{Evaluated, arithmetic, as_optional, compare, entries, failure, no_overload, type_name},
     parser::{Access, Expression, Macro, Operation},
     value::{self, optional, unescape},

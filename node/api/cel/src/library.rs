@@ -18,11 +18,11 @@ use kube_cel::{
         objects::Opaque,
     },
 };
-use quorate_objects::meta::quantity::Quantity;
+use quorate_objects::{meta::quantity::Quantity, quoting::truncate};
 
 use super::{
     budget::Budget,
-    error::{EvaluationError, truncate},
+    error::EvaluationError,
     operations::{Evaluated, arithmetic, as_optional, compare, failure, no_overload, traverse, type_name},
     pattern::Pattern,
     value::optional,

@@ -7,11 +7,9 @@ use kube_cel::cel::{
     Value,
     objects::{Key, Map, OptionalValue},
 };
+use quorate_objects::quoting::truncate;
 
-use super::{
-    budget::Budget,
-    error::{EvaluationError, truncate},
-};
+use super::{budget::Budget, error::EvaluationError};
 
 /// Maximum nesting of a value. It exceeds that of any JSON document that the server parses.
 const MAX_DEPTH: usize = 160;

@@ -3,9 +3,10 @@
 //! Invariant: a tree is at most [`MAX_HEIGHT`] levels high, so walking it cannot overflow the stack.
 
 use kube_cel::cel::Value;
+use quorate_objects::quoting::truncate;
 
 use super::{
-    error::{CompileError, truncate},
+    error::CompileError,
     lexer::{Token, tokenize},
     library::{self, Function},
 };

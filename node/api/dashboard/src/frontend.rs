@@ -10,6 +10,7 @@ use hyper::{HeaderMap, Request as HttpRequest, StatusCode, body::Incoming, heade
 use quorate_apiserver::rest::{Authenticator, Frontend, UserHandler};
 use quorate_proto::{
     error::{ApiError, Reason},
+    kv::txn::Document,
     random::Random,
     rpc::{Request, Response, cluster_status::ClusterHealth, volume::VolumeRequest},
 };
@@ -111,45 +112,37 @@ fn resume_session(request: &mut HttpRequest<Incoming>) -> Result<(), ApiError> {
     Ok(())
 }
 
+/// Sends a request whose response is one JSON document. `what` is the first line of the error for any
+/// other response.
+async fn read_document(handler: UserHandler, request: Request, what: &str) -> Result<Document, ApiError> {
+    let mut responses = handler(request);
+    match responses.next().await {
+        Some(Response::Problems(document) | Response::Volume(document) | Response::Overview(document)) => Ok(document),
+        Some(Response::Error(error)) => Err(error),
+        _ => Err(ApiError::new(Reason::Internal, what, "the API server returned an unexpected response")),
+    }
+}
+
 /// Returns the list that `quorate problems` shows to the same user.
 async fn problems(handler: UserHandler) -> Result<Reply, ApiError> {
-    let mut responses = handler(Request::Problems { namespace: None });
-    match responses.next().await {
-        Some(Response::Problems(document)) => Ok(http::buffered(StatusCode::OK, JSON, document.0)),
-        Some(Response::Error(error)) => Err(error),
-        _ => Err(ApiError::new(
-            Reason::Internal,
-            "failed to list problems",
-            "the API server returned an unexpected response",
-        )),
-    }
+    let document = read_document(handler, Request::Problems { namespace: None }, "failed to list problems").await?;
+    Ok(http::buffered(StatusCode::OK, JSON, document.0))
 }
 
 /// Returns the list that `quorate volume list` shows to the same user.
 async fn volumes(handler: UserHandler, namespace: Option<String>) -> Result<Reply, ApiError> {
-    let mut responses = handler(Request::Volume(VolumeRequest::List { namespace }));
-    match responses.next().await {
-        Some(Response::Volume(document)) => Ok(http::buffered(StatusCode::OK, JSON, document.0)),
-        Some(Response::Error(error)) => Err(error),
-        _ => Err(ApiError::new(
-            Reason::Internal,
-            "failed to list volumes",
-            "the API server returned an unexpected response",
-        )),
-    }
+    let request = Request::Volume(VolumeRequest::List { namespace });
+    let document = read_document(handler, request, "failed to list volumes").await?;
+    Ok(http::buffered(StatusCode::OK, JSON, document.0))
 }
 
 /// Returns the [`ClusterHealth`] that `quorate status` shows. The status code is 503 while this
 /// node cannot reach a leader, which makes a gateway try another node.
 async fn health(handler: UserHandler) -> Result<Reply, ApiError> {
-    let failed = |because: String| ApiError::new(Reason::Internal, "failed to read the cluster's health", because);
-    let mut responses = handler(Request::Overview { forwarded: false });
-    let document = match responses.next().await {
-        Some(Response::Overview(document)) => document,
-        Some(Response::Error(error)) => return Err(error),
-        _ => return Err(failed("the API server returned an unexpected response".to_owned())),
-    };
-    let health: ClusterHealth = serde_json::from_slice(&document.0).map_err(|error| failed(error.to_string()))?;
+    const FAILED: &str = "failed to read the cluster's health";
+    let document = read_document(handler, Request::Overview { forwarded: false }, FAILED).await?;
+    let health: ClusterHealth = serde_json::from_slice(&document.0)
+        .map_err(|error| ApiError::new(Reason::Internal, FAILED, error.to_string()))?;
     let has_leader = health.leader.is_some() && health.problem.is_none();
     Ok(http::buffered(if has_leader { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, JSON, document.0))
 }

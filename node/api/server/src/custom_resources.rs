@@ -8,8 +8,7 @@
 //! converts writes to the storage version.
 
 mod conversion;
-pub(crate) mod definition;
-mod definition_strategy;
+mod definition;
 mod formats;
 mod normalize;
 mod path;
@@ -33,7 +32,7 @@ use quorate_proto::{
 
 pub(crate) use self::{
     conversion::WebhookAccess,
-    definition_strategy::CustomResourceDefinitionStrategy,
+    definition::CustomResourceDefinitionStrategy,
     strategy::CustomStrategy,
     versioned_store::{Header, Scope, VersionedStore},
 };

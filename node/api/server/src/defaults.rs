@@ -79,11 +79,6 @@ pub(crate) fn canonicalize_quantities(kind: &Kind, object: &mut Object, stored: 
     }
 }
 
-/// Returns a field's value, inserting it if it is missing.
-fn entry<'a>(map: &'a mut Map<String, Value>, field: &str, missing: impl FnOnce() -> Value) -> &'a mut Value {
-    map.entry(field).or_insert_with(missing)
-}
-
 /// Removes those of `fields` that are empty strings.
 fn remove_empty(map: &mut Map<String, Value>, fields: &[&str]) {
     map.retain(|field, value| *value != "" || !fields.contains(&field.as_str()));

@@ -5,7 +5,12 @@
 
 mod field_error;
 
-use quorate_objects::kinds::{Kind, NAMESPACES, Registry, SERVICEACCOUNTS};
+use hyper::StatusCode;
+pub(crate) use quorate_objects::quoting::truncate;
+use quorate_objects::{
+    kinds::{Kind, NAMESPACES, Registry, SERVICEACCOUNTS},
+    quoting::MAX_QUOTED_CHARS,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::key::Key,
@@ -14,8 +19,25 @@ use quorate_schema::patch::ApplyConflict;
 
 pub use self::field_error::{FieldError, FieldReason};
 
-/// Maximum number of characters of user input quoted in a message.
-const MAX_QUOTED_CHARS: usize = 128;
+/// Returns the HTTP status code and the Kubernetes reason of an error.
+pub(crate) const fn http_status(reason: Reason) -> (StatusCode, &'static str) {
+    match reason {
+        Reason::BadRequest => (StatusCode::BAD_REQUEST, "BadRequest"),
+        Reason::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "Invalid"),
+        Reason::NotFound => (StatusCode::NOT_FOUND, "NotFound"),
+        Reason::AlreadyExists => (StatusCode::CONFLICT, "AlreadyExists"),
+        Reason::Conflict => (StatusCode::CONFLICT, "Conflict"),
+        Reason::Forbidden => (StatusCode::FORBIDDEN, "Forbidden"),
+        Reason::Unauthorized => (StatusCode::UNAUTHORIZED, "Unauthorized"),
+        Reason::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "RequestEntityTooLarge"),
+        Reason::TooManyRequests => (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests"),
+        Reason::Expired => (StatusCode::GONE, "Expired"),
+        Reason::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
+        Reason::Timeout => (StatusCode::GATEWAY_TIMEOUT, "Timeout"),
+        Reason::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
+        Reason::StorageFull => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
+    }
+}
 
 /// An [`ApiError`] with the causes that a Kubernetes `Status` lists in `details.causes`. The causes
 /// exist only in process: QUIC clients receive the `ApiError`, whose text includes them.
@@ -208,14 +230,6 @@ impl ErrorSubject {
             causes: vec![Cause { reason: CauseReason::NamespaceTerminating, field, message }],
             ..error.into()
         }
-    }
-}
-
-/// Truncates user input for quoting in a message.
-pub(crate) fn truncate(text: &str) -> String {
-    match text.char_indices().nth(MAX_QUOTED_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
     }
 }
 

@@ -35,6 +35,7 @@ pub mod notification_client;
 pub mod notification_settings;
 pub mod offline;
 pub mod oidc;
+mod percent_encoding;
 pub mod pipeline;
 mod printers;
 mod registry;

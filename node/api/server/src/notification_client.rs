@@ -18,11 +18,12 @@ use hyper::{
 use quorate_http::http1;
 use quorate_proto::error::chain;
 use thiserror::Error;
-use url::{Position, Url, form_urlencoded};
+use url::{Position, Url};
 
 use crate::{
     backend::{ClusterBackend, Destination, Security},
     notification_settings::{Receiver, ReceiverError, has_user_info},
+    percent_encoding::percent_decode,
 };
 
 /// Timeout for one request, including the connection.
@@ -136,12 +137,6 @@ fn request(receiver: &Receiver, url: &Url, payload: Option<Payload>) -> Result<R
         request = request.header(name, value);
     }
     Ok(request.method(Method::POST).body(Full::new(Bytes::from(payload.body)))?)
-}
-
-fn percent_decode(text: &str) -> String {
-    // These characters have a meaning in a form, but not in a user or a password.
-    let form = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
-    form_urlencoded::parse(form.as_bytes()).map(|(decoded, _)| decoded).collect()
 }
 
 #[cfg(test)]

@@ -28,7 +28,6 @@ pub use crate::registry::ResourceRegistry;
 use crate::{
     authorization::{self, rbac},
     backend::Attributes,
-    custom_resources::definition,
     defaults,
     errors::{ErrorSubject, FieldError, StatusError, Verb},
     pipeline::{self, decode, metadata},
@@ -54,7 +53,7 @@ impl From<ApiError> for ManifestError {
 pub fn registry<'a>(manifests: impl IntoIterator<Item = &'a Object>) -> ResourceRegistry {
     let mut snapshot = Snapshot::default();
     for mut object in manifests.into_iter().filter(|object| object.is_definition()).cloned() {
-        definition::set_defaults(&mut object);
+        ResourceRegistry::builtin().strategy(&CUSTOMRESOURCEDEFINITIONS).set_defaults(&mut object);
         let conditions = json!([{"type": "Established", "status": "True"}]);
         object.set(&["status"], json!({"acceptedNames": object.at(&["spec", "names"]), "conditions": conditions}));
         if let Ok(key) = CUSTOMRESOURCEDEFINITIONS.key(None, object.name()) {

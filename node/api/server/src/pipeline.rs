@@ -150,6 +150,12 @@ impl WritePlan {
         }
     }
 
+    /// Creates a plan that replaces the stored object and writes nothing else.
+    fn update(stored: &Stored, object: Object, change: ChangeKind) -> Self {
+        let txn = Txn::new().update(stored.key.clone(), stored.modified, object.to_document());
+        Self { txn, object, change, warnings: Vec::new(), previous_revision: Some(stored.modified) }
+    }
+
     /// Prepends warnings from earlier stages.
     fn with_warnings(self, mut warnings: Vec<String>) -> Self {
         warnings.extend(self.warnings);

@@ -12,7 +12,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_objects::{
     kinds::{CUSTOMRESOURCEDEFINITIONS, Kind, Registry},
     snapshot::Snapshot,
@@ -109,12 +109,12 @@ pub(crate) struct RegistryCache(Arc<Mutex<(Revision, Arc<ResourceRegistry>)>>);
 impl RegistryCache {
     /// Returns the registry that was derived last.
     pub(crate) fn latest(&self) -> Arc<ResourceRegistry> {
-        Arc::clone(&self.lock().1)
+        Arc::clone(&self.0.lock().1)
     }
 
     /// Advances to a snapshot unless it is older, and returns the latest registry.
     pub(crate) fn advance(&self, snapshot: &Snapshot) -> Arc<ResourceRegistry> {
-        let (revision, registry) = &mut *self.lock();
+        let (revision, registry) = &mut *self.0.lock();
         if snapshot.revision() >= *revision && !Arc::ptr_eq(&registry.kinds, snapshot.kinds()) {
             (*revision, *registry) = (snapshot.revision(), Arc::new(registry.updated(snapshot)));
         }
@@ -124,9 +124,5 @@ impl RegistryCache {
     /// Returns a separate cache that starts with the given registry.
     pub(crate) fn detached(registry: Arc<ResourceRegistry>) -> Self {
         Self(Arc::new(Mutex::new((Revision::default(), registry))))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Revision, Arc<ResourceRegistry>)> {
-        self.0.lock()
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn scale_of(kind: &Kind, registry: &Registry, object: &Object) -> Val
             // An object with an invalid selector must stay scalable. Its `Scale` names no selector.
             let selector =
                 Selector::of_workload(object).map_or_else(|_| String::new(), |selector| selector.to_string());
-            json!({"replicas": replicas(object.at(&["status", "replicas"])), "selector": selector})
+            json!({"replicas": object.as_workload().status_replicas().unwrap_or(0), "selector": selector})
         }
     };
     json!({

@@ -99,9 +99,7 @@ pub(crate) fn typed<T: DeserializeOwned>(
 
 /// Validates the metadata that all kinds share, except for the name.
 pub(crate) fn metadata(object: &Object, errors: &mut Vec<FieldError>) {
-    if let Some(Err(error)) = object.namespace().map(names::label) {
-        errors.push(error.at("metadata.namespace"));
-    }
+    rules::syntax("metadata.namespace", object.namespace(), names::label, errors);
     labels("metadata.labels", object.labels(), errors);
     container_options::validate(object, errors);
     apparmor::validate(object, errors);

@@ -157,7 +157,7 @@ fn report(
         if obstacle.is_failure() {
             let event =
                 Event { kind: "Warning", reason: "FailedAttachVolume", message: &message, component: COMPONENT };
-            event::record_while_true(decision, state, &consumer.pod.object, event, context);
+            decision.propose(event::record_lasting(state.objects, &consumer.pod.object, event, context));
         }
         decision.explain(&consumer.pod.key, message);
     }

@@ -22,7 +22,7 @@ use quorate_routing::{
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::event::{Event, record_while_true},
+    object::event::{Event, report_lasting},
     state::ClusterState,
 };
 
@@ -53,10 +53,9 @@ impl Conflict {
         waiting: &Stored,
         decision: &mut Decision,
     ) {
-        decision.explain(&waiting.key, self.message.as_str());
         let event =
             Event { kind: "Warning", reason: self.reason, message: &self.message, component: "claim-controller" };
-        record_while_true(decision, state, &waiting.object, event, context);
+        report_lasting(decision, state.objects, waiting, event, context);
     }
 }
 

@@ -17,7 +17,7 @@ use quorate_policy::{
     workload::{cron_schedule::Schedule, job},
 };
 use quorate_proto::{
-    clock::{Timestamp, is_set, rfc3339},
+    clock::{Timestamp, is_set, rfc3339, time_between},
     kv::txn::Txn,
 };
 use serde_json::json;
@@ -36,7 +36,7 @@ use crate::{
     state::ClusterState,
     workload::{
         create_error::CreateError,
-        ownership::{controlled_by, namespace_accepts_objects},
+        ownership::{namespace_accepts_objects, owned_metadata},
         pod_template::TxnBudget,
     },
 };
@@ -129,16 +129,15 @@ fn due_time(cron: &Stored, spec: &Spec, context: &ReconcileContext<'_>, decision
         decision.wait_for_confirmed_time(&cron.key, context);
         return None;
     }
-    let between = |from: Timestamp, to: Timestamp| Duration::try_from(to.duration_since(from)).unwrap_or_default();
     let next = spec.schedule.next_after(context.wall);
     if let Some(next) = next {
-        decision.wake_at(context.now + between(context.wall, next));
+        decision.wake_at(context.now + time_between(context.wall, next));
     }
     let due = spec
         .schedule
         .last_at_or_before(context.wall)
         .filter(|due| *due > handled_until(&cron.object, next, context.wall))?;
-    spec.deadline.is_none_or(|deadline| between(due, context.wall) <= deadline).then_some(due)
+    spec.deadline.is_none_or(|deadline| time_between(due, context.wall) <= deadline).then_some(due)
 }
 
 /// Returns the time up to which the schedule has been handled: `lastScheduleTime` or the creation
@@ -235,13 +234,7 @@ fn delete_replaced(txn: Txn, history: &mut JobHistory<'_>, context: &ReconcileCo
 fn new_job(cron: &Object, name: &str, when: &str, context: &ReconcileContext<'_>) -> Option<Object> {
     let mut created = Object::from_value(job::from_cron_job(cron, name)).ok()?;
     inventory::remove_protected(&JOBS, &mut created);
-    created.merge(&json!({"metadata": {
-        "namespace": cron.namespace(),
-        "uid": context.random.uid(),
-        "creationTimestamp": rfc3339(context.wall),
-        "generation": 1,
-        "ownerReferences": [controlled_by(cron)],
-    }}));
+    created.merge(&json!({"metadata": owned_metadata(cron, name, context)}));
     created.set(&["metadata", "annotations", job::SCHEDULED_AT], when);
     job::set_defaults(&mut created);
     job::generate_selector(&mut created);

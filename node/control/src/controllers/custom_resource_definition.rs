@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::{
     controllers::garbage_collector,
     decision::{Decision, ReconcileContext},
-    object::edit::{Condition, delete, set_condition, update},
+    object::edit::{Condition, delete, set_condition, update, update_or_remove},
     state::ClusterState,
 };
 
@@ -124,12 +124,8 @@ fn finalize(objects: &Snapshot, crd: &Stored, wall: Timestamp, decision: &mut De
         next.remove_finalizer(CLEANUP_FINALIZER);
         ("False", "InstanceDeletionCompleted", "removed all instances")
     };
-    if next.finalizers().is_empty() {
-        decision.propose(Txn::new().remove(crd.key.clone(), crd.modified));
-    } else {
-        set_condition(&mut next, Condition { kind: "Terminating", status, reason, message }, wall);
-        decision.propose(update(Txn::new(), crd, &next));
-    }
+    set_condition(&mut next, Condition { kind: "Terminating", status, reason, message }, wall);
+    decision.propose(update_or_remove(Txn::new(), crd, &next));
 }
 
 /// Returns whether the garbage collector has yet to delete a dependent of a deleted custom resource.

@@ -155,7 +155,6 @@ fn reconcile_set(
     if let Some(error) = rejection.filter(|_| txn.writes.is_empty()) {
         let reason = error.to_string();
         event::record_failed_create(decision, state, set, &reason, context);
-        decision.explain(&set.key, reason);
     } else if let Some(reason) = counts.pending_reason() {
         decision.explain(&set.key, reason);
     }

@@ -124,7 +124,6 @@ fn reconcile_deployment(
     let rolled_back = rollback::update_condition(&mut changed, fallback.and_then(|index| old.get(index)), context.wall);
     if let Some(reason) = &rejection {
         event::record_failed_create(decision, state, deployment, reason, context);
-        decision.explain(&deployment.key, reason.as_str());
     }
     let target = match (&created, &new) {
         _ if fallback.is_some() => RolloutTarget::RolledBack,

@@ -12,7 +12,7 @@ use quorate_objects::{
     snapshot::Stored,
 };
 use quorate_policy::inventory;
-use quorate_proto::{clock::rfc3339, kv::txn::Txn};
+use quorate_proto::kv::txn::Txn;
 use quorate_storage::{csi, persistent_volume::CLAIM_IN_USE};
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -23,7 +23,7 @@ use crate::{
     state::ClusterState,
     workload::{
         create_error::CreateError,
-        ownership::{controlled_by, namespace_accepts_objects},
+        ownership::{namespace_accepts_objects, owned_metadata},
         pod_template::TxnBudget,
     },
 };
@@ -75,8 +75,7 @@ pub(crate) fn reconcile(
                     message: &message,
                     component: "ephemeral_volume",
                 };
-                event::record_while_true(decision, state, &pod.object, event, context);
-                decision.explain(&pod.key, message);
+                event::report_lasting(decision, state.objects, pod, event, context);
             }
         }
         return;
@@ -93,18 +92,11 @@ fn create_claim(
     let mut claim = Object::from_value(json!({
         "apiVersion": PERSISTENTVOLUMECLAIMS.api_version(),
         "kind": PERSISTENTVOLUMECLAIMS.kind,
-        "metadata": {
-            "name": name,
-            "namespace": pod.object.namespace(),
-            "uid": context.random.uid(),
-            "creationTimestamp": rfc3339(context.wall),
-            "generation": 1,
-            "ownerReferences": [controlled_by(&pod.object)],
-            "finalizers": [CLAIM_IN_USE],
-        },
+        "metadata": owned_metadata(&pod.object, name, context),
         "spec": template["spec"],
         "status": {"phase": "Pending"},
     }))?;
+    claim.add_finalizer(CLAIM_IN_USE);
     for field in ["labels", "annotations"] {
         let values = &template["metadata"][field];
         if values.is_object() {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_objects::{
     identity::{self, API_SERVICE, DEFAULT_SERVICE_ACCOUNT, FRONT_PROXY_NAME, ROOT_CA_CONFIG_MAP},
+    json_list::items,
     kinds::{CONFIGMAPS, ENDPOINTS, Kind, NAMESPACES, SERVICEACCOUNTS, SERVICES},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -37,7 +38,7 @@ pub(crate) fn reconcile_default_policy(state: &ClusterState<'_>, context: &Recon
             let fields: &[_] = if object.at(&["aggregationRule"]).is_some() { &[] } else { &["rules", "subjects"] };
             for field in fields {
                 let present = object.items(&[field]);
-                let missing = desired[field].as_array().into_iter().flatten().filter(|item| !present.contains(item));
+                let missing = items(&desired[field]).iter().filter(|item| !present.contains(item));
                 let all: Vec<_> = present.iter().chain(missing).cloned().collect();
                 if all.len() > present.len() {
                     object.set(&[field], all);

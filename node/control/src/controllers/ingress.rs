@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_objects::{
     dual_stack::Family, identity, kinds::INGRESSCLASSES, node_role, object::Object, snapshot::Stored,
 };
-use quorate_proto::clock::Timestamp;
+use quorate_proto::clock::{Timestamp, distance};
 use quorate_routing::{address_conflict::cluster_address, ingress};
 use serde_json::json;
 
@@ -60,7 +60,7 @@ pub(crate) fn reconcile(
 fn status_hold(ingress: &Object, now: Timestamp) -> Option<Duration> {
     let writes = ingress.items(&["metadata", "managedFields"]).iter().filter(|entry| entry["subresource"] == "status");
     let last: Timestamp = writes.filter_map(|entry| entry["time"].as_str()?.parse().ok()).max()?;
-    STATUS_HOLD.checked_sub(now.duration_since(last).unsigned_abs()).filter(|rest| !rest.is_zero())
+    STATUS_HOLD.checked_sub(distance(now, last)).filter(|rest| !rest.is_zero())
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use quorate_routing::{
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::event::{Event, record_while_true},
+    object::event::{Event, record_lasting, report_lasting},
     state::ClusterState,
 };
 
@@ -33,7 +33,7 @@ pub(crate) fn reconcile_ingress(
     for finding in findings.iter().take(MAX_REPORTED) {
         let message = &finding.cause;
         let event = Event { kind: "Warning", reason: finding.reason, message, component: "ingress-controller" };
-        record_while_true(decision, state, &ingress.object, event, context);
+        decision.propose(record_lasting(state.objects, &ingress.object, event, context));
     }
     // A violation replaces this explanation.
     if let Some(first) = findings.first() {
@@ -85,8 +85,7 @@ fn report(
     let sentences: Vec<String> = found.iter().take(MAX_REPORTED).map(ToString::to_string).collect();
     let message = sentences.join("; ");
     let event = Event { kind: "Warning", reason, message: &message, component: "isolation-controller" };
-    record_while_true(decision, state, &stored.object, event, context);
-    decision.explain(&stored.key, message);
+    report_lasting(decision, state.objects, stored, event, context);
 }
 
 #[cfg(test)]

@@ -9,15 +9,16 @@
 //! Invariant: until a Job finishes, every transaction that writes one of its pods also compares and
 //! writes the Job. Two decisions on the same snapshot create and count pods once.
 
-use std::time::Duration;
-
 use quorate_objects::{
     kinds::{JOBS, PODS},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
 use quorate_policy::workload::job::{external_manager, is_managed_externally};
-use quorate_proto::{clock::rfc3339, kv::txn::Txn};
+use quorate_proto::{
+    clock::{rfc3339, time_between},
+    kv::txn::Txn,
+};
 
 use self::{
     completion::Outcome,
@@ -64,7 +65,7 @@ pub(crate) fn reconcile(
     if completion::final_condition(&job.object).is_some() {
         return delete_after_ttl(job, context, decision);
     }
-    if let Some(manager) = job.object.at(&["spec"]).and_then(external_manager) {
+    if let Some(manager) = external_manager(job.object.as_job().managed_by()) {
         return decision.explain(&job.key, format!("the Job is left to the controller `{manager}` (`managedBy`)"));
     }
     if let Ok(adopter) = Adopter::new(state.objects, job) {
@@ -112,7 +113,7 @@ fn delete_after_ttl(job: &Stored, context: &ReconcileContext<'_>, decision: &mut
     if !context.is_wall_confirmed {
         return decision.wait_for_confirmed_time(&job.key, context);
     }
-    let elapsed = Duration::try_from(context.wall.duration_since(finished)).unwrap_or_default();
+    let elapsed = time_between(finished, context.wall);
     match ttl.checked_sub(elapsed).filter(|left| !left.is_zero()) {
         Some(left) => decision.wake_at(context.now + left),
         None => decision.propose(delete(Txn::new(), job, context.wall)),
@@ -205,7 +206,6 @@ fn reconcile_job(
             if txn.writes.is_empty() {
                 let reason = error.to_string();
                 event::record_failed_create(decision, state, job, &reason, context);
-                decision.explain(&job.key, reason);
             }
             break;
         }

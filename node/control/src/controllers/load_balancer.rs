@@ -102,7 +102,7 @@ fn exposure(objects: &Snapshot, service: &Stored) -> Exposure {
     pods.retain(|(port, pod)| requested.contains(port) && !selects(&service.object, pod));
     let pod_conflict = pods.first().map(|((_, port), pod)| {
         let node = pod.as_pod().node_name().unwrap_or_default();
-        format!("port {port} on node {node} is used by pod {}", namespaced_name(pod))
+        format!("port {port} on node {node} is used by pod {}", pod.namespaced_name())
     });
     let api_conflict = objects.list(&NODES).find_map(|node| {
         let port = requested_api_port(&node.object, &requested)?;
@@ -159,10 +159,6 @@ pub(crate) fn host_port_conflict(
         let service = holder.service()?;
         (listens || !selects(&service.object, pod)).then(|| holder.conflict(port).to_string())
     })
-}
-
-fn namespaced_name(object: &Object) -> String {
-    format!("{}/{}", object.namespace().unwrap_or_default(), object.name())
 }
 
 /// Returns whether a Service selects a pod.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
-    clock::{Instant, Timestamp},
+    clock::{Instant, Timestamp, time_between},
     kv::txn::Txn,
 };
 use serde_json::json;
@@ -159,8 +159,7 @@ fn mark_not_ready(node: &mut Object, unknown_after: Duration, mass_outage: bool,
     taint::add(node, NOT_READY, NO_SCHEDULE, wall);
     let since =
         taint::find(node, NOT_READY, NO_SCHEDULE).and_then(|taint| taint.time_added()?.parse::<Timestamp>().ok());
-    let elapsed =
-        since.map_or(unknown_after, |since| Duration::try_from(wall.duration_since(since)).unwrap_or_default());
+    let elapsed = since.map_or(unknown_after, |since| time_between(since, wall));
     let evicting = taint::find(node, NOT_READY, NO_EXECUTE).is_some();
     match unknown_after.checked_sub(elapsed) {
         _ if evicting || mass_outage => None,

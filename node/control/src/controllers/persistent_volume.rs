@@ -27,16 +27,13 @@ use quorate_objects::{
 use quorate_storage::persistent_volume::default_class;
 
 pub(crate) use self::{
-    claim::data_loss_reason,
+    claim::{data_loss_reason, reconcile as reconcile_claim},
     error::ProvisionError,
     matching::{Provisioner, matching_volumes, requested_bytes, waits_for_consumer},
     provision::{PROVISIONED_BY, bind_static, provision},
+    reclaim::reconcile as reconcile_volume,
     replicas::{ReplicaError, ReplicaPlacer, create_replicated},
     selected_node::{SELECTED_NODE, select_node, was_tried},
-};
-use crate::{
-    decision::{Decision, ReconcileContext},
-    state::ClusterState,
 };
 
 mod claim;
@@ -46,26 +43,6 @@ mod provision;
 mod reclaim;
 mod replicas;
 mod selected_node;
-
-/// Reconciles a PersistentVolumeClaim.
-pub(crate) fn reconcile_claim(
-    state: &ClusterState<'_>,
-    context: &ReconcileContext<'_>,
-    claim: &Stored,
-    decision: &mut Decision,
-) {
-    claim::reconcile(state.objects, claim, &claim_users(state.objects, &claim.object), context, decision);
-}
-
-/// Reconciles a PersistentVolume.
-pub(crate) fn reconcile_volume(
-    state: &ClusterState<'_>,
-    context: &ReconcileContext<'_>,
-    volume: &Stored,
-    decision: &mut Decision,
-) {
-    reclaim::reconcile(state.objects, volume, context, decision);
-}
 
 /// Returns the unfinished pods that use a claim.
 pub(crate) fn claim_users<'a>(objects: &'a Snapshot, claim: &Object) -> Vec<&'a Object> {

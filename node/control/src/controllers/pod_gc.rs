@@ -8,7 +8,7 @@ use quorate_proto::kv::txn::Txn;
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{edit::time, pod::delete_pod},
+    object::pod::delete_pod,
     state::ClusterState,
 };
 
@@ -24,7 +24,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         .filter(|pod| pod.object.as_pod().is_finished() && !pod.object.is_terminating())
         .collect();
     if evicted.len() > MAX_EVICTED_PODS {
-        evicted.sort_by_cached_key(|pod| (time(&pod.object, &["metadata", "creationTimestamp"]), pod.modified));
+        evicted.sort_by_cached_key(|pod| (pod.object.creation_time(), pod.modified));
         evicted.truncate(evicted.len() - MAX_EVICTED_PODS);
         decision.propose_each(evicted.iter().map(|pod| delete_pod(Txn::new(), pod, context.wall)));
     }

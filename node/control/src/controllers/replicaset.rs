@@ -7,8 +7,6 @@
 //! transaction that creates pods also compares and writes the set, so a second decision on the same
 //! snapshot fails.
 
-use std::time::Duration;
-
 use quorate_objects::{kinds::PODS, object::Object, pod::REBALANCE_TO, snapshot::Stored};
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
@@ -19,7 +17,7 @@ use crate::{
     object::{
         edit::{Condition, set_condition, unset_condition, update_as_lock},
         event,
-        pod::{available_in, delete_pod},
+        pod::{available_in, delete_pod, min_ready},
     },
     state::ClusterState,
     workload::{
@@ -90,7 +88,6 @@ pub(crate) fn reconcile(
             let failed = Condition { kind: REPLICA_FAILURE, status: "True", reason: "FailedCreate", message: &message };
             set_condition(&mut changed, failed, context.wall);
             event::record_failed_create(decision, state, set, &message, context);
-            decision.explain(&set.key, message);
         }
         _ => unset_condition(&mut changed, REPLICA_FAILURE),
     }
@@ -152,11 +149,6 @@ fn create_pods(
         created += 1;
     }
     ScaleUp { txn: budget.charge_quotas(txn), created, rejection }
-}
-
-/// Returns a set's `spec.minReadySeconds`.
-fn min_ready(set: &Object) -> Duration {
-    Duration::from_secs(set.as_workload().min_ready_seconds().unwrap_or_default().max(0).unsigned_abs())
 }
 
 /// Returns the set with a status that counts its active pods and the pods being created.

@@ -10,8 +10,7 @@
 use quorate_objects::{
     capability::Capability,
     feature_gate,
-    kinds::{NODES, STORAGECLASSES},
-    object::Object,
+    kinds::STORAGECLASSES,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::kv::txn::Txn;
@@ -106,15 +105,8 @@ impl<'a> Volume<'a> {
         decision: &mut Decision,
     ) {
         let event = Event { kind: "Warning", reason, message, component: COMPONENT };
-        decision.propose(event::record_lasting(objects, &self.subject().object, event, context));
-        decision.explain(&self.subject().key, message);
+        event::report_lasting(decision, objects, self.subject(), event, context);
     }
-}
-
-/// Returns the Node with a name, unless its machine no longer belongs to the cluster.
-fn find_node<'a>(objects: &'a Snapshot, name: &str) -> Option<&'a Object> {
-    let node = &objects.find(&NODES, None, name)?.object;
-    (!node.as_node().is_retired()).then_some(node)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_policy::inventory;
-use quorate_proto::{clock::rfc3339, kv::txn::Txn};
+use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 use thiserror::Error;
 
@@ -28,7 +28,7 @@ use crate::{
     state::ClusterState,
     workload::{
         create_error::CreateError,
-        ownership::{controlled_by, namespace_accepts_objects},
+        ownership::{namespace_accepts_objects, owned_metadata},
         pod_template::TxnBudget,
     },
 };
@@ -90,8 +90,7 @@ pub(crate) fn reconcile_pod(
                     _ => "FailedResourceClaimReservation",
                 };
                 let event = Event { kind: "Warning", reason, message: &message, component: "resource_claim" };
-                event::record_while_true(decision, state, &pod.object, event, context);
-                decision.explain(&pod.key, message);
+                event::report_lasting(decision, state.objects, pod, event, context);
             }
         }
         return;
@@ -130,21 +129,15 @@ fn new_claim(
     let stem = format!("{}-{entry}", pod.name());
     // A dot followed by a dash is not a valid name.
     let stem = stem[..stem.floor_char_boundary(MAX_STEM)].trim_end_matches('.');
+    let name = format!("{stem}-{}", context.random.suffix(5));
     let mut claim = Object::from_value(json!({
         "apiVersion": RESOURCECLAIMS.api_version(),
         "kind": RESOURCECLAIMS.kind,
-        "metadata": {
-            "name": format!("{stem}-{}", context.random.suffix(5)),
-            "generateName": format!("{stem}-"),
-            "namespace": pod.namespace(),
-            "uid": context.random.uid(),
-            "creationTimestamp": rfc3339(context.wall),
-            "generation": 1,
-            "ownerReferences": [controlled_by(pod)],
-        },
+        "metadata": owned_metadata(pod, &name, context),
         "spec": template.at(&["spec", "spec"]),
         "status": {},
     }))?;
+    claim.set(&["metadata", "generateName"], format!("{stem}-"));
     for field in ["labels", "annotations"] {
         if let Some(values) = template.at(&["spec", "metadata", field]).filter(|values| values.is_object()) {
             claim.set(&["metadata", field], values.clone());

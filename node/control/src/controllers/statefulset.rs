@@ -30,10 +30,7 @@ use quorate_storage::persistent_volume::MAX_CLAIMS;
 use self::{ordinal::Ordinal, spec::Spec};
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{
-        edit::{time, update_as_lock},
-        event,
-    },
+    object::{edit::update_as_lock, event},
     state::ClusterState,
     workload::{
         adoption::Workload,
@@ -207,7 +204,7 @@ impl SetReconciler<'_> {
 
 /// Returns the time until a pod that its node has rejected may be replaced.
 fn rejection_backoff(pod: &Object, wall: Timestamp) -> Option<Duration> {
-    let created = time(pod, &["metadata", "creationTimestamp"]);
+    let created = pod.creation_time();
     let reason = pod.as_pod().status().reason();
     let created = created.filter(|_| {
         matches!(reason, Some(FEATURE_UNSUPPORTED | HOST_PORT_CONFLICT | OS_NOT_SUPPORTED | SYSCTL_FORBIDDEN))

@@ -37,7 +37,10 @@ use quorate_objects::{
     upgrade::Upgrade,
 };
 use quorate_policy::workload::disruption_budget::{self, LEAVING};
-use quorate_proto::{clock::Timestamp, kv::txn::Txn};
+use quorate_proto::{
+    clock::{Timestamp, time_between},
+    kv::txn::Txn,
+};
 use quorate_storage::csi::OUT_OF_SERVICE;
 
 use crate::{
@@ -279,7 +282,7 @@ fn time_left(taints: &[Taint], tolerations: &[Toleration], wall: Timestamp) -> O
 /// Returns the time since a taint was added.
 fn taint_age(taint: &Taint, wall: Timestamp) -> Duration {
     let since = taint.time_added.as_ref().map_or(wall, |added| added.0);
-    Duration::try_from(wall.duration_since(since)).unwrap_or_default()
+    time_between(since, wall)
 }
 
 #[cfg(test)]

@@ -100,6 +100,15 @@ pub(crate) fn update_as_lock(txn: Txn, stored: &Stored, changed: &Object) -> Txn
     }
 }
 
+/// Like [`update`], but removes an object that is terminating and has no finalizers left.
+pub(crate) fn update_or_remove(txn: Txn, stored: &Stored, changed: &Object) -> Txn {
+    if changed.is_terminating() && changed.finalizers().is_empty() {
+        txn.remove(stored.key.clone(), stored.modified)
+    } else {
+        update(txn, stored, changed)
+    }
+}
+
 /// Sets a spec field, and increments the generation if the value changed.
 pub(crate) fn set_spec(object: &mut Object, field: &str, value: impl Into<Value>) {
     let value = value.into();
@@ -118,7 +127,7 @@ pub(crate) fn delete(txn: Txn, stored: &Stored, wall: Timestamp) -> Txn {
     if stored.object.finalizers().is_empty() && !needs_cleanup {
         return txn.remove(stored.key.clone(), stored.modified);
     }
-    let grace_period = number(&stored.object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or_default();
+    let grace_period = stored.object.deletion_grace_seconds().unwrap_or_default();
     if stored.object.is_terminating() && grace_period == 0 {
         return txn;
     }

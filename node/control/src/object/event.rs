@@ -14,7 +14,7 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    clock::{Timestamp, rfc3339},
+    clock::{Timestamp, distance, rfc3339, time_between},
     kv::txn::{MAX_TXN, Txn},
 };
 use serde_json::json;
@@ -119,16 +119,17 @@ pub(crate) fn attach(mut txn: Txn, stored: &Stored, event: Event<'_>, context: &
     txn
 }
 
-/// Keeps an event about a lasting problem of an object. It is written again only when the message
-/// changes or the event has expired.
-pub(crate) fn record_while_true(
+/// Reports a lasting problem of an object as an event and as the reason why it is waiting. The event
+/// is written again only when the message changes or the event has expired.
+pub(crate) fn report_lasting(
     decision: &mut Decision,
-    state: &ClusterState<'_>,
-    object: &Object,
+    objects: &Snapshot,
+    stored: &Stored,
     event: Event<'_>,
     context: &ReconcileContext<'_>,
 ) {
-    decision.propose(record_lasting(state.objects, object, event, context));
+    decision.propose(record_lasting(objects, &stored.object, event, context));
+    decision.explain(&stored.key, event.message);
 }
 
 /// Returns the transaction that creates an event about a lasting problem of `object`. It is empty
@@ -160,7 +161,8 @@ pub(crate) fn record_lasting_cause(
 }
 
 /// Records a `FailedCreate` event for an owner whose pods cannot be created. A single event per
-/// owner counts the repeats and holds the latest cause.
+/// owner counts the repeats and holds the latest cause, which also becomes the reason why the owner
+/// is waiting.
 pub(crate) fn record_failed_create(
     decision: &mut Decision,
     state: &ClusterState<'_>,
@@ -168,6 +170,7 @@ pub(crate) fn record_failed_create(
     why: &str,
     context: &ReconcileContext<'_>,
 ) {
+    decision.explain(&owner.key, why);
     let owner = &owner.object;
     let name = format!("{}.{}", owner.name(), owner.uid());
     let Ok(key) = EVENTS.key(owner.namespace(), &name) else { return };
@@ -175,11 +178,11 @@ pub(crate) fn record_failed_create(
     if let Some(existing) = state.objects.get(&key) {
         let [first, last] =
             ["firstTimestamp", "lastTimestamp"].map(|field| time(&existing.object, &[field]).unwrap_or_default());
-        let interval = Duration::try_from(last.duration_since(first)).unwrap_or_default().max(INITIAL_REPEAT_INTERVAL);
+        let interval = time_between(first, last).max(INITIAL_REPEAT_INTERVAL);
         let is_known = existing.object.text(&["message"]) == Some(message.as_str());
         let repeat_at = last.checked_add(interval).unwrap_or(Timestamp::MAX);
         if is_known && repeat_at > context.wall {
-            decision.wake_at(context.now + repeat_at.duration_since(context.wall).unsigned_abs());
+            decision.wake_at(context.now + distance(repeat_at, context.wall));
         } else {
             let count = number(&existing.object, &["count"]).unwrap_or(1).saturating_add(1);
             let mut updated = existing.object.clone();

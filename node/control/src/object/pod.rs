@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::{
     decision::ReconcileContext,
-    object::edit::{delete, time, update},
+    object::edit::{delete, update},
     state::ClusterState,
 };
 
@@ -39,8 +39,13 @@ pub(crate) fn finished_at(pod: &Object) -> Option<Timestamp> {
 /// leader's clock has moved backwards, for example after a power failure. The result is then the
 /// minimum timestamp, because waiting for the clock to catch up could take days.
 pub(crate) fn clamped_finish_time(pod: &Object, wall: Timestamp) -> Timestamp {
-    let created = time(pod, &["metadata", "creationTimestamp"]);
+    let created = pod.creation_time();
     [finished_at(pod), created].into_iter().flatten().find(|reported| *reported <= wall).unwrap_or(Timestamp::MIN)
+}
+
+/// Returns a workload's `spec.minReadySeconds`.
+pub(crate) fn min_ready(workload: &Object) -> Duration {
+    Duration::from_secs(workload.as_workload().min_ready_seconds().unwrap_or_default().max(0).unsigned_abs())
 }
 
 /// Returns the time until a pod has been ready for `min_ready`. Returns zero if it is already

@@ -17,45 +17,79 @@ mod topology_spread;
 use std::{collections::BTreeMap, fmt};
 
 use quorate_objects::pod::features::PodFeature;
+use thiserror::Error;
 
 use self::pod_affinity::AffinityState;
 use super::{node_info::NodeInfo, pod_info::PodInfo, resources::ResourceName};
 
 /// The reason why a pod does not fit on a node, in the order of evaluation.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub(super) enum FitError {
+    #[error("node(s) didn't match Pod's node affinity")]
     NodeAffinity,
+    #[error("node(s) didn't match Pod's node selector")]
     NodeSelector,
+    #[error("node(s) can't run image {image}, which is loaded only for {architectures}")]
     ImageArchitecture { image: String, architectures: String },
+    #[error("node(s) run a release before 0.3, which ignores settings of the pod")]
     OldRelease,
+    #[error("node(s) don't support {} (needs {})", .0.setting(), .0.requirement())]
     MissingFeature(PodFeature),
+    #[error("node(s) were not ready")]
     NotReady,
+    #[error("node(s) were unschedulable")]
     Cordoned,
+    #[error("node(s) had disk pressure")]
     DiskPressure,
+    #[error("node(s) had memory pressure")]
     MemoryPressure,
+    #[error("node(s) had untolerated taint {0}")]
     Tainted(String),
+    #[error("node(s) didn't have host port {0} free")]
     HostPort(u64),
+    #[error("Insufficient {0}")]
     Insufficient(ResourceName),
+    #[error("node(s) run a release before 0.3, which cannot mount the pod's volumes")]
     VolumeOldRelease,
+    #[error("node(s) had volume node affinity conflict for claim {0}")]
     VolumeNodeConflict(String),
+    #[error("node(s) had no available volume zone for claim {0}")]
     VolumeZoneConflict(String),
+    #[error("node(s) can't attach claim {claim}, which pod {pod} uses on another node")]
     VolumeInUse { claim: String, pod: String },
+    #[error("node(s) can't take over claim {0} until its volume operation ends")]
     VolumeLocked(String),
+    #[error("node(s) had a copy of claim {0} that is not known to be current")]
     VolumeCopyBehind(String),
+    #[error("node(s) did not have enough free storage for claim {0}")]
     VolumeCapacity(String),
+    #[error("node(s) can't replicate claim {claim} ({reason})")]
     VolumeNotReplicable { claim: String, reason: String },
+    #[error("node(s) were recently rejected by the provisioner of claim {0}")]
     ProvisioningFailed(String),
+    #[error("node(s) exceed max volume count of driver {driver}")]
     VolumeLimit { driver: String },
+    #[error("node(s) didn't have the topology spread label {0}")]
     MissingTopologyLabel(String),
+    #[error("node(s) would exceed maxSkew for {0}")]
     MaxSkew(String),
+    #[error("node(s) didn't match pod affinity rules")]
     PodAffinity,
+    #[error("node(s) didn't match pod anti-affinity rules")]
     PodAntiAffinity,
+    #[error("node(s) didn't satisfy existing pods anti-affinity rules")]
     ExistingAntiAffinity,
+    #[error("node(s) can't use the devices of resourceclaim {0}")]
     ClaimNodeConflict(String),
+    #[error("node(s) had a device on which a selector of request {request} failed ({error})")]
     DeviceSelector { request: String, error: String },
+    #[error("node(s) had a device pool that is still being published")]
     DevicePoolIncomplete,
+    #[error("node(s) had a device pool that lists a device twice")]
     DevicePoolInvalid,
+    #[error("node(s) cannot allocate all claims")]
     DevicesUnavailable,
+    #[error("node(s) exceeded the step limit of the device search (use fewer or narrower requests)")]
     DeviceSearchLimit,
 }
 
@@ -69,81 +103,6 @@ pub(super) fn check_fit(pod: &PodInfo, slot: usize, node: &NodeInfo, affinity: &
         return Some(FitError::Insufficient(resource));
     }
     affinity.fit_error(slot)
-}
-
-impl fmt::Display for FitError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NodeAffinity => formatter.write_str("node(s) didn't match Pod's node affinity"),
-            Self::NodeSelector => formatter.write_str("node(s) didn't match Pod's node selector"),
-            Self::ImageArchitecture { image, architectures } => {
-                write!(formatter, "node(s) can't run image {image}, which is loaded only for {architectures}")
-            }
-            Self::OldRelease => {
-                formatter.write_str("node(s) run a release before 0.3, which ignores settings of the pod")
-            }
-            Self::MissingFeature(feature) => {
-                write!(formatter, "node(s) don't support {} (needs {})", feature.setting(), feature.requirement())
-            }
-            Self::NotReady => formatter.write_str("node(s) were not ready"),
-            Self::Cordoned => formatter.write_str("node(s) were unschedulable"),
-            Self::DiskPressure => formatter.write_str("node(s) had disk pressure"),
-            Self::MemoryPressure => formatter.write_str("node(s) had memory pressure"),
-            Self::Tainted(taint) => write!(formatter, "node(s) had untolerated taint {taint}"),
-            Self::HostPort(port) => write!(formatter, "node(s) didn't have host port {port} free"),
-            Self::Insufficient(resource) => write!(formatter, "Insufficient {resource}"),
-            Self::MissingTopologyLabel(label) => {
-                write!(formatter, "node(s) didn't have the topology spread label {label}")
-            }
-            Self::MaxSkew(label) => write!(formatter, "node(s) would exceed maxSkew for {label}"),
-            Self::PodAffinity => formatter.write_str("node(s) didn't match pod affinity rules"),
-            Self::PodAntiAffinity => formatter.write_str("node(s) didn't match pod anti-affinity rules"),
-            Self::ExistingAntiAffinity => {
-                formatter.write_str("node(s) didn't satisfy existing pods anti-affinity rules")
-            }
-            Self::VolumeNodeConflict(claim) => {
-                write!(formatter, "node(s) had volume node affinity conflict for claim {claim}")
-            }
-            Self::VolumeOldRelease => {
-                formatter.write_str("node(s) run a release before 0.3, which cannot mount the pod's volumes")
-            }
-            Self::VolumeZoneConflict(claim) => {
-                write!(formatter, "node(s) had no available volume zone for claim {claim}")
-            }
-            Self::VolumeInUse { claim, pod } => {
-                write!(formatter, "node(s) can't attach claim {claim}, which pod {pod} uses on another node")
-            }
-            Self::VolumeLocked(claim) => {
-                write!(formatter, "node(s) can't take over claim {claim} until its volume operation ends")
-            }
-            Self::VolumeCopyBehind(claim) => {
-                write!(formatter, "node(s) had a copy of claim {claim} that is not known to be current")
-            }
-            Self::VolumeNotReplicable { claim, reason } => {
-                write!(formatter, "node(s) can't replicate claim {claim} ({reason})")
-            }
-            Self::VolumeCapacity(claim) => {
-                write!(formatter, "node(s) did not have enough free storage for claim {claim}")
-            }
-            Self::ProvisioningFailed(claim) => {
-                write!(formatter, "node(s) were recently rejected by the provisioner of claim {claim}")
-            }
-            Self::VolumeLimit { driver } => write!(formatter, "node(s) exceed max volume count of driver {driver}"),
-            Self::ClaimNodeConflict(claim) => {
-                write!(formatter, "node(s) can't use the devices of resourceclaim {claim}")
-            }
-            Self::DeviceSelector { request, error } => {
-                write!(formatter, "node(s) had a device on which a selector of request {request} failed ({error})")
-            }
-            Self::DevicePoolIncomplete => {
-                formatter.write_str("node(s) had a device pool that is still being published")
-            }
-            Self::DevicePoolInvalid => formatter.write_str("node(s) had a device pool that lists a device twice"),
-            Self::DevicesUnavailable => formatter.write_str("node(s) cannot allocate all claims"),
-            Self::DeviceSearchLimit => formatter
-                .write_str("node(s) exceeded the step limit of the device search (use fewer or narrower requests)"),
-        }
-    }
 }
 
 /// The start of a displayed [`FitErrors`] that has at least one node.

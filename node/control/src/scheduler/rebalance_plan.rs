@@ -24,7 +24,6 @@ use super::{
     cache::SchedulerCache, device_allocation::PodDevices, equivalence_class::Presence, image_locality::ImageIndex,
     pod_info::PodInfo, select_node::select_node, volume_binding::PodVolumes,
 };
-use crate::object::edit::number;
 
 /// Maximum number of pods that are evicted at the same time.
 const MAX_BATCH_SIZE: usize = 8;
@@ -144,7 +143,8 @@ fn is_stable(set: &Object, objects: &Snapshot) -> bool {
     let pods: Vec<&Object> = pods.iter().map(|pod| &pod.object).filter(|pod| !is_gone(pod)).collect();
     let deployment = objects.controller_of(&DEPLOYMENTS, set);
     let is_only_set = deployment.is_none_or(|deployment| {
-        ["spec", "status"].iter().all(|part| number(&deployment.object, &[part, "replicas"]) == Some(desired))
+        let deployment = deployment.object.as_workload();
+        deployment.replicas() == Some(desired) && deployment.status_replicas() == Some(desired)
     });
     usize::try_from(desired) == Ok(pods.len())
         && pods.iter().all(|pod| pod.as_pod().is_ready() && !pod.is_terminating() && !pod.as_pod().is_lost())

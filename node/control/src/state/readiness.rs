@@ -17,7 +17,7 @@ use quorate_objects::{
     snapshot::{Difference, Snapshot},
 };
 use quorate_proto::{
-    clock::{Instant, Timestamp},
+    clock::{Instant, Timestamp, time_between},
     kv::key::Key,
 };
 
@@ -56,7 +56,7 @@ impl ReadinessTracker {
             // A node that reconnects reports the same transition time as before, which means that
             // the pod stayed ready.
             if self.pods.get(&pod.key).is_none_or(|known| known.reported_at != reported_at) {
-                let reported_duration = Duration::try_from(wall.duration_since(reported_at)).unwrap_or_default();
+                let reported_duration = time_between(reported_at, wall);
                 let prior_duration = if is_first { reported_duration } else { Duration::ZERO };
                 self.pods.insert(pod.key.clone(), ReadyTransition { reported_at, seen: now, prior_duration });
             }

@@ -7,7 +7,10 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
+use quorate_proto::clock::rfc3339;
 use serde_json::{Value, json};
+
+use crate::decision::ReconcileContext;
 
 /// Returns whether a pod belongs to a StatefulSet, so that its replacement will have the same name.
 pub(crate) fn has_stable_identity(pod: &Object) -> bool {
@@ -23,6 +26,18 @@ pub(crate) fn controlled_by(owner: &Object) -> Value {
         "uid": owner.uid(),
         "controller": true,
         "blockOwnerDeletion": true,
+    })
+}
+
+/// Builds the metadata of a new object that `owner` controls, in the owner's namespace.
+pub(crate) fn owned_metadata(owner: &Object, name: &str, context: &ReconcileContext<'_>) -> Value {
+    json!({
+        "name": name,
+        "namespace": owner.namespace(),
+        "uid": context.random.uid(),
+        "creationTimestamp": rfc3339(context.wall),
+        "generation": 1,
+        "ownerReferences": [controlled_by(owner)],
     })
 }
 

@@ -11,17 +11,14 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_policy::{admission::Admission, inventory};
-use quorate_proto::{
-    clock::rfc3339,
-    kv::txn::{MAX_TXN, Txn},
-};
+use quorate_proto::kv::txn::{MAX_TXN, Txn};
 use serde_json::{Value, json};
 
 use crate::{
     decision::{ReconcileContext, add_step},
     object::{node_affinity::pin, taint::NO_SCHEDULE},
     state::ClusterState,
-    workload::{create_error::CreateError, ownership::controlled_by},
+    workload::{create_error::CreateError, ownership::owned_metadata},
 };
 
 /// Maximum length of a name before its random suffix, so that it fits in a DNS label.
@@ -61,14 +58,7 @@ pub(crate) fn named_pod(
         "spec": template("spec"),
         "status": {"phase": "Pending"},
     });
-    let own = json!({
-        "name": name,
-        "namespace": owner.namespace(),
-        "uid": context.random.uid(),
-        "creationTimestamp": rfc3339(context.wall),
-        "generation": 1,
-        "ownerReferences": [controlled_by(owner)],
-    });
+    let own = owned_metadata(owner, name, context);
     if let (Some(Value::Object(metadata)), Value::Object(own)) = (pod.get_mut("metadata"), own) {
         metadata.extend(own);
     }
@@ -182,9 +172,14 @@ pub(crate) fn free_hash(objects: &Snapshot, kind: &Kind, owner: &Object, templat
 /// Hashes a template with FNV-1a over its canonical JSON, encoded in Kubernetes' name alphabet.
 /// Each `attempt` gives a different hash.
 pub(crate) fn hash(template: &Value, attempt: u32) -> String {
-    const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let bytes = template.to_string().into_bytes().into_iter().chain(attempt.to_le_bytes());
     let hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    encode_hash(hash.into())
+}
+
+/// Encodes a hash in Kubernetes' name alphabet.
+pub(crate) fn encode_hash(hash: u64) -> String {
+    const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     hash.to_string().bytes().map(|digit| char::from(LETTERS[usize::from(digit) % LETTERS.len()])).collect()
 }
 

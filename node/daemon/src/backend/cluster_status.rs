@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
     kinds::NODES,
+    meta::ZONE_LABEL,
     node_fault::NodeFault,
     node_role::{self, NodeRole},
     snapshot::{Flag, Snapshot},
@@ -355,7 +356,7 @@ fn describe_member(member: &Member, leader: Option<NodeId>, snapshot: &Snapshot)
         lag: None,
         heard_millis: None,
         disk_millis: None,
-        zone: node.and_then(|node| node.label(voters::ZONE_LABEL)).map(str::to_owned),
+        zone: node.and_then(|node| node.label(ZONE_LABEL)).map(str::to_owned),
         version: node.and_then(|node| node.as_node().status().kubelet_version()).map(str::to_owned),
     }
 }

@@ -54,9 +54,6 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a failure to accept a local connection.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Maximum number of addresses tried per configured peer name.
-const MAX_RESOLVED: usize = 4;
-
 /// Returns whether the keys in a data directory are sealed. The node may be running.
 #[must_use]
 pub fn is_sealed(data: &Path) -> bool {
@@ -281,14 +278,8 @@ async fn receive_request(stream: &mut UnixStream) -> Option<Request> {
 
 /// Returns the last known addresses of the other members, and those of `--peer`.
 async fn peer_addresses(settings: &Settings, identity: &Identity, record: &NodeRecord) -> Vec<SocketAddr> {
-    let others = record.peers.iter().filter(|peer| peer.node != identity.node);
-    let mut addresses: Vec<_> = others.flat_map(|peer| peer.addresses.clone()).collect();
-    for peer in &settings.peers {
-        match tokio::net::lookup_host(peer).await {
-            Ok(resolved) => addresses.extend(resolved.take(MAX_RESOLVED)),
-            Err(error) => tracing::debug!(peer, %error, "failed to resolve peer address"),
-        }
-    }
+    let mut addresses = record.peer_addresses(identity.node);
+    addresses.extend(settings.resolve_peers().await);
     addresses
 }
 

@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use ipnet::IpNet;
 use quorate_docker::maintenance;
 pub use quorate_docker::maintenance::EngineSettings;
+use quorate_fs::{if_exists, list_paths};
 use quorate_host::clock::{SystemClock, SystemRandom};
 pub use quorate_network::host::Violation;
 use quorate_network::{
@@ -261,11 +262,7 @@ fn remove_remaining_files(data: &Path) -> Result<(), ApiError> {
 }
 
 fn entries(directory: &Path) -> Result<Vec<PathBuf>, ApiError> {
-    let listed = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        listed => listed.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect()),
-    };
-    listed.map_err(|error| file_error(directory, &error))
+    list_paths(directory).map_err(|error| file_error(directory, &error))
 }
 
 /// Removes a directory unless it has contents, is a mount point, or is not a directory.
@@ -278,10 +275,7 @@ fn remove_if_empty(directory: &Path) -> Result<(), ApiError> {
 }
 
 fn ignore_missing(path: &Path, result: io::Result<()>) -> Result<(), ApiError> {
-    match result {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(path, &error)),
-        _ => Ok(()),
-    }
+    if_exists(result).map(drop).map_err(|error| file_error(path, &error))
 }
 
 fn file_error(path: &Path, error: &io::Error) -> ApiError {

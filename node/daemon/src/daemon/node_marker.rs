@@ -9,16 +9,14 @@ use std::{
     path::Path,
 };
 
+use quorate_fs::if_exists;
 use quorate_proto::rpc::nodes::NodeMarker;
 
 /// Writes the marker next to the socket, or removes that of an earlier node if `marker` is `None`.
 pub(super) fn update(socket: &Path, marker: Option<&NodeMarker>) -> io::Result<()> {
     let path = socket.with_file_name(NodeMarker::FILE_NAME);
     let Some(marker) = marker else {
-        return match fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        };
+        return if_exists(fs::remove_file(path)).map(drop);
     };
     // A reader must never see a partial file.
     let temporary = path.with_extension("new");

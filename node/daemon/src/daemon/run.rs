@@ -230,7 +230,7 @@ async fn wait_for_store_space(daemon: &Daemon) {
 async fn serve_fenced(daemon: &Daemon, fenced: &FenceRecord, record: &NodeRecord) -> ApiError {
     match bind(daemon) {
         Ok(listener) => {
-            let alone = corrupt_store::peer_addresses(fenced, record).is_empty();
+            let alone = record.peer_addresses(fenced.node).is_empty();
             unix_socket::reject_all(&listener, corrupt_store::fenced_error(fenced, alone)).await
         }
         Err(error) => error,

@@ -3,7 +3,7 @@
 use std::{fs, io, sync::Arc};
 
 use parking_lot::Mutex;
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_mesh::ClusterKey;
 use quorate_proto::random::Random;
 
@@ -43,10 +43,7 @@ impl SealedFiles {
     }
 
     fn read(&self, keys: &[ClusterKey], name: &str) -> io::Result<Option<Vec<u8>>> {
-        let sealed = match fs::read(self.data_dir.view().join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read?,
-        };
+        let Some(sealed) = if_exists(fs::read(self.data_dir.view().join(name)))? else { return Ok(None) };
         let opened = keys.iter().find_map(|key| key.open(&context(name), &sealed).ok());
         Ok(Some(
             opened.ok_or_else(|| io::Error::other(format!("this node's key does not decrypt view/{name}")))?.to_vec(),

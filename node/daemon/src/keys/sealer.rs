@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use data_encoding::BASE64;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_mesh::{ClusterAuthority, ClusterKey, PrivateKey, SealError, join::Verifier};
 use quorate_objects::{object::Object, snapshot::Snapshot};
 use quorate_proto::{kv::txn::Revision, random::Random};
@@ -100,25 +100,25 @@ impl SecretSealer {
     pub(crate) fn with_keys(keys: &[ClusterKey], random: Arc<dyn Random>) -> Option<Self> {
         let (newest, older) = keys.split_first()?;
         let sealer = Self::new(newest.clone(), random);
-        sealer.keyring().older = older.to_vec();
+        sealer.keyring.lock().older = older.to_vec();
         Some(sealer)
     }
 
     /// Returns the newest cluster key.
     #[must_use]
     pub fn key(&self) -> ClusterKey {
-        self.keyring().newest.clone()
+        self.keyring.lock().newest.clone()
     }
 
     /// Returns all cluster keys, newest first.
     pub(crate) fn keys(&self) -> Vec<ClusterKey> {
-        let keyring = self.keyring();
+        let keyring = self.keyring.lock();
         [&keyring.newest].into_iter().chain(&keyring.older).cloned().collect()
     }
 
     /// Forgets all cluster keys but the newest.
     pub(crate) fn forget_older_keys(&self) {
-        self.keyring().older.clear();
+        self.keyring.lock().older.clear();
     }
 
     pub(crate) fn random(&self) -> &Arc<dyn Random> {
@@ -128,7 +128,7 @@ impl SecretSealer {
     /// Learns the keys in a stored state, and returns whether there was a new data key. Keys that
     /// this node cannot unseal are skipped: it is a witness, or it replays a log that predates it.
     pub(crate) fn learn(&self, state: &KeyState) -> bool {
-        let mut keyring = self.keyring();
+        let mut keyring = self.keyring.lock();
         if let Some(Err(error)) = state.rotation.as_ref().map(|next| keyring.learn_successor(&next.sealed_cluster_key))
         {
             tracing::trace!(%error, "this node lacks the outgoing cluster key");
@@ -144,14 +144,14 @@ impl SecretSealer {
 
     /// Returns a data key that this node has learned.
     pub(crate) fn data_key(&self, id: &str) -> Option<ClusterKey> {
-        self.keyring().data_keys.get(id).cloned()
+        self.keyring.lock().data_keys.get(id).cloned()
     }
 
     /// Returns whether `state` is sealed with the newest cluster key. It is not on a node that has
     /// received that key from a peer and has yet to catch up.
     pub(crate) fn is_current(&self, state: &KeyState) -> bool {
         self.learn(state);
-        self.keyring().is_sealed_with_newest("authority.sealedKey", AUTHORITY_CONTEXT, &state.authority.sealed_key)
+        self.keyring.lock().is_sealed_with_newest("authority.sealedKey", AUTHORITY_CONTEXT, &state.authority.sealed_key)
     }
 
     /// Returns the `Cluster` spec fields of a new cluster: its CA and its first data key.
@@ -177,7 +177,7 @@ impl SecretSealer {
         self.learn(&state);
         state.rotation = None;
         for stored in state.encryption.iter_mut().flat_map(|encryption| &mut encryption.keys) {
-            stored.key = Some(BASE64.encode(self.keyring().open_data_key(stored)?.as_bytes()));
+            stored.key = Some(BASE64.encode(self.keyring.lock().open_data_key(stored)?.as_bytes()));
         }
         Ok(state.apply_to(cluster))
     }
@@ -206,7 +206,7 @@ impl SecretSealer {
     pub fn authority(&self, snapshot: &Snapshot) -> Result<ClusterAuthority, SecretError> {
         let state = KeyState::read(snapshot)?;
         self.learn(&state);
-        let key = self.keyring().open("authority.sealedKey", AUTHORITY_CONTEXT, &state.authority.sealed_key)?;
+        let key = self.keyring.lock().open("authority.sealedKey", AUTHORITY_CONTEXT, &state.authority.sealed_key)?;
         Ok(ClusterAuthority::from_parts(state.certificate()?, PrivateKey::new(key.value.to_vec()))?)
     }
 
@@ -223,7 +223,7 @@ impl SecretSealer {
     /// Unseals data keys, and seals them with the cluster key of `next`.
     pub(crate) fn reseal_data_keys(&self, keys: &[DataKey], next: &Self) -> Result<Vec<DataKey>, SecretError> {
         let reseal = |stored: &DataKey| {
-            let key = self.keyring().open_data_key(stored)?;
+            let key = self.keyring.lock().open_data_key(stored)?;
             next.seal_data_key(stored.id.clone(), &key)
         };
         keys.iter().map(reseal).collect()
@@ -242,14 +242,14 @@ impl SecretSealer {
     /// # Errors
     /// Fails if the verifier cannot be unsealed.
     pub fn verifier(&self, token: &str, stored: &str) -> Result<Verifier, SecretError> {
-        let opened = self.keyring().open("verifier", &verifier_context(token), stored)?;
+        let opened = self.keyring.lock().open("verifier", &verifier_context(token), stored)?;
         Ok(Verifier::from_bytes(opened.value.as_slice().try_into().map_err(|_| SecretError::Missing("verifier"))?))
     }
 
     /// Returns whether a join token was created under the newest cluster key.
     pub(crate) fn is_current_token(&self, token: &Object) -> bool {
         let Some(stored) = token.text(&["spec", "verifier"]) else { return false };
-        self.keyring().is_sealed_with_newest("verifier", &verifier_context(token.name()), stored)
+        self.keyring.lock().is_sealed_with_newest("verifier", &verifier_context(token.name()), stored)
     }
 
     fn seal_data_key(&self, id: String, key: &ClusterKey) -> Result<DataKey, SecretError> {
@@ -259,10 +259,6 @@ impl SecretSealer {
     fn seal(&self, name: &'static str, context: &str, secret: &[u8]) -> Result<String, SecretError> {
         let sealed = self.key().seal(context, secret, &*self.random);
         Ok(BASE64.encode(&sealed.map_err(|source| SecretError::Sealed { name, source })?))
-    }
-
-    fn keyring(&self) -> MutexGuard<'_, Keyring> {
-        self.keyring.lock()
     }
 }
 

@@ -19,10 +19,7 @@ use quorate_objects::{kinds::HORIZONTALPODAUTOSCALERS, snapshot::Snapshot};
 use quorate_policy::workload::autoscaler::{MetricAnswer, MetricQuery};
 use quorate_proto::{clock::Clock, kv::key::Key, rpc::metrics::Meter, task_health::TaskHandle};
 use tokio::sync::watch;
-use tokio_util::{
-    sync::CancellationToken,
-    task::{AbortOnDropHandle, TaskTracker},
-};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument as _;
 
 use crate::{cache::Snapshots, metrics::MetricsReader, reconcile_loop::Trigger};
@@ -52,12 +49,8 @@ pub(crate) struct AutoscalerMetrics {
 }
 
 impl AutoscalerMetrics {
-    /// Collects metrics until `end` is cancelled.
-    pub(crate) async fn run(self, task: TaskHandle, end: CancellationToken) {
-        end.run_until_cancelled(Arc::new(self).measure(&task)).await;
-    }
-
-    async fn measure(self: Arc<Self>, task: &TaskHandle) {
+    /// Collects metrics whenever an autoscaler exists.
+    pub(crate) async fn run(self: Arc<Self>, task: TaskHandle) {
         let mut snapshots = self.snapshots.clone();
         while snapshots.wait_for(has_autoscalers).await.is_ok() {
             let mut meter = Meter::default();

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     budget::OrderBudget,
-    issuance::{IssueError, acme_client, issue, latest},
+    issuance::{IssueError, acme_client, issue},
     plan::{DueCertificate, Plan},
 };
 use super::{LeaderTasks, RETRY_DELAY, pending_reasons::DecisionSource};
@@ -200,7 +200,7 @@ impl<'a> IssuerLoop<'a> {
         // Lookups are brief, and a steady supply of attempts must not hide a revocation.
         let has_lookups = self.schedule.next_lookup().is_some_and(|at| at <= now);
         if has_lookups {
-            let settings = NetworkSettings::read(&latest(leader));
+            let settings = NetworkSettings::read(&leader.objects.latest());
             let client = acme_client(leader, &settings);
             self.schedule.refresh(&client, &settings.acme_directory).await;
         }
@@ -271,7 +271,7 @@ impl<'a> IssuerLoop<'a> {
     async fn attempt(&mut self, due: &DueCertificate) {
         let leader = self.leader;
         let CertificateRequest { namespace, secret, hosts, .. } = &due.request;
-        let client = acme_client(leader, &NetworkSettings::read(&latest(leader)));
+        let client = acme_client(leader, &NetworkSettings::read(&leader.objects.latest()));
         let result = match Box::pin(issue(leader, self.issuer, &due.request, due.replaces.as_deref(), &client)).await {
             Ok(certificate) => {
                 tracing::info!(namespace, secret, ?hosts, "issued an Ingress certificate");

@@ -18,7 +18,6 @@ use quorate_objects::{
 };
 use quorate_proto::{error::ApiError, kv::txn::Txn, task_health::TaskHandle};
 use serde_json::json;
-use tokio_util::sync::CancellationToken;
 
 use super::{LeaderTasks, RETRY_DELAY, if_changed};
 
@@ -28,35 +27,32 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// Minimum interval between passes, which bounds their cost under a high write rate.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fills token Secrets until `end` is cancelled.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
+/// Fills token Secrets as they appear.
+pub(super) async fn run(leader: LeaderTasks, task: TaskHandle) {
     let (mut snapshots, mut reconciled) = (leader.snapshots.clone(), Arc::<Snapshot>::default());
-    let passes = async {
-        loop {
-            let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            // An upgraded node may enable tokens.
-            let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES, &CLUSTERS];
-            let pending = if_changed(&reconciled, &snapshot, &inputs, || secrets_without_token(&snapshot));
-            let mut has_failed = false;
-            for (secret, account) in pending {
-                if let Err(error) = fill(&leader, secret, account, &snapshot).await {
-                    tracing::warn!(key = %secret.key, because = error.because, "failed to fill a token Secret; will retry");
-                    task.failed(error.because);
-                    has_failed = true;
-                    break;
-                }
-            }
-            tokio::time::sleep(if has_failed { RETRY_DELAY * 10 } else { MIN_INTERVAL }).await;
-            if !has_failed {
-                task.succeeded();
-                reconciled = snapshot;
-                if snapshots.changed().await.is_err() {
-                    return;
-                }
+    loop {
+        let snapshot = Arc::clone(&snapshots.borrow_and_update());
+        // An upgraded node may enable tokens.
+        let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES, &CLUSTERS];
+        let pending = if_changed(&reconciled, &snapshot, &inputs, || secrets_without_token(&snapshot));
+        let mut has_failed = false;
+        for (secret, account) in pending {
+            if let Err(error) = fill(&leader, secret, account, &snapshot).await {
+                tracing::warn!(key = %secret.key, because = error.because, "failed to fill a token Secret; will retry");
+                task.failed(error.because);
+                has_failed = true;
+                break;
             }
         }
-    };
-    end.run_until_cancelled(passes).await;
+        tokio::time::sleep(if has_failed { RETRY_DELAY * 10 } else { MIN_INTERVAL }).await;
+        if !has_failed {
+            task.succeeded();
+            reconciled = snapshot;
+            if snapshots.changed().await.is_err() {
+                return;
+            }
+        }
+    }
 }
 
 /// Returns the Secrets that have no token, or one of a deleted account or a replaced CA, each with

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
     kinds::NODES,
+    meta::ZONE_LABEL,
     node_role,
     object::Object,
     snapshot::{Flag, Snapshot, Stored},
@@ -62,9 +63,6 @@ const INITIAL_STABLE_PERIOD: Duration = Duration::from_secs(2);
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time after its join during which a node without heartbeats may still be starting.
 const STARTUP_PERIOD: Duration = Duration::from_secs(60);
-
-/// The standard Kubernetes zone label.
-pub(crate) const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// Plans and applies changes to the voter set. Cheap to clone.
 #[derive(Clone)]
@@ -160,7 +158,7 @@ impl VoterPlanner {
 
     /// Returns whether a node reports that it is leaving.
     async fn confirms_leaving(&self, node: &Object) -> bool {
-        let Some(id) = registration::node_id(node) else { return true };
+        let Some(id) = node.as_node().id() else { return true };
         match api_call::overview(&*self.links, id, true, CONFIRMATION_TIMEOUT).await {
             Ok(health) => health.standing != MemberState::Member,
             Err(error) => {
@@ -212,14 +210,14 @@ fn registered(snapshot: &Snapshot) -> BTreeMap<NodeId, RegisteredNode> {
     let entry = |node: &Object| {
         let zone = node.label(ZONE_LABEL).unwrap_or_default().to_owned();
         let registered = RegisteredNode { may_vote: may_vote(node), may_lead: !node_role::is_witness(node), zone };
-        Some((registration::node_id(node)?, registered))
+        Some((node.as_node().id()?, registered))
     };
     snapshot.flagged(Flag::Replica).filter_map(|stored| entry(&stored.object)).collect()
 }
 
 /// Returns whether a node's heartbeats have stopped, and it is too old to be still starting.
 fn is_lost(node: &Object, wall: Timestamp) -> bool {
-    let joined = node.creation_timestamp().and_then(|joined| joined.parse::<Timestamp>().ok());
+    let joined = node.creation_time();
     node.as_node().ready_status() == Some("Unknown")
         && joined.is_none_or(|joined| wall.duration_since(joined).unsigned_abs() >= STARTUP_PERIOD)
 }
@@ -230,7 +228,7 @@ fn is_lost(node: &Object, wall: Timestamp) -> bool {
 fn departures<'a>(snapshot: &'a Snapshot, voters: &BTreeSet<NodeId>) -> Vec<&'a Stored> {
     let leaving = snapshot.list(&NODES).filter(|stored| node_leave::is_leaving(&stored.object));
     let free = leaving.filter(|stored| {
-        registration::node_id(&stored.object).is_none_or(|id| !voters.contains(&id))
+        stored.object.as_node().id().is_none_or(|id| !voters.contains(&id))
             && blocking_pod_count(snapshot, stored.object.name()) == 0
             && single_writer::volumes_in_use(&stored.object).is_empty()
             && move_away_from(snapshot, &stored.object).is_none()

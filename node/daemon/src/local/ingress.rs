@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_fs::if_exists;
 use quorate_ingress::process::{BlockedPort, Connection, Directory, Greeting, Instance};
 use quorate_objects::{kinds::INGRESSES, snapshot::Snapshot};
 use quorate_offload::offload;
@@ -74,11 +75,8 @@ pub(crate) struct Supervisor {
 
 /// Stops the proxies of a node that will not start again soon. They stop listening within a second.
 pub(crate) fn stop_proxies(data_dir: &Path) {
-    match fs::remove_dir_all(data_dir.join(DIRECTORY)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(%error, "failed to stop the Ingress proxy; it stops by itself within minutes");
-        }
-        _ => {}
+    if let Err(error) = if_exists(fs::remove_dir_all(data_dir.join(DIRECTORY))) {
+        tracing::warn!(%error, "failed to stop the Ingress proxy; it stops by itself within minutes");
     }
 }
 

@@ -179,7 +179,7 @@ pub(crate) fn node_info(node: &Object) -> Option<NodeInfo> {
         _ => Mode::Relay,
     };
     Some(NodeInfo {
-        id: registration::node_id(node).filter(|_| !node_role::is_witness(node))?,
+        id: node.as_node().id().filter(|_| !node_role::is_witness(node))?,
         name: node.name().to_owned(),
         pod_range: registration::pod_range(node)?,
         addresses: first_of_each_family(&registration::addresses(node)),
@@ -255,7 +255,7 @@ impl NetworkGate for PolicyGate {
         let Some(policy) = selecting_policies(&snapshot, &stored.object).next() else { return Ok(()) };
         let what = format!("this node cannot enforce the network policy {}", policy.name());
         if let Err(because) = &self.status.mode {
-            return Err(RuntimeError::Host { what, because: because.to_string() });
+            return Err(RuntimeError::host(what, because));
         }
         let policies = snapshot.list_in(&NETWORKPOLICIES, &pod.namespace);
         let revision = policies.map(|policy| policy.modified).fold(stored.modified, Revision::max);

@@ -15,6 +15,7 @@ use std::{
 };
 
 use quorate_dns::Responder;
+use quorate_fs::if_exists;
 use quorate_proto::{error::chain, task_health::TaskHandle};
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
@@ -38,11 +39,8 @@ struct ReadError {
 /// Returns the contents of a file, which are empty if it does not exist. A comment in another
 /// encoding does not hide the other lines.
 fn read_text(file: &Path) -> Result<String, ReadError> {
-    match std::fs::read(file) {
-        Ok(contents) => Ok(String::from_utf8_lossy(&contents).into_owned()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        Err(source) => Err(ReadError { path: file.to_owned(), source }),
-    }
+    let contents = if_exists(std::fs::read(file)).map_err(|source| ReadError { path: file.to_owned(), source })?;
+    Ok(String::from_utf8_lossy(&contents.unwrap_or_default()).into_owned())
 }
 
 /// Returns the nameservers to start with. There are none if the file cannot be read.

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, future::OptionFuture};
 use quorate_agent::{Agent, NodeShutdown, ReportError, Reporter};
 use quorate_apiserver::{Api, Caller};
 use quorate_objects::kinds::NODES;
@@ -118,7 +118,7 @@ pub(crate) async fn sync_node_status(
             Ok(()) = faults.changed() => synced = None,
             Ok(()) = kubelet_port.changed() => synced = None,
             Ok(()) = node_shutdown.changed() => synced = None,
-            () = sleep_or_pend(retry) => {}
+            Some(()) = OptionFuture::from(retry.map(tokio::time::sleep)) => {}
         }
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
         let Some(node) = snapshot.find(&NODES, None, &own.name).filter(|node| synced != Some(node.modified)) else {
@@ -236,13 +236,6 @@ async fn changed_or_due(
         changed = faults.changed() => changed,
         // The sender is dropped where nothing serves the port, as in the simulator.
         Ok(()) = kubelet_port.changed() => Ok(()),
-        () = sleep_or_pend(delay) => Ok(()),
-    }
-}
-
-async fn sleep_or_pend(duration: Option<Duration>) {
-    match duration {
-        Some(duration) => tokio::time::sleep(duration).await,
-        None => std::future::pending().await,
+        Some(()) = OptionFuture::from(delay.map(tokio::time::sleep)) => Ok(()),
     }
 }

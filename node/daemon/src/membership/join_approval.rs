@@ -21,6 +21,7 @@ use quorate_objects::{
     capability::Capability,
     kinds::JOINTOKENS,
     node_role::{self, ISSUER, NodeRole},
+    object::Object,
     snapshot::{Flag, Snapshot, Stored},
 };
 use quorate_proto::{
@@ -280,8 +281,8 @@ impl JoinAdmission for DeferredJoinApprover {
 /// Returns the addresses of the members and witnesses from their Node objects.
 #[must_use]
 pub(crate) fn peers(snapshot: &Snapshot) -> Vec<Peer> {
-    let peer = |object| {
-        let node = registration::node_id(object)?;
+    let peer = |object: &Object| {
+        let node = object.as_node().id()?;
         Some(Peer { node, addresses: registration::addresses(object) })
     };
     snapshot.flagged(Flag::Replica).filter_map(|stored| peer(&stored.object)).collect()

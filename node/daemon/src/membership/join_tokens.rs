@@ -16,9 +16,9 @@ use quorate_proto::{
     random::Random,
     rpc::{TokenInfo, cluster::NodeRole},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::keys::sealer::SecretSealer;
+use crate::{keys::sealer::SecretSealer, membership::registration::uses_left};
 
 /// Maximum lifetime of a token.
 const MAX_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -81,11 +81,7 @@ pub(crate) fn create(
 pub(crate) fn list(snapshot: &Snapshot, wall: Timestamp) -> Vec<TokenInfo> {
     let info = |object: &Object| TokenInfo {
         id: object.name().to_owned(),
-        uses_left: object
-            .at(&["spec", "usesLeft"])
-            .and_then(Value::as_u64)
-            .and_then(|uses| u32::try_from(uses).ok())
-            .unwrap_or_default(),
+        uses_left: u32::try_from(uses_left(object)).unwrap_or_default(),
         expires: object.text(&["spec", "expires"]).unwrap_or_default().to_owned(),
     };
     let usable = |token: &TokenInfo| token.expires.parse::<Timestamp>().is_ok_and(|expires| expires > wall);

@@ -54,7 +54,12 @@ pub struct JoinCandidate<'a> {
     pub privileges: Privileges,
 }
 
-impl JoinCandidate<'_> {
+impl<'a> JoinCandidate<'a> {
+    /// Describes the first member of a new or restored cluster, which presents no token.
+    pub(crate) fn founder(node: NodeId, name: &'a str) -> Self {
+        Self { node, requested_name: name, token: "", request: "", addresses: &[], privileges: Privileges::default() }
+    }
+
     fn joined_with(&self) -> String {
         format!("{} {}", self.token, self.request)
     }
@@ -93,14 +98,14 @@ pub fn usable_token<'a>(snapshot: &'a Snapshot, id: &str, wall: Timestamp) -> Re
         Ok(time) if time > wall => {}
         _ => return Err(errors::expired(expires)),
     }
-    if uses_left(stored) == 0 {
+    if uses_left(&stored.object) == 0 {
         return Err(errors::token_exhausted());
     }
     Ok(stored)
 }
 
-fn uses_left(token: &Stored) -> u64 {
-    token.object.at(&["spec", "usesLeft"]).and_then(Value::as_u64).unwrap_or_default()
+pub(super) fn uses_left(token: &Object) -> u64 {
+    token.at(&["spec", "usesLeft"]).and_then(Value::as_u64).unwrap_or_default()
 }
 
 /// Finds the registration from an earlier attempt of the same request, which makes joins
@@ -119,7 +124,12 @@ pub fn find_existing(snapshot: &Snapshot, candidate: &JoinCandidate<'_>, key: &s
     };
     let node = snapshot.list(&NODES).find(|stored| is_same_join(&stored.object))?;
     let pod_range = pod_range(&node.object)?;
-    Some(Registration { node: node_id(&node.object)?, name: node.object.name().to_owned(), pod_range, txn: Txn::new() })
+    Some(Registration {
+        node: node.object.as_node().id()?,
+        name: node.object.name().to_owned(),
+        pod_range,
+        txn: Txn::new(),
+    })
 }
 
 /// Registers a machine and consumes one use of its token.
@@ -134,7 +144,7 @@ pub fn register(
 ) -> Result<Registration, ApiError> {
     let token = usable_token(snapshot, candidate.token, context.wall)?;
     let mut spent = token.object.clone();
-    spent.set(&["spec", "usesLeft"], uses_left(token) - 1);
+    spent.set(&["spec", "usesLeft"], uses_left(&token.object) - 1);
     let mut registration = allocate_node(snapshot, settings, candidate, context)?;
     registration.txn = registration.txn.update(token.key.clone(), token.modified, spent.to_document());
     Ok(registration)
@@ -152,14 +162,7 @@ pub fn bootstrap(
     name: &str,
     context: &CreationContext<'_>,
 ) -> Result<Registration, ApiError> {
-    let candidate = JoinCandidate {
-        node,
-        requested_name: name,
-        token: "",
-        request: "",
-        addresses: &[],
-        privileges: Privileges::default(),
-    };
+    let candidate = JoinCandidate::founder(node, name);
     let mut registration = allocate_node(&Snapshot::default(), settings, &candidate, context)?;
     let cluster = settings.to_object(secrets).ok_or_else(|| internal("the cluster settings are not a valid object"))?;
     let namespaces = ["default", "kube-system"].map(|name| {
@@ -308,12 +311,6 @@ pub fn provider_id(cluster: ClusterId, node: NodeId) -> String {
     format!("quorate://{cluster}/{node}")
 }
 
-/// The node id in a node object's `spec.providerID`, unless the node has been deleted.
-#[must_use]
-pub fn node_id(node: &Object) -> Option<NodeId> {
-    node.as_node().id()
-}
-
 /// Looks up a node's name by its ID.
 #[must_use]
 pub fn name_of(snapshot: &Snapshot, id: NodeId) -> Option<String> {
@@ -323,7 +320,7 @@ pub fn name_of(snapshot: &Snapshot, id: NodeId) -> Option<String> {
 /// Looks up a node's ID by its name.
 #[must_use]
 pub fn id_of(snapshot: &Snapshot, name: &str) -> Option<NodeId> {
-    node_id(&snapshot.find(&NODES, None, name)?.object)
+    snapshot.find(&NODES, None, name)?.object.as_node().id()
 }
 
 /// Returns a Node's reported addresses in order, each with the node's port.
@@ -421,7 +418,7 @@ mod tests {
         let mut snapshot = bootstrapped(2);
         assert_eq!(join(&mut snapshot, 2, "n2", 0).unwrap().pod_range.to_string(), "10.214.2.0/24");
         assert_eq!(join(&mut snapshot, 3, "n3", 0).unwrap().pod_range.to_string(), "10.214.3.0/24");
-        let ids: Vec<_> = snapshot.list(&NODES).filter_map(|stored| node_id(&stored.object)).collect();
+        let ids: Vec<_> = snapshot.list(&NODES).filter_map(|stored| stored.object.as_node().id()).collect();
         assert_eq!(ids, [NodeId(1), NodeId(2), NodeId(3)]);
     }
 

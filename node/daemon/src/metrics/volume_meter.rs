@@ -6,7 +6,7 @@
 //! A replicated volume is never walked, because that hangs while it is frozen. Its file system has the
 //! figure in memory.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use nix::sys::statvfs::statvfs;
@@ -176,16 +176,29 @@ async fn directory_usage(layout: &Layout, volume: &str) -> Result<Option<u64>, V
 }
 
 async fn file_system_usage(mount_point: &Path) -> Result<Option<u64>, VolumeError> {
-    files::blocking("measure", mount_point, |mount_point| {
+    let measured = files::blocking("measure", mount_point, FileSystem::measure).await?;
+    Ok(measured.map(|measured| measured.used_bytes))
+}
+
+/// The space in the file system of a replicated volume.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FileSystem {
+    pub used_bytes: u64,
+    pub available_bytes: u64,
+}
+
+impl FileSystem {
+    /// Returns `None` if nothing is mounted there. It reads no disk, so a frozen volume answers too.
+    pub(crate) fn measure(mount_point: &Path) -> io::Result<Option<Self>> {
         // The bare mount point would give the figures of the node's disk.
         if !is_mount_point(mount_point)? {
             return Ok(None);
         }
         let found = statvfs(mount_point)?;
-        let used_blocks = found.blocks().saturating_sub(found.blocks_free());
-        Ok(Some(used_blocks.saturating_mul(found.fragment_size())))
-    })
-    .await
+        let used_bytes = found.blocks().saturating_sub(found.blocks_free()).saturating_mul(found.fragment_size());
+        let available_bytes = found.blocks_available().saturating_mul(found.fragment_size());
+        Ok(Some(Self { used_bytes, available_bytes }))
+    }
 }
 
 /// Returns the names of a node's volumes, or of those whose claims are in one namespace.

@@ -5,7 +5,7 @@ mod allow_list;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join, join_all};
 use quorate_mesh::{Alpn, Mesh, Peers, WeakMesh};
 use quorate_objects::{
     kinds::NODES,
@@ -123,7 +123,7 @@ impl PeerRecord {
     fn read(stored: Option<&Arc<Stored>>) -> Option<Self> {
         // Read a copy, so that the snapshot does not keep the parsed form of every node.
         let node: &Object = &stored?.object.unparsed();
-        let id = registration::node_id(node)?;
+        let id = node.as_node().id()?;
         Some(Self { id, role: node_role::role(node), addresses: registration::addresses(node) })
     }
 }
@@ -213,8 +213,8 @@ pub(crate) async fn maintain_peers(
     shutdown: CancellationToken,
 ) {
     let allow_list = OptionFuture::from(raft.map(|raft| allow_list::run(&mesh, &*links, raft, &snapshots)));
-    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), upstream, snapshots.clone(), task, shutdown.clone());
-    tokio::join!(shutdown.run_until_cancelled(allow_list), lookups);
+    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), upstream, snapshots.clone(), task);
+    shutdown.run_until_cancelled(Box::pin(join(allow_list, lookups))).await;
 }
 
 /// Queries every peer for the addresses of disconnected members while there is no leader.
@@ -229,15 +229,10 @@ async fn look_up_peers(
     mut upstream: Upstream,
     snapshots: Snapshots,
     task: TaskHandle,
-    shutdown: CancellationToken,
 ) {
     // There is nothing to do until the leader is lost.
     task.succeeded();
-    loop {
-        let leaderless = upstream.wait_for(Option::is_none);
-        if !matches!(shutdown.run_until_cancelled(leaderless).await, Some(Ok(_))) {
-            return;
-        }
+    while upstream.wait_for(Option::is_none).await.is_ok() {
         let members: Vec<NodeId> = join_approval::peers(&snapshots.borrow()).iter().map(|peer| peer.node).collect();
         let peers = Arc::clone(&mesh.peers().borrow());
         let others = other_members(mesh.node(), &members, &peers);
@@ -253,10 +248,10 @@ async fn look_up_peers(
                 Err(_) => tracing::debug!(%peer, "address lookup timed out"),
             }
         });
-        shutdown.run_until_cancelled(futures_util::future::join_all(calls)).await;
+        join_all(calls).await;
         // A peer that is down is expected here, so it does not fail the pass.
         task.succeeded();
-        shutdown.run_until_cancelled(tokio::time::sleep(LOOKUP_INTERVAL)).await;
+        tokio::time::sleep(LOOKUP_INTERVAL).await;
     }
 }
 
@@ -277,7 +272,7 @@ pub(crate) async fn probe_seeds(
             return;
         }
         let lookup = seeds.iter().map(|seed| mesh.probe_endpoint(seed));
-        shutdown.run_until_cancelled(futures_util::future::join_all(lookup)).await;
+        shutdown.run_until_cancelled(join_all(lookup)).await;
         // A seed that is down does not fail the pass. Its name may not even resolve meanwhile.
         task.succeeded();
         shutdown.run_until_cancelled(tokio::time::sleep(SEED_PROBE_INTERVAL)).await;

@@ -22,6 +22,7 @@ use std::{
     sync::Arc,
 };
 
+use quorate_fs::if_exists;
 use quorate_objects::snapshot::Snapshot;
 use quorate_operations::site::plan::SitePlan;
 use quorate_proto::{
@@ -315,10 +316,7 @@ pub fn ensure_unused(target: &RestoreTarget) -> Result<(), ApiError> {
 /// Removes the remains of an interrupted restore and marks the start of a new one.
 fn begin(data_dir: &DataDir) -> io::Result<()> {
     for leftovers in [data_dir.restoring().join("store"), data_dir.store()] {
-        match fs::remove_dir_all(&leftovers) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        if_exists(fs::remove_dir_all(&leftovers))?;
     }
     fs::create_dir_all(data_dir.restoring())?;
     File::open(data_dir.path())?.sync_all()

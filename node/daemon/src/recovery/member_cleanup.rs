@@ -112,7 +112,7 @@ fn former_nodes<'a>(
     let (own, keeps_workers) = (successor.node, *successor.kind == RecoveryKind::Recovered);
     let nodes = snapshot.list(&NODES).map(AsRef::as_ref);
     let stays = move |node: &Object| {
-        registration::node_id(node) == Some(own) || keeps_workers && node_role::role(node) == NodeRole::Worker
+        node.as_node().id() == Some(own) || keeps_workers && node_role::role(node) == NodeRole::Worker
     };
     nodes.filter(move |node: &&Stored| !stays(&node.object))
 }
@@ -225,14 +225,7 @@ fn bootstrap_txn(
         txn = txn.update(old.key.clone(), old.modified, cluster.to_document());
     }
     if registration::name_of(snapshot, successor.node).is_none() {
-        let candidate = JoinCandidate {
-            node: successor.node,
-            requested_name: successor.name,
-            token: "",
-            request: "",
-            addresses: &[],
-            privileges: Default::default(),
-        };
+        let candidate = JoinCandidate::founder(successor.node, successor.name);
         txn = merge(txn, registration::allocate_node(snapshot, successor.settings, &candidate, context)?.txn);
     }
     Ok((!txn.writes.is_empty()).then_some(txn))

@@ -31,10 +31,7 @@ pub use quorate_raft::recovery::quorum_loss::{Position, RecoveryPoint, SurvivorS
 
 use quorate_host::clock::SystemClock;
 
-use crate::{
-    data_dir::{DataDir, DataDirError, NodeRecord, RecoveryKind},
-    membership::registration,
-};
+use crate::data_dir::{DataDir, DataDirError, NodeRecord, RecoveryKind};
 
 /// The `what` of every recovery error.
 pub(super) const RECOVERY_FAILED: &str = "failed to recover the cluster";
@@ -124,7 +121,7 @@ impl StoppedNode {
         let (survivor, nodes) = self
             .with_store(|store, cluster, node| quorum_loss::inspect_store_with_keys(store, cluster, node, &prefix))?;
         let objects = nodes.iter().filter_map(|(_, versioned)| Object::from_document(&versioned.document).ok());
-        let names = objects.filter_map(|node| Some((registration::node_id(&node)?, node.name().to_owned()))).collect();
+        let names = objects.filter_map(|node| Some((node.as_node().id()?, node.name().to_owned()))).collect();
         Ok(SurvivorReport {
             cluster: self.identity.cluster,
             node: self.identity.node,
@@ -171,8 +168,7 @@ pub fn check_peers(data: &Path) -> BoxFuture<'_, Result<(), ApiError>> {
         if record.recovering.is_some() {
             return Ok(());
         }
-        let others = record.peers.into_iter().filter(|peer| peer.node != identity.node);
-        let addresses = others.flat_map(|peer| peer.addresses).collect();
+        let addresses = record.peer_addresses(identity.node);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
         match crate::recovery::peer_check::find_conflict(&identity, record.epoch, addresses, &clock).await {
             Some(error) => Err(error),

@@ -16,6 +16,7 @@ use std::{
 
 use futures_util::StreamExt as _;
 use nix::sys::statvfs::statvfs;
+use quorate_fs::list_paths;
 use quorate_objects::{
     kinds::CONFIGMAPS,
     snapshot::{Snapshot, Stored},
@@ -131,7 +132,7 @@ pub(crate) fn alarm(node: &str, snapshot: &Snapshot, directory: &Path, now: Time
         }
     };
     let files = BackupFiles { directory: directory.to_owned(), cluster: ClusterSettings::read(snapshot)?.cluster_id };
-    let created = || Some(stored.object.creation_timestamp()?.parse::<Timestamp>().ok()?.as_second());
+    let created = || stored.object.creation_time().map(Timestamp::as_second);
     // An unreadable directory counts as empty, so that the backup becomes overdue. The task reports
     // the cause.
     let taken = files.list().unwrap_or_default();
@@ -228,15 +229,8 @@ impl BackupFiles {
         (self.path(time).ok()? == path).then_some(time)
     }
 
-    fn entries(&self) -> io::Result<Vec<PathBuf>> {
-        match fs::read_dir(&self.directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-            entries => entries?.map(|entry| Ok(entry?.path())).collect(),
-        }
-    }
-
     fn list(&self) -> io::Result<Vec<i64>> {
-        Ok(self.entries()?.iter().filter_map(|path| self.time_of(path)).collect())
+        Ok(list_paths(&self.directory)?.iter().filter_map(|path| self.time_of(path)).collect())
     }
 
     /// Creates the directory, and deletes the partial files of runs that a crash interrupted.
@@ -244,7 +238,7 @@ impl BackupFiles {
         quorate_fs::atomic_file::create_directory(&self.directory, 0o700)?;
         let is_partial =
             |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PARTIAL_PREFIX));
-        self.entries()?.into_iter().filter(is_partial).try_for_each(fs::remove_file)
+        list_paths(&self.directory)?.into_iter().filter(is_partial).try_for_each(fs::remove_file)
     }
 
     fn check_free_space(&self) -> Result<(), RunError> {
@@ -272,6 +266,6 @@ mod tests {
         }
         own.prepare().unwrap();
         assert_eq!((own.list().unwrap(), other.list().unwrap()), (vec![1_800_000_000], vec![5]));
-        assert_eq!((own.entries().unwrap().len(), partial.exists()), (3, false));
+        assert_eq!((list_paths(&own.directory).unwrap().len(), partial.exists()), (3, false));
     }
 }

@@ -8,10 +8,10 @@
 
 mod records;
 
-use std::{fmt::Display, fs, io, path::Path};
+use std::{fmt::Display, fs, path::Path};
 
 use data_encoding::BASE64;
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_mesh::ClusterKey;
 use quorate_operations::site::plan::SitePlan;
 use quorate_proto::{
@@ -77,18 +77,12 @@ pub fn read(data: &Path, cluster: ClusterId) -> Result<Option<SitePlan>, ApiErro
 /// # Errors
 /// Fails if the file cannot be removed.
 pub fn remove(data: &Path) -> Result<(), ApiError> {
-    match fs::remove_file(data.join(FILE_NAME)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(data, &error)),
-        _ => Ok(()),
-    }
+    if_exists(fs::remove_file(data.join(FILE_NAME))).map(drop).map_err(|error| file_error(data, &error))
 }
 
 fn read_saved(data: &Path, cluster: ClusterId) -> Result<Option<SavedPlan>, ApiError> {
-    let contents = match fs::read(data.join(FILE_NAME)) {
-        Ok(contents) => contents,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(file_error(data, &error)),
-    };
+    let contents = if_exists(fs::read(data.join(FILE_NAME))).map_err(|error| file_error(data, &error))?;
+    let Some(contents) = contents else { return Ok(None) };
     let saved: SavedPlan = serde_json::from_slice(&contents).map_err(|error| file_error(data, &error))?;
     Ok((saved.cluster == cluster).then_some(saved))
 }

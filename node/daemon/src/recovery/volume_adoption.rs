@@ -40,7 +40,7 @@ use quorate_storage::{
 use quorate_volume::layout::Layout;
 use tokio_util::sync::CancellationToken;
 
-use crate::{membership::registration, task::Periodic};
+use crate::task::Periodic;
 
 /// Delay before retrying an adoption that failed or had to wait.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -77,8 +77,7 @@ async fn adopt_all(
     random: &dyn Random,
 ) -> Result<bool, ApiError> {
     let snapshot = objects.snapshot(ReadConsistency::Linearizable).await?;
-    let node = registration::name_of(&snapshot, own).and_then(|name| snapshot.find(&NODES, None, &name));
-    let Some(node) = node else { return Ok(false) };
+    let Some(node) = snapshot.node_by_id(own) else { return Ok(false) };
     let mut is_complete = true;
     for volume in orphaned_volumes(&snapshot) {
         let name = volume.object.name();

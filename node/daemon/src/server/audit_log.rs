@@ -24,7 +24,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_apiserver::{AuditSink, BudgetPermit, ObjectStore as _, Party};
 use quorate_objects::{kinds::CONFIGMAPS, settings};
 use quorate_offload::blocking;
@@ -54,6 +54,7 @@ const MAX_SIZE_WITHOUT_SETTINGS: u64 = 1100 << 20;
 /// One member's audit log.
 pub(crate) struct AuditLog {
     directory: PathBuf,
+    // A panic under this lock can at worst leave a line incomplete.
     backlog: Mutex<Backlog>,
     backlog_grew: Notify,
     /// Locked while the files are renamed or pruned.
@@ -79,7 +80,7 @@ struct Backlog {
 
 impl AuditSink for AuditLog {
     fn record(&self, event: String, permit: BudgetPermit) {
-        let mut backlog = self.backlog();
+        let mut backlog = self.backlog.lock();
         backlog.lines.push_str(&event);
         backlog.lines.push('\n');
         backlog.permits.push(permit);
@@ -87,7 +88,7 @@ impl AuditSink for AuditLog {
     }
 
     fn count_omitted(&self, party: &Party) {
-        *self.backlog().omitted.entry(party.clone()).or_default() += 1;
+        *self.backlog.lock().omitted.entry(party.clone()).or_default() += 1;
         self.backlog_grew.notify_one();
     }
 }
@@ -123,11 +124,6 @@ impl AuditLog {
         });
     }
 
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        // A panic can at worst leave a line incomplete.
-        self.backlog.lock()
-    }
-
     /// Returns the settings, or `None` if they are not known yet. A store that is being replaced or
     /// is catching up lacks the ConfigMap, although the cluster has one.
     fn settings(&self) -> Option<AuditSettings> {
@@ -153,7 +149,7 @@ impl AuditLog {
                 sleep(BATCH_DELAY).await;
             };
             is_running = shutdown.run_until_cancelled(batch_is_due).await.is_some();
-            let Backlog { mut lines, permits, omitted } = mem::take(&mut *self.backlog());
+            let Backlog { mut lines, permits, omitted } = mem::take(&mut *self.backlog.lock());
             let events = permits.len() + omitted.values().sum::<usize>();
             if events == 0 {
                 continue;

@@ -353,7 +353,7 @@ mod tests {
         socket.bind(([127, 0, 0, 2], 0).into()).unwrap();
         let stream = within(socket.connect(here)).await.unwrap();
         let mut unauthenticated =
-            within(quorate_mesh::connect_insecure(stream, "n1".to_owned(), served.clock)).await.unwrap();
+            within(quorate_mesh::connect_probe(stream, "n1".to_owned(), served.clock)).await.unwrap();
         unauthenticated.write_all(b"GET /api/v1/pods HTTP/1.1\r\nHost: n1\r\n\r\n").await.unwrap();
         let mut status = [0; 12];
         within(unauthenticated.read_exact(&mut status)).await.unwrap();

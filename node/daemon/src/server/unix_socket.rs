@@ -18,6 +18,7 @@ use std::{
 };
 
 use quorate_apiserver::Caller;
+use quorate_fs::if_exists;
 use quorate_peer::{self as peer, LinkError, Reader, Writer};
 use quorate_proto::{
     codec::cap,
@@ -63,10 +64,7 @@ pub(crate) fn bind(path: &Path) -> io::Result<UnixListener> {
     if let Some(directory) = path.parent() {
         std::fs::DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
     }
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    if_exists(std::fs::remove_file(path))?;
     let listener = UnixListener::bind(path)?;
     std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
     Ok(listener)

@@ -56,6 +56,7 @@ pub trait LocalStorage: Send + Sync + 'static {
     fn save(&self, name: &str, contents: &[u8]) -> io::Result<()>;
 }
 
+#[derive(Default)]
 pub(super) struct LocalCopy {
     storage: Option<Arc<dyn LocalStorage>>,
     snapshot: Snapshot,
@@ -66,13 +67,7 @@ pub(super) struct LocalCopy {
 
 impl LocalCopy {
     pub(super) fn load(storage: Option<Arc<dyn LocalStorage>>) -> Self {
-        let empty = |storage| Self {
-            storage,
-            snapshot: Snapshot::default(),
-            entries: BTreeMap::new(),
-            has_unsaved_shared: false,
-        };
-        let mut copy = empty(None);
+        let mut copy = Self::default();
         let loaded = storage.iter().try_for_each(|storage| {
             [SHARED_FILE, PRIVATE_FILE].into_iter().try_for_each(|name| {
                 copy.apply(decode(&storage.load(name)?.unwrap_or_default())?).map_err(io::Error::other)
@@ -80,7 +75,7 @@ impl LocalCopy {
         });
         if let Err(error) = loaded {
             tracing::warn!(error = %chain(&error), "failed to read the local copy of the cluster state; waiting for a member");
-            return empty(storage);
+            return Self { storage, ..Self::default() };
         }
         Self { storage, has_unsaved_shared: false, ..copy }
     }

@@ -72,7 +72,7 @@ impl View {
 }
 
 /// Iterates over the keys whose entries differ.
-fn changed_keys<'a>(older: &'a Entries, newer: &'a Entries) -> impl Iterator<Item = &'a Key> {
+pub(super) fn changed_keys<'a>(older: &'a Entries, newer: &'a Entries) -> impl Iterator<Item = &'a Key> {
     older.diff(newer).map(|item| match item {
         DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } | DiffItem::Remove(key, _) => key,
     })

@@ -4,12 +4,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use imbl::ordmap::DiffItem;
 use quorate_ingress::process::ObjectChange;
 use quorate_objects::snapshot::{DependencyTracker, Snapshot};
 use quorate_proto::kv::key::Key;
 
-use super::view::{Entries, ViewBuilder, add_ingresses};
+use super::{
+    delta::changed_keys,
+    view::{Entries, ViewBuilder, add_ingresses},
+};
 
 /// The state that a proxy has been sent.
 pub(crate) struct ProxyView {
@@ -31,14 +33,14 @@ impl ProxyView {
     pub(crate) fn advance(&mut self, snapshot: &Arc<Snapshot>) -> Vec<ObjectChange> {
         let old_shared = self.builder.shared.clone();
         self.builder.advance(snapshot);
-        let mut changed = changed_keys(&old_shared, &self.builder.shared);
+        let mut changed: BTreeSet<Key> = changed_keys(&old_shared, &self.builder.shared).cloned().collect();
 
         let is_outdated = !self.tracker.advance(snapshot, |_| {}).is_empty() || self.ingresses.is_none();
         let ingresses = self.ingresses.get_or_insert_default();
         if is_outdated {
             let mut current = Entries::new();
             self.tracker.run(&(), |tracked| add_ingresses(tracked, &mut current));
-            changed.extend(changed_keys(ingresses, &current));
+            changed.extend(changed_keys(ingresses, &current).cloned());
             *ingresses = current;
         }
 
@@ -48,15 +50,6 @@ impl ProxyView {
         };
         changed.into_iter().map(to_change).collect()
     }
-}
-
-fn changed_keys(before: &Entries, after: &Entries) -> BTreeSet<Key> {
-    let mut keys = BTreeSet::new();
-    for difference in before.diff(after) {
-        let (DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. }) = difference;
-        keys.insert(key.clone());
-    }
-    keys
 }
 
 #[cfg(test)]

@@ -8,16 +8,16 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::{
-    HeaderMap, Method, Request, StatusCode, Uri, Version,
+    HeaderMap, Method, Request, StatusCode, Uri,
     body::Incoming,
-    header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderName, HeaderValue, SET_COOKIE},
+    header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, SET_COOKIE},
     http::uri::PathAndQuery,
 };
 use quorate_objects::{
     object::Object,
     settings::{self, SettingError},
 };
-use quorate_routing::ingress::{AuthHost, AuthUrl, ForwardAuth, Template, backend::AuthServiceError};
+use quorate_routing::ingress::{AuthHost, AuthUrl, ForwardAuth, RESERVED_HEADERS, Template, backend::AuthServiceError};
 use thiserror::Error;
 use tokio::time::timeout;
 use url::form_urlencoded::byte_serialize;
@@ -28,17 +28,13 @@ use crate::{
     headers,
     local_response::LocalResponse,
     request_facts::RequestFacts,
-    upstream::{Backend, Dialer, UpstreamError},
+    upstream::{Backend, Dialer, UpstreamError, convert_to_http2},
 };
 
 /// Maximum size of a response body that is passed to the client, such as a sign-in page, in bytes.
 const MAX_BODY: usize = 128 << 10;
 /// Maximum time between the header of a response and the end of its body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Headers that describe one message or connection, and are never copied to another.
-const FRAMING_HEADERS: [&str; 8] =
-    ["connection", "content-length", "expect", "host", "keep-alive", "te", "transfer-encoding", "upgrade"];
 
 /// The way to an authentication service.
 pub(crate) enum AuthBackend {
@@ -193,7 +189,7 @@ impl ForwardAuthenticator {
             sent.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
 
-        let scheme = if facts.is_https { "https" } else { "http" };
+        let scheme = facts.scheme();
         let request_uri = uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let redirect = self.settings.request_redirect.as_ref().map(|template| facts.expand(template));
         let client = facts.client.to_string();
@@ -312,15 +308,6 @@ async fn read_body(body: Incoming) -> Option<Bytes> {
     Some(Limited::new(body, MAX_BODY).collect().await.ok()?.to_bytes())
 }
 
-fn convert_to_http2(request: &mut Request<RequestBody>, tls: bool) -> Option<()> {
-    let host = request.headers_mut().remove(HOST)?;
-    let uri = Uri::builder().scheme(if tls { "https" } else { "http" }).authority(host.as_bytes());
-    let uri = uri.path_and_query(request.uri().path_and_query()?.clone()).build().ok()?;
-    *request.uri_mut() = uri;
-    *request.version_mut() = Version::HTTP_2;
-    Some(())
-}
-
 /// Reads the ConfigMap of `auth-proxy-set-headers`.
 fn extra_headers(config_map: &Object) -> Result<Vec<(HeaderName, Template)>, SettingsError> {
     let mut headers = Vec::new();
@@ -340,7 +327,7 @@ fn header_name(name: &str) -> Result<HeaderName, SettingsError> {
 fn is_passed_to_service(name: &HeaderName) -> bool {
     let name = name.as_str().replace('_', "-");
     let describes_request = name.starts_with("x-original-") || matches!(&*name, "x-auth-request-redirect" | "x-scheme");
-    !describes_request && !FRAMING_HEADERS.contains(&name.as_str())
+    !describes_request && !RESERVED_HEADERS.contains(&name.as_str())
 }
 
 fn is_same_for_cgi(first: &HeaderName, second: &HeaderName) -> bool {

@@ -26,7 +26,6 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
 };
-use ipnet::IpNet;
 use quorate_proto::limits::{
     fair_share::{FairShareLimiter, Permit},
     log_throttle::Throttle,
@@ -41,6 +40,7 @@ use tokio_util::sync::CancellationToken;
 use self::client_stream::ClientStream;
 use crate::{
     client::{Client, limiter_key},
+    forwarded::is_trusted,
     proxy::Proxy,
     proxy_protocol::{self, HeaderError},
     router::Port,
@@ -179,8 +179,8 @@ impl Server {
     /// Acquires the permit for a connection. A proxy speaks for many clients, so each of its
     /// connections counts as a client, and only the total limits it.
     fn admit(&self, id: u64, address: IpAddr) -> Option<Permit> {
-        let is_trusted = contains(&self.proxy.table.load().settings.ingress_trusted_proxies, address);
-        let key = if is_trusted || self.sends_proxy_header(address) {
+        let is_proxy = is_trusted(address, &self.proxy.table.load().settings.ingress_trusted_proxies);
+        let key = if is_proxy || self.sends_proxy_header(address) {
             IpAddr::V6(Ipv6Addr::from_bits(PROXY_KEY_PREFIX | u128::from(id)))
         } else {
             limiter_key(address)
@@ -193,7 +193,7 @@ impl Server {
     }
 
     fn sends_proxy_header(&self, peer: IpAddr) -> bool {
-        contains(&self.proxy.table.load().settings.ingress_proxy_protocol, peer)
+        is_trusted(peer, &self.proxy.table.load().settings.ingress_proxy_protocol)
     }
 
     async fn serve(self: Arc<Self>, mut stream: TcpStream, accepted: Accepted) -> Result<(), ConnectionError> {
@@ -310,8 +310,4 @@ fn announce_close<B>(response: &mut Response<B>, version: Version) {
         // hyper would add `keep-alive` to an HTTP/1.1 response for an HTTP/1.0 client.
         *response.version_mut() = version;
     }
-}
-
-fn contains(ranges: &[IpNet], address: IpAddr) -> bool {
-    ranges.iter().any(|range| range.contains(&address))
 }

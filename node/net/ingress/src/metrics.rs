@@ -12,7 +12,7 @@ use std::{
 };
 
 use hyper::StatusCode;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::{EncodeLabelSet, EncodeLabelValue, EncodeMetric, LabelValueEncoder, MetricEncoder, NoLabelSet},
     metrics::{MetricType, counter::Counter, family::Family, histogram::exponential_buckets},
@@ -111,28 +111,24 @@ impl Counts {
 
 static COUNTS: Mutex<Counts> = Mutex::new(Counts::new());
 
-fn counts() -> MutexGuard<'static, Counts> {
-    COUNTS.lock()
-}
-
 /// Counts a request whose response head is ready after `elapsed`.
 pub(crate) fn record(ingress: Option<Arc<str>>, status: StatusCode, elapsed: Duration) {
-    counts().record(ingress, status, elapsed);
+    COUNTS.lock().record(ingress, status, elapsed);
 }
 
 /// Returns the proxy's counts since the previous call.
 pub(crate) fn take() -> Counts {
-    mem::replace(&mut *counts(), Counts::new())
+    mem::replace(&mut *COUNTS.lock(), Counts::new())
 }
 
 /// Adds a proxy's counts to the daemon's.
 pub(crate) fn add(reported: Counts) {
-    counts().add(reported);
+    COUNTS.lock().add(reported);
 }
 
 /// Adds the current values of the Ingress controller's metrics to the `registry` of one scrape.
 pub fn register_metrics(registry: &mut Registry) {
-    let current = counts().clone();
+    let current = COUNTS.lock().clone();
     current.register(registry);
 }
 

@@ -11,7 +11,7 @@ pub(crate) fn to_app_root(root: &str, request: &RequestFacts<'_>) -> LocalRespon
     if request.http_host.is_empty() {
         return LocalResponse::redirect(StatusCode::FOUND, root);
     }
-    LocalResponse::redirect(StatusCode::FOUND, &format!("{}://{}{root}", scheme(request), request.http_host))
+    LocalResponse::redirect(StatusCode::FOUND, &format!("{}://{}{root}", request.scheme(), request.http_host))
 }
 
 /// Redirects to a configured location. `groups` are those of the rule's regular expression.
@@ -29,9 +29,5 @@ pub(crate) fn to_host(host: &str, request: &RequestFacts<'_>) -> LocalResponse {
     let port = request.http_host.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     let port = port.map(|port| format!(":{port}")).unwrap_or_default();
     let target = request.uri.path_and_query().map_or("/", |target| target.as_str());
-    LocalResponse::redirect(StatusCode::PERMANENT_REDIRECT, &format!("{}://{host}{port}{target}", scheme(request)))
-}
-
-const fn scheme(request: &RequestFacts<'_>) -> &'static str {
-    if request.is_https { "https" } else { "http" }
+    LocalResponse::redirect(StatusCode::PERMANENT_REDIRECT, &format!("{}://{host}{port}{target}", request.scheme()))
 }

@@ -101,7 +101,7 @@ impl RequestFacts<'_> {
         }
     }
 
-    const fn scheme(&self) -> &'static str {
+    pub(crate) const fn scheme(&self) -> &'static str {
         if self.is_https { "https" } else { "http" }
     }
 

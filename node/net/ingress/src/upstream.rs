@@ -21,7 +21,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use hyper::{Request, Response, body::Incoming};
+use hyper::{Request, Response, Uri, Version, body::Incoming, header::HOST};
 use parking_lot::Mutex;
 use quorate_proto::clock::{Clock, Instant};
 use quorate_routing::ingress::BackendProtocol;
@@ -243,6 +243,16 @@ impl Backend {
 fn is_unreachable(error: &io::Error) -> bool {
     use io::ErrorKind::{HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut};
     matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable | NetworkDown)
+}
+
+/// Moves the `Host` header into the URI, where HTTP/2 expects it.
+pub(crate) fn convert_to_http2(request: &mut Request<RequestBody>, tls: bool) -> Option<()> {
+    let host = request.headers_mut().remove(HOST)?;
+    let uri = Uri::builder().scheme(if tls { "https" } else { "http" }).authority(host.as_bytes());
+    let uri = uri.path_and_query(request.uri().path_and_query()?.clone()).build().ok()?;
+    *request.uri_mut() = uri;
+    *request.version_mut() = Version::HTTP_2;
+    Some(())
 }
 
 /// Returns a copy of a request that may be sent twice.

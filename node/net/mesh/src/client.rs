@@ -7,7 +7,6 @@ use std::{net::SocketAddr, sync::Arc};
 use futures_util::future::BoxFuture;
 use quorate_proto::{
     clock::{Clock, Timestamp},
-    error::{ApiError, Reason},
     rpc::cluster::NodeRole,
 };
 use thiserror::Error;
@@ -67,35 +66,6 @@ pub enum ClientError {
     /// The certificate cannot be used.
     #[error("this context's certificate is invalid")]
     Identity(#[from] IdentityError),
-}
-
-impl ClientError {
-    /// Converts to an [`ApiError`] with a hint. `what` describes the failed operation.
-    #[must_use]
-    pub fn to_api_error(&self, what: &str) -> ApiError {
-        let (reason, hint) = match self {
-            Self::Unreachable { .. } => (
-                Reason::Unavailable,
-                "check that a member is running there and is reachable over UDP, or use another endpoint",
-            ),
-            Self::OtherCluster { .. } => {
-                (Reason::Unauthorized, "check the endpoints of this context, or use the context of that cluster")
-            }
-            Self::OldRelease { .. } => (Reason::BadRequest, "upgrade the node, or use another endpoint"),
-            Self::ServerCertificateExpired { .. } => {
-                (Reason::Unavailable, "compare the clocks of this machine and the node with `date -u`")
-            }
-            Self::Rejected { .. } | Self::Identity(_) => {
-                (Reason::Unauthorized, "run `quorate context renew` as root on a node to get a new certificate")
-            }
-            Self::NoEndpoint => (Reason::BadRequest, "specify one with `--endpoint HOST:PORT`"),
-        };
-        let because = match self {
-            Self::Identity(error) => format!("{self}: {error}"),
-            _ => self.to_string(),
-        };
-        ApiError::new(reason, what, because).hint(hint)
-    }
 }
 
 /// A connection to one member, as a user, as a node or without a certificate.
@@ -201,12 +171,6 @@ impl Client {
             return Err(ClientError::ServerCertificateExpired { tried });
         }
         Err(if other { ClientError::OtherCluster { tried } } else { ClientError::Unreachable { tried } })
-    }
-
-    /// Returns the address of the connected member.
-    #[must_use]
-    pub const fn address(&self) -> SocketAddr {
-        self.address
     }
 
     /// Opens a stream. With TLS 1.3, a rejected client certificate surfaces only as a read error on

@@ -45,7 +45,7 @@ pub use quic::transport_config::LinkClass;
 pub use tls::client_authorities::{
     ClientAuthorities, ClientAuthoritiesError, ClientCertificate, ClientCertificateError,
 };
-pub use tls::insecure::{connect_insecure, connect_probe};
+pub use tls::insecure::connect_probe;
 pub use tls::named::{NamedCertificate, NamedCertificateError, NamedCertificates};
 pub use tls::outbound::connect_outbound;
 pub use tls::sni::{ClientHello, IngressTls, ServerCertificate};

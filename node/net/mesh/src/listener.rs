@@ -256,6 +256,7 @@ impl QuicListener {
 
     /// Rebinds to another local address. Dialled connections migrate, but accepted ones do not.
     /// Packets use only QUIC from then on.
+    #[cfg(test)]
     pub(crate) fn rebind(&self, listen: SocketAddr) -> Result<(), PortError> {
         let failed = |source| PortError::Bind { listen, source };
         let socket = QuicUdpSocket::new(bind::bind(listen)?).map_err(failed)?;

@@ -17,7 +17,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures_util::future::{BoxFuture, join_all};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     ids::{ClusterId, NodeId},
@@ -442,7 +442,7 @@ impl Mesh {
             return;
         }
         let links: Vec<_> = {
-            let mut table = self.0.table();
+            let mut table = self.0.table.lock();
             table.addresses.remove(&node);
             table.dials.remove(&node);
             let slots = Alpn::BETWEEN_NODES.map(|alpn| table.slots.remove(&(node, alpn)));
@@ -462,30 +462,6 @@ impl Mesh {
         self.0
             .peers
             .send_if_modified(|peers| peers.contains_key(&node) && Arc::make_mut(peers).remove(&node).is_some());
-    }
-
-    /// Sets this node's advertised addresses. Inbound connections cannot migrate to a new address,
-    /// so this node redials them.
-    pub fn set_addresses(&self, addresses: Vec<SocketAddr>) {
-        let changed = {
-            let mut table = self.0.table();
-            let changed = table.own_addresses != addresses;
-            table.own_addresses = addresses;
-            changed
-        };
-        if changed {
-            self.0.redial(|link| !link.is_outbound());
-        }
-    }
-
-    /// Rebinds the port, for when the specific address it was bound to has disappeared.
-    ///
-    /// # Errors
-    /// Fails and keeps the old socket if the new address cannot be bound.
-    pub fn rebind(&self, listen: SocketAddr) -> Result<(), PortError> {
-        self.0.port.rebind(listen)?;
-        self.0.redial(|link| !link.is_outbound());
-        Ok(())
     }
 
     /// Uses a renewed certificate, or other CAs, for all new connections. Existing connections would
@@ -529,10 +505,6 @@ impl Mesh {
 }
 
 impl Inner {
-    fn table(&self) -> MutexGuard<'_, PeerTable> {
-        self.table.lock()
-    }
-
     /// Keeps a packet connection to a peer from now on, if this node carries packets. A node behind
     /// NAT must dial before anyone needs it, because nobody can dial that node. A worker instead uses
     /// [`Mesh::stay_reachable_through`].
@@ -587,7 +559,7 @@ impl Inner {
             let mut state = peers.get(&node).cloned().unwrap_or_default();
             change(&mut state);
             {
-                let table = self.table();
+                let table = self.table.lock();
                 let Some(known) = table.addresses.get(&node) else { return false };
                 state.addresses = known.candidates();
                 state.is_up = table.slots.get(&(node, Alpn::Peer)).is_some_and(|slot| slot.link().is_some());
@@ -611,7 +583,7 @@ impl Inner {
 
     fn learn(&self, node: NodeId, origin: AddressSource, addresses: Vec<SocketAddr>) {
         let to_wake: Vec<_> = {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             let is_new = table.addresses.entry(node).or_default().learn(origin, addresses);
             let slots = Alpn::BETWEEN_NODES.into_iter().filter_map(|alpn| table.slots.get(&(node, alpn)));
             slots.filter(|_| is_new).map(|slot| (slot.state.clone(), Arc::clone(&slot.retry_now))).collect()

@@ -27,7 +27,7 @@ use rustls::{
     },
     crypto::CryptoProvider,
     server::{
-        NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
+        NoServerSessionStorage, ResolvesServerCert,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
     sign::SingleCertAndKey,
@@ -42,7 +42,10 @@ use crate::{
     pki::{
         certificate::{self, ANY_NODE, Leaf, role_name},
         identity::{Credentials, IdentityError},
-        verify::{IGNORE_EXPIRY, certified_key, parse_server_name, provider, roots, server_verifier, unix_time},
+        verify::{
+            IGNORE_EXPIRY, certified_key, client_verifier, parse_server_name, provider, roots, server_verifier,
+            unix_time,
+        },
     },
 };
 
@@ -143,10 +146,7 @@ pub(crate) fn https(
     roots: Arc<RootCertStore>,
     clock: Arc<dyn Clock>,
 ) -> Result<TlsAcceptor, IdentityError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| IdentityError::Untrusted(rustls::Error::General(error.to_string())))?;
+    let verifier = client_verifier(roots).map_err(IdentityError::Untrusted)?;
     let certificates = Arc::new(SelectByName { named, default: certified_key(credentials)? });
     Ok(TlsAcceptor::from(Arc::new(server_config(certificates, verifier, HTTP.map(Into::into).into(), clock)?)))
 }

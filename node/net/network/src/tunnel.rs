@@ -14,7 +14,7 @@ mod salvage;
 use std::{collections::BTreeMap, future::pending, io, net::Ipv4Addr, os::fd::AsRawFd as _, sync::Arc, time::Duration};
 
 use ipnet::Ipv4Net;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_objects::dual_stack::DualStack;
 use quorate_proto::ids::NodeId;
 use tokio::{
@@ -121,7 +121,7 @@ impl Tunnel {
     /// Passes a packet from an authenticated node to the kernel.
     pub fn deliver(&self, from: NodeId, packet: &[u8]) {
         if packet == HEARTBEAT {
-            self.heartbeats().insert(from, Instant::now());
+            self.heartbeats.lock().insert(from, Instant::now());
             return;
         }
         if let Some(bytes) = packet.strip_prefix(ADVERTISEMENT) {
@@ -235,12 +235,7 @@ impl Tunnel {
     }
 
     pub(crate) fn last_heartbeat(&self, from: NodeId) -> Option<Instant> {
-        self.heartbeats().get(&from).copied()
-    }
-
-    fn heartbeats(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        // The entries stay valid even if another thread panicked while holding the lock.
-        self.heartbeats.lock()
+        self.heartbeats.lock().get(&from).copied()
     }
 }
 

@@ -7,10 +7,8 @@ use prost::Message;
 use super::{
     NODE_EXPAND_VOLUME, NODE_GET_CAPABILITIES, NODE_GET_INFO, NODE_GET_VOLUME_STATS, NODE_PUBLISH_VOLUME,
     NODE_STAGE_VOLUME, NODE_UNPUBLISH_VOLUME, NODE_UNSTAGE_VOLUME, NodeExpandVolumeRequest, NodeExpandVolumeResponse,
-    NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse,
-    NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodePublishVolumeResponse,
-    NodeStageVolumeRequest, NodeStageVolumeResponse, NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse,
-    NodeUnstageVolumeRequest, NodeUnstageVolumeResponse,
+    NodeGetCapabilitiesResponse, NodeGetInfoResponse, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse,
+    NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest,
 };
 use crate::grpc::{Client, Status};
 
@@ -29,38 +27,26 @@ impl NodeClient {
 
     /// Calls [`NODE_GET_INFO`].
     pub async fn get_info(&self, timeout: Duration) -> Result<NodeGetInfoResponse, Status> {
-        self.call(NODE_GET_INFO, &NodeGetInfoRequest {}, timeout).await
+        self.call(NODE_GET_INFO, &(), timeout).await
     }
 
     /// Calls [`NODE_GET_CAPABILITIES`].
     pub async fn get_capabilities(&self, timeout: Duration) -> Result<NodeGetCapabilitiesResponse, Status> {
-        self.call(NODE_GET_CAPABILITIES, &NodeGetCapabilitiesRequest {}, timeout).await
+        self.call(NODE_GET_CAPABILITIES, &(), timeout).await
     }
 
     /// Calls [`NODE_STAGE_VOLUME`].
-    pub async fn stage_volume(
-        &self,
-        request: &NodeStageVolumeRequest,
-        timeout: Duration,
-    ) -> Result<NodeStageVolumeResponse, Status> {
+    pub async fn stage_volume(&self, request: &NodeStageVolumeRequest, timeout: Duration) -> Result<(), Status> {
         self.call(NODE_STAGE_VOLUME, request, timeout).await
     }
 
     /// Calls [`NODE_UNSTAGE_VOLUME`].
-    pub async fn unstage_volume(
-        &self,
-        request: &NodeUnstageVolumeRequest,
-        timeout: Duration,
-    ) -> Result<NodeUnstageVolumeResponse, Status> {
+    pub async fn unstage_volume(&self, request: &NodeUnstageVolumeRequest, timeout: Duration) -> Result<(), Status> {
         self.call(NODE_UNSTAGE_VOLUME, request, timeout).await
     }
 
     /// Calls [`NODE_PUBLISH_VOLUME`].
-    pub async fn publish_volume(
-        &self,
-        request: &NodePublishVolumeRequest,
-        timeout: Duration,
-    ) -> Result<NodePublishVolumeResponse, Status> {
+    pub async fn publish_volume(&self, request: &NodePublishVolumeRequest, timeout: Duration) -> Result<(), Status> {
         self.call(NODE_PUBLISH_VOLUME, request, timeout).await
     }
 
@@ -69,7 +55,7 @@ impl NodeClient {
         &self,
         request: &NodeUnpublishVolumeRequest,
         timeout: Duration,
-    ) -> Result<NodeUnpublishVolumeResponse, Status> {
+    ) -> Result<(), Status> {
         self.call(NODE_UNPUBLISH_VOLUME, request, timeout).await
     }
 

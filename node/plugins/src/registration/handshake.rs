@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_proto::limits::backoff::Backoff;
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +61,7 @@ struct Registered {
 
 /// Keeps the plugin at `socket` registered until `removed` is cancelled. Returns `socket`.
 pub(super) async fn run(socket: PathBuf, handlers: Arc<Handlers>, removed: CancellationToken) -> PathBuf {
-    let mut delay = FIRST_RETRY_DELAY;
+    let mut backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
     let mut last_cause = String::new();
     while !removed.is_cancelled() {
         match register(&socket, &handlers).await {
@@ -77,8 +78,7 @@ pub(super) async fn run(socket: PathBuf, handlers: Arc<Handlers>, removed: Cance
                     tracing::warn!(?socket, ?cause, "failed to register a plugin");
                     last_cause = cause;
                 }
-                removed.run_until_cancelled(tokio::time::sleep(delay)).await;
-                delay = MAX_RETRY_DELAY.min(delay * 2);
+                removed.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await;
             }
         }
     }

@@ -22,7 +22,7 @@ use bollard::{
     Docker as Client,
     container::LogOutput,
     errors::Error as ClientError,
-    models::{ContainerCreateBody, ContainerInspectResponse},
+    models::{ContainerCreateBody, ContainerInspectResponse, ContainerSummary},
     query_parameters::{
         CreateContainerOptionsBuilder, InspectImageOptions, ListContainersOptionsBuilder, LogsOptionsBuilder,
         RemoveContainerOptionsBuilder, StopContainerOptionsBuilder, WaitContainerOptionsBuilder,
@@ -280,6 +280,22 @@ impl Docker {
         self.call("inspecting a container", QUERY_TIMEOUT, async |client| client.inspect_container(id, None).await)
             .await
     }
+
+    /// Lists the engine's containers in any state. Without filters, that includes foreign ones.
+    async fn list_all_containers(
+        &self,
+        filters: Option<&HashMap<&'static str, Vec<String>>>,
+    ) -> Result<Vec<ContainerSummary>, RuntimeError> {
+        let options = || {
+            let all = ListContainersOptionsBuilder::new().all(true);
+            match filters {
+                Some(filters) => all.filters(filters).build(),
+                None => all.build(),
+            }
+        };
+        self.call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(Some(options())).await)
+            .await
+    }
 }
 
 /// Converts a client library error to a `RuntimeError`.
@@ -465,10 +481,8 @@ impl Runtime for Docker {
         };
         let (dir, uid) = (self.config.dir.clone(), pod.uid.clone());
         blocking(move || {
-            let volumes = volume::disk_usage::volume_usage(&dir, &uid).map_err(|error| RuntimeError::Host {
-                what: format!("failed to measure the volumes of pod {uid}"),
-                because: error.to_string(),
-            })?;
+            let volumes = volume::disk_usage::volume_usage(&dir, &uid)
+                .map_err(|error| RuntimeError::host(format!("failed to measure the volumes of pod {uid}"), error))?;
             let log = |path: Option<PathBuf>| path.as_deref().and_then(volume::disk_usage::log_usage).unwrap_or(0);
             let containers = written.into_iter().map(|(name, size, path)| (name, size + log(path))).collect();
             Ok(StorageUsage { volumes, containers })
@@ -618,9 +632,8 @@ impl Runtime for Docker {
         let log = self.cache.lock().log_path(id).map(Path::to_owned);
         let (reader, id) = (Arc::clone(&self.stats), id.to_owned());
         blocking(move || {
-            let what = || "failed to read container stats from /proc".to_owned();
-            let stats =
-                reader.read(&id).map_err(|error| RuntimeError::Host { what: what(), because: error.to_string() })?;
+            let what = "failed to read container stats from /proc";
+            let stats = reader.read(&id).map_err(|error| RuntimeError::host(what, error))?;
             let stats = stats.ok_or_else(|| RuntimeError::NotFound(format!("container {id} is not running")))?;
             Ok(ContainerStats { logs: log.as_deref().and_then(volume::disk_usage::log_usage), ..stats })
         })

@@ -114,15 +114,6 @@ impl Store {
         names::set(&self.layout, name, id)
     }
 
-    /// Removes a name, but not its image. Idempotent.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
-    pub fn untag(&self, name: &str) -> Result<(), StoreError> {
-        let _lock = self.layout.lock()?;
-        names::remove(&self.layout, name)
-    }
-
     /// Returns the lower directories for an overlay mount of an image.
     #[must_use]
     pub fn lower_directories(&self, image: &Image) -> LowerDirectories {

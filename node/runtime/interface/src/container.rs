@@ -72,6 +72,11 @@ impl Container {
     pub fn is_running_workload(&self) -> bool {
         self.role != Role::Sandbox && self.is_running()
     }
+
+    /// Returns whether the container was created in the sandbox with this ID.
+    pub fn has_joined(&self, sandbox: &str) -> bool {
+        matches!(&self.role, Role::Container { sandbox: joined, .. } if joined == sandbox)
+    }
 }
 
 /// The lifecycle state of a container.

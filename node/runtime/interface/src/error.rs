@@ -1,5 +1,7 @@
 //! Errors of runtime operations.
 
+use std::fmt::Display;
+
 use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
 
@@ -63,6 +65,11 @@ impl RuntimeError {
     /// Returns an error whose cause is known.
     pub fn diagnosed(cause: FailureCause, message: impl Into<String>) -> Self {
         Self::Diagnosed { cause, message: message.into() }
+    }
+
+    /// Returns the error of the operation `what`, which a problem with the host has made fail.
+    pub fn host(what: impl Into<String>, because: impl Display) -> Self {
+        Self::Host { what: what.into(), because: because.to_string() }
     }
 
     /// Returns the cause if the runtime recognised it.

@@ -39,8 +39,6 @@ pub async fn blocking<T: Send + 'static>(
 ) -> Result<T, RuntimeError> {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
-        Err(error) => {
-            Err(RuntimeError::Host { what: "file system operation failed".to_owned(), because: error.to_string() })
-        }
+        Err(error) => Err(RuntimeError::host("file system operation failed", error)),
     }
 }

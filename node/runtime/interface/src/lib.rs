@@ -16,6 +16,7 @@ mod hostname;
 mod image;
 mod info;
 pub mod ipam;
+mod keyed_locks;
 mod limits;
 mod mount;
 mod plugin_devices;
@@ -40,6 +41,7 @@ pub use image::{
     Archive, Credentials, Image, LayerSelection, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, count_shared,
 };
 pub use info::{RuntimeFeatures, RuntimeInfo};
+pub use keyed_locks::KeyedLocks;
 pub use limits::{CPU_PERIOD, Limits, RESERVED_CPU, SANDBOX_OOM_SCORE};
 pub use mount::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use plugin_devices::PluginDevices;

@@ -50,16 +50,16 @@ pub const SCHEME: &str = "simulated://";
 const STORAGE: u64 = 100 << 30;
 
 mod behaviour;
+#[cfg(any(test, feature = "testing"))]
 mod config;
 mod container;
 mod files;
 mod image;
 mod process;
 
-pub use self::{
-    behaviour::Behaviour,
-    image::{save, save_for},
-};
+pub use self::behaviour::Behaviour;
+#[cfg(any(test, feature = "testing"))]
+pub use self::config::{save, save_for};
 
 /// The simulated machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,6 +91,7 @@ struct SimState {
     assumes_well_behaved: bool,
     images: SimImages,
     /// See [`Simulated::record_specs`].
+    #[cfg(any(test, feature = "testing"))]
     recorded: Option<config::RecordedSpecs>,
     features: RuntimeFeatures,
     /// Devices, named as in [`RuntimeInfo`].
@@ -131,22 +132,10 @@ impl Simulated {
         Self { config, clock, state: Mutex::default(), changes: Arc::new(watch::Sender::new(0)) }
     }
 
-    /// Returns the machine after a power loss. All containers are gone, and address allocation
-    /// continues from the last one, as on a real engine.
-    #[must_use]
-    pub fn after_power_loss(&self) -> Self {
-        let rows = self.rows();
-        let (behaviours, devices, last_address) = (rows.behaviours.clone(), rows.devices.clone(), rows.last_address);
-        let (architecture, features) = (rows.architecture.clone(), rows.features);
-        drop(rows);
-        let state = SimState { behaviours, features, devices, architecture, last_address, ..SimState::default() };
-        Self { state: Mutex::new(state), ..Self::new(self.config.clone(), Arc::clone(&self.clock)) }
-    }
-
-    /// Returns the number of successful housekeeping runs.
-    #[must_use]
-    pub fn housekeeping_runs(&self) -> u64 {
-        self.rows().housekeeping_runs
+    /// Makes images without a configured behaviour do what manifests expect: their user is not root, and
+    /// their init containers and Jobs succeed.
+    pub fn assume_well_behaved_images(&self) {
+        self.rows().assumes_well_behaved = true;
     }
 
     /// Returns all containers, even while the runtime is unavailable.
@@ -154,15 +143,6 @@ impl Simulated {
     pub fn all_containers(&self) -> Vec<Container> {
         let now = self.clock.now();
         self.rows().containers.values().map(|row| row.at(now)).collect()
-    }
-
-    /// Makes a running container exit with `code`.
-    pub fn crash(&self, id: &str, code: i32) {
-        let now = self.clock.now();
-        if let Some(row) = self.rows().containers.get_mut(id).filter(|row| row.runs(now)) {
-            row.ends = Some((now, code));
-        }
-        self.changed();
     }
 
     fn rows(&self) -> MutexGuard<'_, SimState> {
@@ -471,6 +451,7 @@ impl Runtime for Arc<Simulated> {
         let (id, address) = {
             let mut rows = self.rows_if_available()?;
             rows.features.check_sandbox(sandbox)?;
+            #[cfg(any(test, feature = "testing"))]
             if let Some(recorded) = &mut rows.recorded {
                 recorded.sandboxes.push(sandbox.clone());
             }
@@ -507,6 +488,7 @@ impl Runtime for Arc<Simulated> {
             rows.images.find(reference).ok_or_else(|| RuntimeError::NotFound(format!("no such image: {reference}")))?;
         observed.image_id = image.id;
         rows.container(&container.sandbox)?;
+        #[cfg(any(test, feature = "testing"))]
         if let Some(recorded) = &mut rows.recorded {
             recorded.containers.push(container.clone());
         }
@@ -662,8 +644,9 @@ impl Runtime for Arc<Simulated> {
     async fn dial(&self, sandbox: &str, _address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {
         self.exec_exit_code(sandbox)?;
         let (now, rows) = (self.clock.now(), self.rows_if_available()?);
-        let has_joined = |row: &SimContainer| matches!(&row.observed.role, Role::Container { sandbox: joined, .. } if joined == sandbox);
-        let listens = |row: &SimContainer| row.behaviour.listens == Some(port) && has_joined(row) && row.runs(now);
+        let listens = |row: &SimContainer| {
+            row.behaviour.listens == Some(port) && row.observed.has_joined(sandbox) && row.runs(now)
+        };
         if !rows.containers.values().any(listens) {
             return Err(RuntimeError::Rejected("the simulated pod is not listening on this port".to_owned()));
         }

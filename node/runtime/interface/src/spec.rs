@@ -43,6 +43,30 @@ pub struct SandboxSpec {
     pub pod_limits: Option<Limits>,
 }
 
+impl SandboxSpec {
+    /// Returns the spec of a sandbox that belongs to no pod, with which a runtime checks that sandboxes start.
+    #[must_use]
+    pub fn probe(name_servers: Vec<String>) -> Self {
+        Self {
+            pod: PodRef { namespace: String::new(), name: String::new(), uid: String::new() },
+            attempt: 0,
+            grace: Duration::ZERO,
+            host_network: false,
+            hostname: "probe".to_owned(),
+            domain: None,
+            fqdn_as_hostname: false,
+            dns: Some(DnsConfig { servers: name_servers, ..DnsConfig::default() }),
+            cluster_dns: None,
+            hosts: Vec::new(),
+            sysctls: BTreeMap::new(),
+            share_processes: false,
+            selinux: SeLinuxLabel::default(),
+            user_namespace: false,
+            pod_limits: None,
+        }
+    }
+}
+
 /// The parts of an SELinux label. The runtime chooses those that are `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SeLinuxLabel {

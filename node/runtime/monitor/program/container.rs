@@ -3,10 +3,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::{
-        fd::OwnedFd,
-        unix::{net::UnixListener, process::ExitStatusExt as _},
-    },
+    os::{fd::OwnedFd, unix::net::UnixListener},
     path::{Path, PathBuf},
     process::{self, ExitStatus},
 };
@@ -176,8 +173,7 @@ impl Container {
     /// client and its reply.
     pub fn child_exited(&mut self, pid: u32, status: ExitStatus) -> Option<(u64, Reply)> {
         if self.live_pid() == Some(pid) {
-            let code = status.code().or(status.signal().map(|signal| 128 + signal));
-            self.terminate(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX));
+            self.terminate(sys::exit_code(status));
             return None;
         }
         let mut call = self.call.take_if(|call| call.pid == pid)?;

@@ -10,7 +10,6 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io::{self, Write as _},
-    os::unix::process::ExitStatusExt as _,
     path::Path,
     process::{Command, ExitCode},
     thread,
@@ -49,9 +48,7 @@ fn run(arguments: &[OsString]) -> io::Result<u8> {
     }
     let pid = fs::read_to_string(pid_file)?.trim().parse().map_err(io::Error::other)?;
     fs::rename(pid_file, started_file)?;
-    let status = sys::wait_for_child(pid)?;
-    let code = status.code().or(status.signal().map(|signal| 128 + signal));
-    Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
+    sys::wait_for_child(pid).map(sys::exit_code)
 }
 
 /// Opens the reading end of a pipe, and empties it once `reader_lock` is free.

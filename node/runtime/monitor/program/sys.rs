@@ -298,6 +298,12 @@ pub fn wait_for_child(pid: c_int) -> io::Result<ExitStatus> {
     Ok(ExitStatus::from_raw(status))
 }
 
+/// Returns the exit code as a shell reports it: 128 plus the signal's number for a killed process.
+pub fn exit_code(status: ExitStatus) -> u8 {
+    let code = status.code().or(status.signal().map(|signal| 128 + signal));
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
+}
+
 /// Kills a child that has not been reaped. Its PID cannot have been reused, so this cannot fail.
 pub fn kill_child(pid: u32) {
     // SAFETY: the call takes only integers.

@@ -1,5 +1,8 @@
 //! The daemon's handle to a pod monitor. All calls block.
 
+#[cfg(test)]
+mod watcher;
+
 use std::{
     fs::DirBuilder,
     io,
@@ -106,14 +109,8 @@ impl Monitor {
         self.call(&Request::Start { id: id.to_owned() }).map(drop)
     }
 
-    /// Subscribes to later exits. Read the records after this call to learn of earlier ones.
-    pub fn watch(&self) -> Result<Watcher, MonitorError> {
-        let connection = self.call(&Request::Watch)?;
-        connection.set_timeout(None)?;
-        Ok(Watcher { connection })
-    }
-
-    /// Like [`Self::watch`], for the monitor in `directory`, but does not wait for it.
+    /// Subscribes to later exits at the monitor in `directory`, without waiting for it. Read the records
+    /// once the subscription is active to learn of earlier ones.
     ///
     /// The socket receives data once the subscription is active and after each exit, and closes when
     /// the monitor ends.
@@ -170,37 +167,6 @@ fn send(directory: &Path, request: &Request) -> Result<Connection, MonitorError>
     connection.set_timeout(Some(if runs_runtime { RUNTIME_TIMEOUT + REPLY_TIMEOUT } else { REPLY_TIMEOUT }))?;
     connection.send(request)?;
     Ok(connection)
-}
-
-/// The durable exit of a container.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExitEvent {
-    /// The container's ID.
-    pub id: String,
-    /// How it ended.
-    pub exit: Exit,
-}
-
-/// A subscription to a pod's exits. Its descriptor is readable when an event is pending.
-#[derive(Debug)]
-pub struct Watcher {
-    connection: Connection,
-}
-
-impl Watcher {
-    /// Waits for the next exit. Fails with [`MonitorError::NotRunning`] when the monitor ends.
-    pub fn next_exit(&mut self) -> Result<ExitEvent, MonitorError> {
-        match self.connection.receive()? {
-            Reply::Exited { id, exit } => Ok(ExitEvent { id, exit }),
-            _ => Err(MonitorError::UnexpectedReply),
-        }
-    }
-}
-
-impl AsFd for Watcher {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.connection.socket.as_fd()
-    }
 }
 
 /// The input of an attached container.

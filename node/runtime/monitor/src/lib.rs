@@ -24,7 +24,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use client::{AttachEvent, AttachInput, AttachOutput, ExitEvent, Monitor, Watcher};
+pub use client::{AttachEvent, AttachInput, AttachOutput, Monitor};
 pub use error::MonitorError;
 pub use fields::DecodeError;
 pub use idmap::{IdmapAccess, IdmappedMount, idmap_command};

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, num::NonZeroU32};
 
+use quorate_objects::pod::huge_pages::cgroup_size_name;
 use serde_json::{Value, json};
 
 use crate::error::ConfigError;
@@ -59,7 +60,7 @@ pub(crate) fn document(resources: &Resources, has_swap_accounting: bool) -> Resu
     if !resources.huge_pages.is_empty() {
         let limits = resources.huge_pages.iter();
         document["hugepageLimits"] =
-            limits.map(|(size, bytes)| json!({ "pageSize": page_size(*size), "limit": bytes })).collect();
+            limits.map(|(size, bytes)| json!({ "pageSize": cgroup_size_name(*size), "limit": bytes })).collect();
     }
     Ok(document)
 }
@@ -70,15 +71,4 @@ fn check_positive(setting: &'static str, amount: i64) -> Result<(), ConfigError>
         return Err(ConfigError::invalid(setting, &amount.to_string(), "must be positive"));
     }
     Ok(())
-}
-
-/// Returns a page size as it appears in the names of the hugetlb controller's files.
-fn page_size(bytes: u64) -> String {
-    if bytes >= 1 << 30 {
-        format!("{}GB", bytes >> 30)
-    } else if bytes >= 1 << 20 {
-        format!("{}MB", bytes >> 20)
-    } else {
-        format!("{}KB", bytes >> 10)
-    }
 }

@@ -2,12 +2,16 @@
 //!
 //! It does not verify the content. Its consumer checks the size and the digest.
 
-use std::io::{self, Read};
+use std::{
+    io::{self, Read},
+    time::Duration,
+};
 
 use bytes::{Buf as _, Bytes};
 use futures_util::StreamExt as _;
 use oci_client::client::{BlobResponse, SizedStream};
 use quorate_image::manifest::Descriptor;
+use quorate_proto::limits::backoff::Backoff;
 
 use crate::{
     error::{PullError, RequestError},
@@ -77,7 +81,8 @@ impl<'a> Download<'a> {
                     if self.retries == MAX_RETRIES || !self.prepare_retry(&error) {
                         return Err(error);
                     }
-                    let delay = self.session.timeouts.retry * (1 << self.retries);
+                    // The limit on the retries also bounds the delay.
+                    let delay = Backoff::new(self.session.timeouts.retry, Duration::MAX).delay_after(self.retries);
                     self.retries += 1;
                     // A timer can be created only within the runtime.
                     self.session.wait(async { tokio::time::sleep(delay).await })?;

@@ -2,6 +2,7 @@
 
 use std::{env, io, path::Path, process::Stdio, time::Duration};
 
+use futures_util::future::BoxFuture;
 use quorate_process::Program;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -26,26 +27,30 @@ const MAX_STDERR_BYTES: u64 = 4096;
 /// Pulls an image in a process of `program`, and returns its repository digest. The process has
 /// ended when this returns. It is killed by `cancel`, or if the future is dropped.
 ///
+/// Boxed, so that it is compiled here and not by the caller.
+///
 /// # Errors
 /// Fails if the pull fails or is cancelled.
-pub async fn run(
-    program: &Path,
-    request: &Request,
-    cancel: &CancellationToken,
-    on_progress: impl FnMut(Progress),
-) -> Result<String, Failure> {
-    let mut child = start(program).map_err(|error| Failure {
-        cause: Cause::Other,
-        message: format!("failed to start {} for the pull: {error}", program.display()),
-    })?;
-    let followed = cancel.run_until_cancelled(follow(&mut child, request, on_progress)).await;
-    let ending = end(&mut child).await.unwrap_or_else(|error| error.to_string());
-    let message = match followed {
-        Some(Ok(result)) => return result,
-        Some(Err(error)) => format!("the process of the pull failed: {error} ({ending})"),
-        None => "the pull was cancelled".to_owned(),
-    };
-    Err(Failure { cause: Cause::Aborted, message })
+pub fn run<'a>(
+    program: &'a Path,
+    request: &'a Request,
+    cancel: &'a CancellationToken,
+    on_progress: &'a (dyn Fn(Progress) + Sync),
+) -> BoxFuture<'a, Result<String, Failure>> {
+    Box::pin(async move {
+        let mut child = start(program).map_err(|error| Failure {
+            cause: Cause::Other,
+            message: format!("failed to start {} for the pull: {error}", program.display()),
+        })?;
+        let followed = cancel.run_until_cancelled(follow(&mut child, request, on_progress)).await;
+        let ending = end(&mut child).await.unwrap_or_else(|error| error.to_string());
+        let message = match followed {
+            Some(Ok(result)) => return result,
+            Some(Err(error)) => format!("the process of the pull failed: {error} ({ending})"),
+            None => "the pull was cancelled".to_owned(),
+        };
+        Err(Failure { cause: Cause::Aborted, message })
+    })
 }
 
 fn start(program: &Path) -> io::Result<Child> {
@@ -60,7 +65,7 @@ fn start(program: &Path) -> io::Result<Child> {
 async fn follow(
     child: &mut Child,
     request: &Request,
-    mut on_progress: impl FnMut(Progress),
+    on_progress: &(dyn Fn(Progress) + Sync),
 ) -> io::Result<Result<String, Failure>> {
     let (Some(input), Some(output)) = (&mut child.stdin, &mut child.stdout) else {
         return Err(io::Error::other("it has no pipes"));

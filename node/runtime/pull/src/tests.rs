@@ -91,7 +91,7 @@ impl Node {
 
     async fn run(&self, request: &Request, cancel: &CancellationToken) -> Result<String, Failure> {
         let record = |progress| self.progress.lock().push(progress);
-        tokio::time::timeout(DEADLINE, crate::run(&self.path("program"), request, cancel, record)).await.unwrap()
+        tokio::time::timeout(DEADLINE, crate::run(&self.path("program"), request, cancel, &record)).await.unwrap()
     }
 
     async fn pull(&self, reference: &str) -> Result<String, Failure> {

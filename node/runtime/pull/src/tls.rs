@@ -2,12 +2,12 @@
 
 use std::{
     error::Error,
-    fs::{self, File},
+    fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
 };
 
-use quorate_fs::if_exists;
+use quorate_fs::list_paths;
 use rustls::{RootCertStore, crypto::ring};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
@@ -60,8 +60,7 @@ pub(crate) fn read_file(path: &Path) -> Result<Vec<CertificateDer<'static>>, Cer
 pub(crate) fn read_directory(directory: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let unreadable = |source| CertificateError::Read { path: directory.to_owned(), source };
     let mut certificates = Vec::new();
-    for entry in if_exists(fs::read_dir(directory)).map_err(unreadable)?.into_iter().flatten() {
-        let path = entry.map_err(unreadable)?.path();
+    for path in list_paths(directory).map_err(unreadable)? {
         if path.extension().is_some_and(|extension| extension == "crt") {
             certificates.extend(read_file(&path)?);
         }

@@ -271,11 +271,15 @@ impl Layout {
         format!("{}-snapshot", self.resource())
     }
 
-    pub(crate) fn snapshot_cow_file(&self) -> PathBuf {
+    /// Returns the path of the copy-on-write file. It exists as long as any part of a snapshot does.
+    #[must_use]
+    pub fn snapshot_cow_file(&self) -> PathBuf {
         self.directory.join("snapshot.cow")
     }
 
-    pub(crate) fn snapshot_mount_point(&self) -> PathBuf {
+    /// Returns the path at which [`crate::snapshot::mount`] mounts the snapshot.
+    #[must_use]
+    pub fn snapshot_mount_point(&self) -> PathBuf {
         self.directory.join("snapshot")
     }
 

@@ -4,7 +4,7 @@
 //! crash-consistent. The order is [`prepare`], [`take`], [`mount`], [`verify`] after the last read,
 //! and [`remove`]. After a failure or a restart, the caller starts again with [`prepare`].
 
-use std::{ffi::OsString, path::PathBuf};
+use std::ffi::OsString;
 
 use crate::{
     commands::{Action, Layout, MAPPER_SCRIPT, NoLoopDevice, mapper, run},
@@ -21,18 +21,6 @@ pub fn cow_bytes(volume_bytes: u64) -> u64 {
     fifth.max(volume_bytes.min(GIB)).next_multiple_of(MIB)
 }
 
-/// Returns the path of the copy-on-write file. It exists as long as any part of a snapshot does.
-#[must_use]
-pub fn cow_file(layout: &Layout) -> PathBuf {
-    layout.snapshot_cow_file()
-}
-
-/// Returns the path at which [`mount`] mounts the snapshot.
-#[must_use]
-pub fn mount_point(layout: &Layout) -> PathBuf {
-    layout.snapshot_mount_point()
-}
-
 /// Returns the actions that replace any earlier snapshot with an inactive one. They block no write.
 ///
 /// # Errors
@@ -41,8 +29,8 @@ pub fn prepare(layout: &Layout, cow_bytes: u64) -> Result<Vec<Action>, NoLoopDev
     let data_loop = layout.data_loop.ok_or(NoLoopDevice(Image::Data))?;
     let mut actions = remove(layout);
     actions.extend([
-        run!("fallocate", "--length", cow_bytes.to_string(), cow_file(layout)),
-        mapper!("load_snapshot", layout.snapshot_name(), data_loop.to_string(), cow_file(layout)),
+        run!("fallocate", "--length", cow_bytes.to_string(), layout.snapshot_cow_file()),
+        mapper!("load_snapshot", layout.snapshot_name(), data_loop.to_string(), layout.snapshot_cow_file()),
     ]);
     Ok(actions)
 }
@@ -71,14 +59,14 @@ pub fn resume(layout: &Layout) -> Vec<Action> {
 /// Returns the actions that replay the journal into the snapshot and mount it read-only.
 #[must_use]
 pub fn mount(layout: &Layout) -> Vec<Action> {
-    vec![mapper!("mount_snapshot", layout.snapshot_name(), mount_point(layout))]
+    vec![mapper!("mount_snapshot", layout.snapshot_name(), layout.snapshot_mount_point())]
 }
 
 /// Returns the actions that fail, and print why, if the snapshot has overflowed or is not mounted.
 /// Neither state ends by itself, so success vouches for every earlier read.
 #[must_use]
 pub fn verify(layout: &Layout) -> Vec<Action> {
-    vec![mapper!("verify_snapshot", layout.snapshot_name(), mount_point(layout))]
+    vec![mapper!("verify_snapshot", layout.snapshot_name(), layout.snapshot_mount_point())]
 }
 
 /// Returns the actions that remove whatever exists of a snapshot. They fail while one of its files is open.

@@ -210,9 +210,9 @@ impl Step {
     ) -> Result<Duration, StepError> {
         let limit = self.freeze_limit(claims)?;
         let on_progress = |progress: Progress| self.progress(progress);
-        let capture = Box::pin(Capture::prepare(work, originals, &on_progress)).await?;
+        let capture = Capture::prepare(work, originals, &on_progress).await?;
         let frozen = self.host.agent.freeze(self.namespace(), claims, limit).await?;
-        let finished = tokio::time::timeout(limit, Box::pin(capture.finish())).await;
+        let finished = tokio::time::timeout(limit, capture.finish()).await;
         // If the pods ran too early, that is also the cause of a failed copy.
         let duration = frozen.thaw().await?;
         finished.map_err(|_| VolumeUserError::FreezeExpired { limit })??;

@@ -163,7 +163,7 @@ pub fn serve(
             return Box::pin(send_manifest(&grant, writer)).await;
         }
         peer::send(&mut writer, &Response::Ok(0), cap::CONTROL).await?;
-        let served = Box::pin(rsync::serve(&grant.work, &grant.volume, grant.activity, Connection { reader, writer }));
+        let served = rsync::serve(&grant.work, &grant.volume, grant.activity, Connection { reader, writer });
         if let Err(error) = served.await {
             // The target's rsync fails too, and its step decides what follows.
             tracing::info!(volume = request.volume, %error, "failed to send a volume");

@@ -12,6 +12,7 @@ use std::{
 use async_trait::async_trait;
 
 use crate::{
+    BoxFuture,
     error::VolumeError,
     files,
     layout::WorkDir,
@@ -58,47 +59,51 @@ impl<'a> Capture<'a> {
     ///
     /// # Errors
     /// Fails if a volume cannot be read, rsync is needed and missing, or the copy does not fit.
-    pub async fn prepare(
+    pub fn prepare(
         work: &'a WorkDir,
         originals: &'a [Original],
-        on_progress: OnProgress<'_>,
-    ) -> Result<Self, VolumeError> {
-        let mut capture = Self { work, originals, uses_reflinks: false };
-        for mirror in capture.mirrors() {
-            mirror.reset().await?;
-        }
-        space::check(work, 0).await?;
-        let shares_file_system = !work.is_replicated() && originals.iter().all(|original| !original.is_replicated);
-        capture.uses_reflinks = shares_file_system && has_reflinks(work).await? && capture.has_few_files().await?;
-        if capture.uses_reflinks {
-            // Cloning a file first writes its dirty pages, which should not happen in the freeze.
-            files::sync(work.path()).await?;
-        } else {
-            rsync::check_installed()?;
-            mirror::converge(&capture.mirrors(), on_progress).await?;
-        }
-        Ok(capture)
+        on_progress: OnProgress<'a>,
+    ) -> BoxFuture<'a, Result<Self, VolumeError>> {
+        Box::pin(async move {
+            let mut capture = Self { work, originals, uses_reflinks: false };
+            for mirror in capture.mirrors() {
+                mirror.reset().await?;
+            }
+            space::check(work, 0).await?;
+            let shares_file_system = !work.is_replicated() && originals.iter().all(|original| !original.is_replicated);
+            capture.uses_reflinks = shares_file_system && has_reflinks(work).await? && capture.has_few_files().await?;
+            if capture.uses_reflinks {
+                // Cloning a file first writes its dirty pages, which should not happen in the freeze.
+                files::sync(work.path()).await?;
+            } else {
+                rsync::check_installed()?;
+                mirror::converge(&capture.mirrors(), on_progress).await?;
+            }
+            Ok(capture)
+        })
     }
 
     /// Completes the copies. Nothing may write to the volumes meanwhile.
     ///
     /// # Errors
     /// Fails if a volume cannot be read, or the disk is down to its reserve.
-    pub async fn finish(self) -> Result<(), VolumeError> {
-        if !self.uses_reflinks {
-            for mirror in self.mirrors() {
-                mirror.pass(Activity::Quiet, &|_| {}).await?;
+    pub fn finish(self) -> BoxFuture<'a, Result<(), VolumeError>> {
+        Box::pin(async move {
+            if !self.uses_reflinks {
+                for mirror in self.mirrors() {
+                    mirror.pass(Activity::Quiet, &|_| {}).await?;
+                }
+                return Ok(());
             }
-            return Ok(());
-        }
-        // `auto` copies the files that cannot be cloned, such as those with the No_COW attribute of Btrfs.
-        let options = ["--archive", "--reflink=auto", "--one-file-system", "--no-target-directory", "--"];
-        for original in self.originals {
-            let copy = self.work.staged(&original.name)?;
-            let clone = self.work.program("cp", &options).arg(original.path.join(".")).arg(copy);
-            space::watch(self.work, async { clone.run().await.map_err(VolumeError::from) }).await?;
-        }
-        Ok(())
+            // `auto` copies the files that cannot be cloned, such as those with the No_COW attribute of Btrfs.
+            let options = ["--archive", "--reflink=auto", "--one-file-system", "--no-target-directory", "--"];
+            for original in self.originals {
+                let copy = self.work.staged(&original.name)?;
+                let clone = self.work.program("cp", &options).arg(original.path.join(".")).arg(copy);
+                space::watch(self.work, async { clone.run().await.map_err(VolumeError::from) }).await?;
+            }
+            Ok(())
+        })
     }
 
     fn mirrors(&self) -> Vec<Mirror<'a>> {

@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_fs::{atomic_file, if_exists, submounts};
+use quorate_fs::{atomic_file, if_exists, list_names, submounts};
 use quorate_process::Program;
 
 use crate::{error::VolumeError, files};
@@ -380,10 +380,8 @@ fn component(name: &str) -> Result<&str, VolumeError> {
 }
 
 fn names_in(directory: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in if_exists(fs::read_dir(directory))?.into_iter().flatten() {
-        names.extend(entry?.file_name().into_string().ok().filter(|name| component(name).is_ok()));
-    }
+    let mut names = list_names(directory)?;
+    names.retain(|name| component(name).is_ok());
     Ok(names)
 }
 

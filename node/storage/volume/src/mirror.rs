@@ -19,6 +19,7 @@ use quorate_fs::if_exists;
 use quorate_proto::rpc::volume::Progress;
 
 use crate::{
+    BoxFuture,
     error::VolumeError,
     files,
     layout::WorkDir,
@@ -89,8 +90,12 @@ impl Mirror<'_> {
     ///
     /// # Errors
     /// Fails if the source cannot be read, or the disk is down to its reserve.
-    pub async fn pass(&self, activity: Activity, on_progress: OnProgress<'_>) -> Result<u64, VolumeError> {
-        space::watch(self.work, Box::pin(self.copy(activity, on_progress))).await
+    pub fn pass<'p>(
+        &'p self,
+        activity: Activity,
+        on_progress: OnProgress<'p>,
+    ) -> BoxFuture<'p, Result<u64, VolumeError>> {
+        Box::pin(space::watch(self.work, Box::pin(self.copy(activity, on_progress))))
     }
 
     async fn copy(&self, activity: Activity, on_progress: OnProgress<'_>) -> Result<u64, VolumeError> {

@@ -26,7 +26,7 @@ use tokio::{
     net::{UnixListener, UnixStream},
 };
 
-use crate::{error::VolumeError, files, layout::WorkDir, manifest::Activity};
+use crate::{BoxFuture, error::VolumeError, files, layout::WorkDir, manifest::Activity};
 
 /// The options of every copy. They keep all metadata, and compare times to the nanosecond.
 const OPTIONS: &[&str] = &[
@@ -229,32 +229,34 @@ async fn listen(directory: &Path) -> Result<UnixListener, VolumeError> {
 ///
 /// # Errors
 /// Fails if rsync is missing or fails, or the connection breaks.
-pub async fn serve(
-    work: &WorkDir,
-    volume: &Path,
+pub fn serve<'a>(
+    work: &'a WorkDir,
+    volume: &'a Path,
     activity: Activity,
     connection: Connection,
-) -> Result<(), VolumeError> {
-    check_installed()?;
-    let config = write_config(work, volume).await?;
-    let (near, stdin, stdout) = socket_pair().map_err(VolumeError::io("create a socket for", volume))?;
-    let mut sender = work
-        .program("rsync", &["--server", "--daemon", "--config"])
-        .arg(config.path())
-        .arg(".")
-        .stdin(stdin)
-        .stdout(stdout)
-        // The receiver gets the same code, and judges it.
-        .accept(&[PARTIAL, VANISHED])
-        .timeout(SENDER_LIMIT)
-        .isolate_env();
-    if activity == Activity::Live {
-        sender = sender.low_priority();
-    }
-    let sent = async { sender.run().await.map_err(VolumeError::from) };
-    let forwarded =
-        async { forward(near, connection).await.map_err(|error| VolumeError::Interrupted(error.to_string())) };
-    tokio::try_join!(sent, forwarded).map(drop)
+) -> BoxFuture<'a, Result<(), VolumeError>> {
+    Box::pin(async move {
+        check_installed()?;
+        let config = write_config(work, volume).await?;
+        let (near, stdin, stdout) = socket_pair().map_err(VolumeError::io("create a socket for", volume))?;
+        let mut sender = work
+            .program("rsync", &["--server", "--daemon", "--config"])
+            .arg(config.path())
+            .arg(".")
+            .stdin(stdin)
+            .stdout(stdout)
+            // The receiver gets the same code, and judges it.
+            .accept(&[PARTIAL, VANISHED])
+            .timeout(SENDER_LIMIT)
+            .isolate_env();
+        if activity == Activity::Live {
+            sender = sender.low_priority();
+        }
+        let sent = async { sender.run().await.map_err(VolumeError::from) };
+        let forwarded =
+            async { forward(near, connection).await.map_err(|error| VolumeError::Interrupted(error.to_string())) };
+        tokio::try_join!(sent, forwarded).map(drop)
+    })
 }
 
 /// Returns a socket, and two descriptors of its peer for a child.

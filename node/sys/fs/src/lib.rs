@@ -2,9 +2,13 @@
 //! directory trees of any depth. Everything here blocks on I/O.
 
 pub mod atomic_file;
+mod listing;
 pub mod mount_table;
 mod not_found;
 pub mod submounts;
 pub mod tree;
 
-pub use self::not_found::if_exists;
+pub use self::{
+    listing::{list_names, list_paths},
+    not_found::if_exists,
+};

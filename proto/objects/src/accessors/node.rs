@@ -64,6 +64,16 @@ impl<'a> Node<'a> {
         self.0.cached().node_fields.as_deref()
     }
 
+    /// Returns the unique names of the volumes that the node is granted.
+    pub fn granted_volumes(self) -> impl Iterator<Item = &'a str> {
+        self.status().volumes_attached().iter().filter_map(|grant| grant["name"].as_str())
+    }
+
+    /// Returns the unique names of the volumes that the node lists as in use.
+    pub fn volumes_in_use(self) -> impl Iterator<Item = &'a str> {
+        self.status().volumes_in_use().iter().filter_map(Value::as_str)
+    }
+
     /// Returns the well-formed addresses of type `InternalIP`, the primary one first.
     pub fn addresses(self) -> impl Iterator<Item = IpAddr> + use<'a> {
         self.status().internal_ips().filter_map(|text| text.parse().ok())
@@ -114,6 +124,8 @@ views! {
         allocatable: BTreeMap<&'a str, &'a str> = ["allocatable"];
         allocatable_json: Option<&'a Value> = ["allocatable"];
         images: Items<'a, ContainerImage<'a>> = ["images"];
+        volumes_attached: &'a [Value] = ["volumesAttached"];
+        volumes_in_use: &'a [Value] = ["volumesInUse"];
         /// It is absent until the node first reports its status.
         node_info: Option<&'a Value> = ["nodeInfo"];
         architecture: Option<&'a str> = ["nodeInfo", "architecture"];

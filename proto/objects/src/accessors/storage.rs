@@ -1,4 +1,4 @@
-//! Accessors for PersistentVolumeClaims and PersistentVolumes.
+//! Accessors for PersistentVolumeClaims, PersistentVolumes and VolumeAttachments.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ object_views! {
     /// A view of the fields that PersistentVolumeClaims and PersistentVolumes have in common.
     struct Storage = as_storage: PersistentVolumeClaim | PersistentVolume {
         class_name, set_storage_class_name: Option<&'a str> = ["spec", "storageClassName"];
+        class_name_json: Option<&'a Value> = ["spec", "storageClassName"];
         attributes_class_name: Option<&'a str> = ["spec", "volumeAttributesClassName"];
         access_modes: &'a [Value] = ["spec", "accessModes"];
         access_modes_json: Option<&'a Value> = ["spec", "accessModes"];
@@ -28,7 +29,9 @@ object_views! {
         storage_capacity, set_status_storage_capacity: Option<&'a Value> = ["status", "capacity", "storage"];
         allocated_resources: Option<&'a Value> = ["status", "allocatedResources"];
         resize_status: Option<&'a str> = ["status", "allocatedResourceStatuses", "storage"];
+        resize_statuses: BTreeMap<&'a str, &'a str> = ["status", "allocatedResourceStatuses"];
         current_attributes_class_name: Option<&'a str> = ["status", "currentVolumeAttributesClassName"];
+        current_attributes_class_name_json: Option<&'a Value> = ["status", "currentVolumeAttributesClassName"];
         target_attributes_class_name: Option<&'a str> =
             ["status", "modifyVolumeStatus", "targetVolumeAttributesClassName"];
     }
@@ -45,6 +48,7 @@ object_views! {
         csi: CsiSource<'a> = ["spec", "csi"];
         host_path: Option<&'a str> = ["spec", "hostPath", "path"];
         host_path_type: Option<&'a str> = ["spec", "hostPath", "type"];
+        local: Option<&'a Value> = ["spec", "local"];
         local_path: Option<&'a str> = ["spec", "local", "path"];
         local_fs_type: Option<&'a str> = ["spec", "local", "fsType"];
         nfs_server: Option<&'a str> = ["spec", "nfs", "server"];
@@ -55,6 +59,15 @@ object_views! {
         flex_volume: Option<&'a Value> = ["spec", "flexVolume"];
         flex_driver: Option<&'a str> = ["spec", "flexVolume", "driver"];
         flex_secret: ObjectReference<'a> = ["spec", "flexVolume", "secretRef"];
+    }
+
+    /// A view of an object as a VolumeAttachment.
+    struct VolumeAttachment = as_attachment: VolumeAttachment {
+        volume_name: Option<&'a str> = ["spec", "source", "persistentVolumeName"];
+        node_name: Option<&'a str> = ["spec", "nodeName"];
+        attached: bool = ["status", "attached"];
+        attach_error: Option<&'a str> = ["status", "attachError", "message"];
+        detach_error: Option<&'a str> = ["status", "detachError", "message"];
     }
 }
 

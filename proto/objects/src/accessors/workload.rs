@@ -17,6 +17,7 @@ object_views! {
         template, set_pod_template: Option<&'a Value> = ["spec", "template"];
         pod_labels: BTreeMap<&'a str, &'a str> = ["spec", "template", "metadata", "labels"];
         pod_labels_json: Option<&'a Value> = ["spec", "template", "metadata", "labels"];
+        pod_annotations_json: Option<&'a Value> = ["spec", "template", "metadata", "annotations"];
         pod_spec: PodSpec<'a> = ["spec", "template", "spec"];
         pod_spec_json: Option<&'a Value> = ["spec", "template", "spec"];
         volume_claim_templates: &'a [Value] = ["spec", "volumeClaimTemplates"];
@@ -56,8 +57,10 @@ object_views! {
         pod_failure_rules: Option<&'a Value> = ["spec", "podFailurePolicy", "rules"];
         pod_replacement_policy: Option<&'a str> = ["spec", "podReplacementPolicy"];
         manual_selector: bool = ["spec", "manualSelector"];
+        managed_by: Option<&'a str> = ["spec", "managedBy"];
         suspend: bool = ["spec", "suspend"];
         start_time, set_start_time: Option<&'a str> = ["status", "startTime"];
+        start_time_json: Option<&'a Value> = ["status", "startTime"];
         completion_time, set_completion_time: Option<&'a str> = ["status", "completionTime"];
         active: Option<i64> = ["status", "active"];
         ready: Option<i64> = ["status", "ready"];
@@ -77,7 +80,10 @@ object_views! {
         failed_jobs_history_limit: Option<i64> = ["spec", "failedJobsHistoryLimit"];
         suspend: Option<bool> = ["spec", "suspend"];
         job_template: Option<&'a Value> = ["spec", "jobTemplate"];
+        job_labels_json: Option<&'a Value> = ["spec", "jobTemplate", "metadata", "labels"];
+        job_annotations_json: Option<&'a Value> = ["spec", "jobTemplate", "metadata", "annotations"];
         job_spec: Option<&'a Value> = ["spec", "jobTemplate", "spec"];
+        job_managed_by: Option<&'a str> = ["spec", "jobTemplate", "spec", "managedBy"];
         pod_template: Option<&'a Value> = ["spec", "jobTemplate", "spec", "template"];
         pod_labels_json: Option<&'a Value> = ["spec", "jobTemplate", "spec", "template", "metadata", "labels"];
         active, set_active_jobs: &'a [Value] = ["status", "active"];

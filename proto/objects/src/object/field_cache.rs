@@ -16,7 +16,7 @@ use quorate_proto::{clock::Timestamp, ids::NodeId};
 use serde_json::Value;
 
 use super::{Object, Owner};
-use crate::kinds::{CONFIGMAPS, EVENTS, NODES, PODS, SECRETS};
+use crate::kinds::{CLUSTERS, CONFIGMAPS, EVENTS, NODES, PODS, SECRETS};
 
 /// The `status.reason` of a pod whose node is unreachable.
 pub const LOST: &str = "NodeLost";
@@ -62,13 +62,26 @@ pub(crate) struct FieldCache {
     pub(crate) event: Option<Box<EventTimes>>,
     /// The fields of a Node.
     pub(crate) node_fields: Option<Box<NodeFields>>,
-    /// Present in a ConfigMap or a Secret, which can hold settings.
+    /// Present in a ConfigMap, a Secret or a Cluster, which can hold settings.
     pub(crate) settings: Option<Box<ParsedSettings>>,
 }
 
 /// The settings in an object, once they have been read. Their types belong to other crates.
+///
+/// It is a list with one entry per type, because one object can be read as several.
 #[derive(Debug, Default)]
-pub(crate) struct ParsedSettings(pub(crate) OnceLock<Arc<dyn Any + Send + Sync>>);
+pub(crate) struct ParsedSettings {
+    first: OnceLock<Arc<dyn Any + Send + Sync>>,
+    rest: OnceLock<Box<Self>>,
+}
+
+impl ParsedSettings {
+    /// Returns the entry of a type, and adds it if it is missing.
+    pub(crate) fn get_or_parse<Settings: Send + Sync + 'static>(&self, parse: impl Fn() -> Settings) -> Arc<Settings> {
+        let first = self.first.get_or_init(|| Arc::new(parse()));
+        Arc::clone(first).downcast().unwrap_or_else(|_| self.rest.get_or_init(Box::default).get_or_parse(parse))
+    }
+}
 
 /// Whether the settings have been read is no property of the object.
 impl PartialEq for ParsedSettings {
@@ -111,9 +124,10 @@ impl FieldCache {
     fn new(object: &Object) -> Self {
         let spec = object.as_pod().spec();
         let terminating = object.deletion_timestamp().is_some();
-        let grace = object.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64);
+        let grace = object.deletion_grace_seconds();
         let ended = matches!(object.text(&["status", "phase"]), Some("Succeeded" | "Failed"));
         let ready = object.as_pod().status().condition("Ready").filter(|ready| ready.status() == Some("True"));
+        let holds_settings = [&CONFIGMAPS, &SECRETS, &CLUSTERS].iter().any(|kind| object.kind() == kind.kind);
         Self {
             terminating,
             owners: object.items(&["metadata", "ownerReferences"]).iter().map(owner).collect(),
@@ -133,7 +147,7 @@ impl FieldCache {
             has_resource_claims: !object.items(&["spec", "resourceClaims"]).is_empty(),
             names: if object.kind() == PODS.kind { pod_names(object).map(Box::new) } else { None },
             node_fields: (object.kind() == NODES.kind).then(|| Box::new(node_fields(object))),
-            settings: (object.kind() == CONFIGMAPS.kind || object.kind() == SECRETS.kind).then(Box::default),
+            settings: holds_settings.then(Box::default),
             event: if object.kind() == EVENTS.kind { event_times(object).map(Box::new) } else { None },
         }
     }
@@ -152,7 +166,7 @@ fn node_fields(node: &Object) -> NodeFields {
     NodeFields {
         id: id.filter(|_| !is_retired),
         is_retired,
-        created: node.creation_timestamp().and_then(|text| text.parse().ok()),
+        created: node.creation_time(),
         architecture: non_empty(node.as_node().status().architecture()),
         has_taints: spec.taints().next().is_some(),
         has_pressure: PRESSURE_CONDITIONS.iter().any(|condition| node.is_true(condition)),
@@ -176,7 +190,7 @@ fn event_times(event: &Object) -> Option<EventTimes> {
         &["metadata", "creationTimestamp"],
     ];
     let last_seen = fields.iter().find_map(|path| event.text(path)?.parse().ok())?;
-    Some(EventTimes { created: event.creation_timestamp().and_then(|text| text.parse().ok()), last_seen })
+    Some(EventTimes { created: event.creation_time(), last_seen })
 }
 
 /// Returns the string if it is present and not empty.

@@ -22,6 +22,18 @@ pub fn resource_name(page_size: u64) -> String {
     format!("{PREFIX}{}", to_quantity(page_size))
 }
 
+/// Formats a page size in bytes as the kernel does in the names of the hugetlb controller's files, such as `2MB`.
+#[must_use]
+pub fn cgroup_size_name(page_size: u64) -> String {
+    if page_size >= 1 << 30 {
+        format!("{}GB", page_size >> 30)
+    } else if page_size >= 1 << 20 {
+        format!("{}MB", page_size >> 20)
+    } else {
+        format!("{}KB", page_size >> 10)
+    }
+}
+
 /// Converts an amount of bytes to a quantity in binary notation.
 #[must_use]
 pub fn to_quantity(bytes: u64) -> Quantity {

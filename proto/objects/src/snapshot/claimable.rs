@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::{
     address_request::requested_addresses,
+    json_list::items,
     kinds::{INGRESSES, SERVICES},
     object::Object,
 };
@@ -80,7 +81,7 @@ fn ingress_requests(ingress: &Object) -> BTreeSet<Claimable<'_>> {
         requests.insert(Claimable::Host(rule["host"].as_str().unwrap_or_default()));
     }
     for entry in ingress.items(&["spec", "tls"]) {
-        let hosts = entry["hosts"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let hosts = items(&entry["hosts"]).iter().filter_map(Value::as_str);
         requests.extend(hosts.filter(|host| !host.is_empty()).map(Claimable::Host));
     }
     if ingress.at(&["spec", "defaultBackend"]).is_some_and(Value::is_object) {

@@ -84,12 +84,7 @@ fn volume_handle(volume: &Object) -> Option<(&str, String)> {
 
 /// Iterates over the unique names of the volumes that a Node is granted or lists in use.
 fn node_volumes(node: &Object) -> impl Iterator<Item = &str> {
-    let granted = node.items(&["status", "volumesAttached"]).iter().filter_map(|grant| grant["name"].as_str());
-    granted.chain(node.items(&["status", "volumesInUse"]).iter().filter_map(Value::as_str))
-}
-
-fn attachment_source(attachment: &Object) -> Option<&str> {
-    attachment.text(&["spec", "source", "persistentVolumeName"])
+    node.as_node().granted_volumes().chain(node.as_node().volumes_in_use())
 }
 
 /// Returns the addresses that belong to a pod, a Node or a Service.
@@ -136,7 +131,7 @@ pub(super) fn terms(key: &Key, object: &Object) -> Vec<Term> {
     } else if PERSISTENTVOLUMES.matches_key(key) {
         terms.extend(volume_handle(object).map(|(driver, handle)| Term::volume_handle(driver, &handle)));
     } else if VOLUMEATTACHMENTS.matches_key(key) {
-        terms.extend(attachment_source(object).map(Term::attachment_source));
+        terms.extend(object.as_attachment().volume_name().map(Term::attachment_source));
     } else {
         let requests = Claimable::requested_by(key, object);
         let wildcards: BTreeSet<String> = requests.iter().filter_map(|item| covering_wildcard(item.host()?)).collect();
@@ -257,7 +252,8 @@ impl Snapshot {
     pub fn attachments_of(&self, volume: &str) -> Vec<&Stored> {
         let found = self.lookup(Term::attachment_source(volume));
         let attachments = found.filter(|stored| VOLUMEATTACHMENTS.matches_key(&stored.key));
-        attachments.filter(|stored| attachment_source(&stored.object) == Some(volume)).map(AsRef::as_ref).collect()
+        let of_volume = attachments.filter(|stored| stored.object.as_attachment().volume_name() == Some(volume));
+        of_volume.map(AsRef::as_ref).collect()
     }
 
     /// Iterates over the Ingresses or Services of any class that request something, in key order.

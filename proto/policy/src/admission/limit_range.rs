@@ -85,9 +85,9 @@ pub enum LimitRangeError {
 }
 
 /// Iterates over the limits of one type (`Container`, `Pod`) in all LimitRanges of a namespace.
-fn items<'a>(ranges: &[&'a Object], limit_type: &'a str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    let items = ranges.iter().filter_map(|range| range.at(&["spec", "limits"])?.as_array()).flatten();
-    items.filter(move |item| item["type"] == limit_type).collect::<Vec<_>>().into_iter()
+fn items<'a>(ranges: &'a [&'a Object], limit_type: &'a str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    let items = ranges.iter().flat_map(|range| range.items(&["spec", "limits"]));
+    items.filter(move |item| item["type"] == limit_type)
 }
 
 /// Sets default limits and requests on containers that omit them. A missing default limit falls

@@ -3,8 +3,8 @@
 //! As in Kubernetes, it covers `secret` volumes, variables and `imagePullSecrets`, but no other volume.
 
 use quorate_objects::{
-    identity, kinds::SERVICEACCOUNTS, object::Object, pod::container_options::PodDefinition, quoting::sanitize,
-    snapshot::Snapshot,
+    identity, json_list::items, kinds::SERVICEACCOUNTS, object::Object, pod::container_options::PodDefinition,
+    quoting::sanitize, snapshot::Snapshot,
 };
 use serde_json::Value;
 
@@ -34,9 +34,9 @@ fn check_lists(pod: &Object, account: &Object) -> Result<(), AdmissionError> {
     let mut mounted: Vec<&Value> = Vec::new();
     mounted.extend(pod.items(&["spec", "volumes"]).iter().map(|volume| &volume["secret"]["secretName"]));
     for container in PodDefinition::find(pod).into_iter().flat_map(PodDefinition::containers) {
-        let variables = container["env"].as_array().into_iter().flatten();
+        let variables = items(&container["env"]).iter();
         mounted.extend(variables.map(|variable| &variable["valueFrom"]["secretKeyRef"]["name"]));
-        let sources = container["envFrom"].as_array().into_iter().flatten();
+        let sources = items(&container["envFrom"]).iter();
         mounted.extend(sources.map(|source| &source["secretRef"]["name"]));
     }
     let pulled: Vec<&Value> = pod.items(&["spec", "imagePullSecrets"]).iter().map(|secret| &secret["name"]).collect();

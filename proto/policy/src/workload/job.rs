@@ -24,24 +24,22 @@ const BUILTIN_MANAGER: &str = "kubernetes.io/job-controller";
 
 /// Returns the controller that the `managedBy` of a Job's spec names, unless that is the built-in one.
 #[must_use]
-pub fn external_manager(spec: &Value) -> Option<&str> {
-    spec["managedBy"].as_str().filter(|name| !name.is_empty() && *name != BUILTIN_MANAGER)
+pub fn external_manager(managed_by: Option<&str>) -> Option<&str> {
+    managed_by.filter(|name| !name.is_empty() && *name != BUILTIN_MANAGER)
 }
 
 /// Returns whether another controller creates a Job's pods and writes its status.
 #[must_use]
 pub fn is_managed_externally(job: &Object) -> bool {
-    job.at(&["spec"]).and_then(external_manager).is_some()
+    external_manager(job.as_job().managed_by()).is_some()
 }
 
 /// Builds a Job from a CronJob's template. The caller sets the owner reference.
 #[must_use]
 pub fn from_cron_job(cron: &Object, name: &str) -> Value {
-    let template = |path: &[&str]| {
-        let path = [&["spec", "jobTemplate"][..], path].concat();
-        cron.at(&path).cloned().unwrap_or_else(|| json!({}))
-    };
-    let mut annotations = template(&["metadata", "annotations"]);
+    let cron = cron.as_cron_job();
+    let or_empty = |field: Option<&Value>| field.cloned().unwrap_or_else(|| json!({}));
+    let mut annotations = or_empty(cron.job_annotations_json());
     if let Value::Object(annotations) = &mut annotations {
         // An earlier release may have stored a user's pin in the template.
         annotations.retain(|key, _| !is_pin_annotation(key));
@@ -51,10 +49,10 @@ pub fn from_cron_job(cron: &Object, name: &str) -> Value {
         "kind": JOBS.kind,
         "metadata": {
             "name": name,
-            "labels": template(&["metadata", "labels"]),
+            "labels": or_empty(cron.job_labels_json()),
             "annotations": annotations,
         },
-        "spec": template(&["spec"]),
+        "spec": or_empty(cron.job_spec()),
     })
 }
 

@@ -86,9 +86,12 @@ pub fn revision(object: &Object) -> Option<i64> {
 /// Returns the pod template of a workload or a revision object.
 #[must_use]
 pub fn template(object: &Object) -> &Value {
-    let path: &[&str] =
-        if is_controller_revision(object) { &["data", "spec", "template"] } else { &["spec", "template"] };
-    object.at(path).unwrap_or(&Value::Null)
+    let template = if is_controller_revision(object) {
+        object.at(&["data", "spec", "template"])
+    } else {
+        object.as_workload().template()
+    };
+    template.unwrap_or(&Value::Null)
 }
 
 /// Returns whether two pod templates are semantically equal, ignoring the `pod-template-hash`

@@ -1,4 +1,4 @@
-use quorate_objects::kinds::{CONFIGMAPS, Kind};
+use quorate_objects::kinds::{CLUSTERS, CONFIGMAPS, Kind};
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 

@@ -106,7 +106,7 @@ impl<'a> PortHolder<'a> {
     #[must_use]
     pub fn conflict(self, port: u16) -> PortConflict {
         match self {
-            Self::Service(service) => PortConflict::Service { port, service: qualified_name(&service.object) },
+            Self::Service(service) => PortConflict::Service { port, service: service.object.namespaced_name() },
             Self::IngressController => PortConflict::IngressController(port),
         }
     }
@@ -132,7 +132,7 @@ pub fn service_port_conflict(snapshot: &Snapshot, service: &Object) -> Option<Po
         // Nodes always serve a node port first. The allocator hands out none that has a holder.
         if let Some(owner) = node_port_owner(snapshot, protocol, port).filter(|owner| !is_same_service(owner, service))
         {
-            return Some(PortConflict::NodePort { port, service: qualified_name(owner) });
+            return Some(PortConflict::NodePort { port, service: owner.namespaced_name() });
         }
     }
     None
@@ -176,8 +176,4 @@ fn node_port_owner(snapshot: &Snapshot, wanted: Protocol, number: u16) -> Option
 
 fn is_same_service(one: &Object, other: &Object) -> bool {
     one.namespace() == other.namespace() && one.name() == other.name()
-}
-
-fn qualified_name(service: &Object) -> String {
-    format!("{}/{}", service.namespace().unwrap_or_default(), service.name())
 }

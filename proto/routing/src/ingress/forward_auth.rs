@@ -19,8 +19,8 @@ const SENT_HEADERS: [(&str, &[&str]); 7] = [
     ("x-original-url", &["$scheme://$http_host$request_uri"]),
 ];
 
-/// The headers that frame or route a request, which the authentication service may not replace.
-const RESERVED_HEADERS: [&str; 8] =
+/// The headers that frame or route a request, which are never copied to or from the authentication service.
+pub const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "expect", "host", "keep-alive", "te", "transfer-encoding", "upgrade"];
 
 /// Forward authentication.

@@ -39,6 +39,12 @@ pub fn www_alias(host: &str) -> Option<String> {
     Some(host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
 }
 
+/// Returns whether `host` belongs to another namespace than that of `ingress`.
+#[must_use]
+pub fn is_foreign_host(snapshot: &Snapshot, ingress: &Object, host: &str) -> bool {
+    Ownership::of(snapshot, host).is_some_and(|ownership| Some(ownership.namespace()) != ingress.namespace())
+}
+
 /// The standing of a route on a host. A route cannot shadow the access control of a smaller rank.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {

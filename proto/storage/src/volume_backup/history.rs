@@ -2,8 +2,13 @@
 //!
 //! They are annotations that only the cluster writes, so they outlive the records of the operations.
 
+use std::time::Duration;
+
 use quorate_objects::object::Object;
-use quorate_proto::clock::{Timestamp, rfc3339};
+use quorate_proto::{
+    clock::{Timestamp, rfc3339},
+    limits::backoff::Backoff,
+};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -17,11 +22,8 @@ pub const FAILURE: &str = "quorate.dev/backup-failure";
 /// Maximum length of a recorded error, in bytes.
 const MAX_ERROR_LEN: usize = 1024;
 
-/// Seconds from a first failure to the retry. Each further failure doubles them.
-const FIRST_RETRY_DELAY: u64 = 60;
-
-/// Maximum number of seconds from a failure to the retry.
-const MAX_RETRY_DELAY: u64 = 3600;
+/// The time from a failure to the retry.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 
 /// Seconds by which a recorded time may lie in the future and still count.
 pub(super) const MAX_CLOCK_SKEW: i64 = 300;
@@ -96,7 +98,7 @@ impl History {
             let every_seconds = target.schedule.map_or(0, |schedule| schedule.every_seconds);
             let due = last_backup.map_or(target.configured, |last| last.saturating_add_unsigned(every_seconds));
             let lasted = u64::try_from(time.saturating_sub(due)).unwrap_or_default();
-            let count = (lasted / FIRST_RETRY_DELAY + 1).ilog2() + 1;
+            let count = (lasted / RETRY_BACKOFF.delay().as_secs() + 1).ilog2() + 1;
             Failure { time, count, error: target.site_backup_error.clone().unwrap_or_default() }
         });
         Self { last_backup, failure }
@@ -107,8 +109,7 @@ impl History {
     pub fn next_due(&self, every_seconds: u64, now: i64) -> i64 {
         let regular = self.last_backup.map_or(now, |time| time.saturating_add_unsigned(every_seconds));
         let Some(failure) = &self.failure else { return regular };
-        let backoff = FIRST_RETRY_DELAY.saturating_mul(2_u64.saturating_pow(failure.count.saturating_sub(1)));
-        let delay = backoff.min(MAX_RETRY_DELAY).min(every_seconds);
+        let delay = RETRY_BACKOFF.delay_after(failure.count.saturating_sub(1)).as_secs().min(every_seconds);
         regular.max(failure.time.saturating_add_unsigned(delay))
     }
 }

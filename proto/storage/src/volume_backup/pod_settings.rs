@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::{json_list, object::Object, pod::container_options::PodDefinition};
+use quorate_objects::{accessors::PodSpec, object::Object, pod::container_options::PodDefinition};
 use serde_json::Value;
 
 use super::annotation::{AnnotationError, parse_duration};
@@ -112,7 +112,5 @@ fn parse_arguments(text: &str) -> Result<Vec<String>, AnnotationError> {
 
 /// Returns whether a pod spec has a regular container or a sidecar with this name.
 fn keeps_running(spec: &Value, name: &str) -> bool {
-    let init_containers = json_list::items(&spec["initContainers"]).iter();
-    let sidecars = init_containers.filter(|container| container["restartPolicy"] == "Always");
-    json_list::items(&spec["containers"]).iter().chain(sidecars).any(|container| container["name"] == name)
+    PodSpec::new(spec).long_running_containers().any(|container| container.name() == Some(name))
 }

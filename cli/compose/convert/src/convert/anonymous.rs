@@ -104,7 +104,7 @@ impl AnonymousClaims {
         if self.assigned.contains(name) {
             return false;
         }
-        match context.site.cluster.as_ref().and_then(|cluster| cluster.claims.get(name)) {
+        match context.site.claim(name) {
             // Release 0.2 created claims without a role, and only for the volumes in the file.
             Some(claim) => declaration == Declaration::File && claim.is_own && claim.role.is_none(),
             None => !self.reserved.contains(name),

@@ -36,7 +36,7 @@ pub(super) fn replicated_size(definition: &Node) -> Result<Option<String>> {
 /// Returns the spec of a claim that one node mounts at a time. `definition` is its place in the file.
 pub(super) fn spec(context: &mut Context<'_>, name: &str, replicated_size: Option<&str>, definition: &Node) -> Value {
     let site = context.site;
-    let existing = site.cluster.as_ref().and_then(|cluster| cluster.claims.get(name));
+    let existing = site.claim(name);
     let class = match existing {
         Some(existing) => existing.replicated_class.as_deref(),
         None => replicated_size.map(|_| replicated_volume::CLASS),

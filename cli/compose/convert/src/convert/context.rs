@@ -65,6 +65,13 @@ impl Context<'_> {
         self.warnings.push(warning);
     }
 
+    /// Adds a warning about the manifests, unless one with the same message exists.
+    pub(super) fn warn_manifests_once(&mut self, warning: Diagnostic) {
+        if self.manifest_warnings.iter().all(|other| other.message != warning.message) {
+            self.manifest_warnings.push(warning);
+        }
+    }
+
     /// Warns that a key has no effect.
     pub(super) fn ignore(&mut self, node: &Node, reason: &str) {
         node.mark_read();

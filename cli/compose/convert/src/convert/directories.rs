@@ -105,8 +105,7 @@ impl Directories {
 
     /// Returns the entries for the record, with those of paths that are no longer mounted.
     pub(super) fn into_record(self, context: &Context<'_>) -> BTreeMap<String, Directory> {
-        let record = context.site.cluster.as_ref().and_then(|cluster| cluster.record.as_ref());
-        let mut entries = record.map(|record| record.directories.clone()).unwrap_or_default();
+        let mut entries = context.site.record().map(|record| record.directories.clone()).unwrap_or_default();
         entries.extend(self.known.into_values().map(|known| (known.key, known.directory)));
         entries
     }
@@ -392,7 +391,7 @@ fn claim_name(context: &Context<'_>, path: &Path) -> String {
 /// Returns the name of a directory's claim, if the cluster has it.
 fn existing_claim(context: &Context<'_>, path: &Path, local: Local) -> Option<String> {
     let name = claim_name(context, path);
-    let claim = context.site.cluster.as_ref()?.claims.get(&name)?;
+    let claim = context.site.claim(&name)?;
     let is_directory = matches!(claim.role, None | Some(ClaimRole::Directory));
     (claim.is_own && is_directory && local != Local::File).then_some(name)
 }
@@ -423,8 +422,7 @@ fn follow_host_directory(
     let is_same_node = site.local_node.as_deref() == Some(node);
     if let Some(local_node) = &site.local_node {
         let here = Place::Host { node: local_node.clone(), path: usage.path.display().to_string() };
-        let record = site.cluster.as_ref().and_then(|cluster| cluster.record.as_ref());
-        let is_released = record.is_some_and(|record| record.is_released);
+        let is_released = site.record().is_some_and(|record| record.is_released);
         let has_moved = is_same_node && !Local::inspect(context.files, Path::new(path)).has_files();
         let is_replaced = local.has_files() && (is_released || is_same_node && !is_written);
         // After `down -v`, a new copy of the project must not write to the directories of the old one.

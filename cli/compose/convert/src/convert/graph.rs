@@ -227,9 +227,7 @@ fn dependency(context: &mut Context<'_>, edge: &Edge<'_>, owner: &str, target: &
     }
     let warning = node.report("only `quorate compose up` waits for dependencies; these objects start together");
     // One warning per project is enough.
-    if context.manifest_warnings.iter().all(|other| other.message != warning.message) {
-        context.manifest_warnings.push(warning);
-    }
+    context.warn_manifests_once(warning);
     Some(Dependency { service: dns_label(target), condition, is_required, restarts_dependent })
 }
 

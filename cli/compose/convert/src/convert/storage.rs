@@ -77,8 +77,7 @@ impl<'a> Storage<'a> {
             }
         }
 
-        let deployed = context.site.cluster.as_ref().and_then(|cluster| cluster.record.as_ref());
-        project.record = deployed.cloned().unwrap_or_default();
+        project.record = context.site.record().cloned().unwrap_or_default();
         project.record.directories = sources.directories.into_record(context);
         let anchors = pinning::plan(context, &workloads, &mut project.record)?;
         Ok(Self { mounts, anchors, claims: Claims::default(), project })
@@ -265,7 +264,7 @@ impl Claims {
             None => {}
         }
         // The role decides whether `down -v` deletes the data, so a directory never shares its claim.
-        let existing = context.site.cluster.as_ref().and_then(|cluster| cluster.claims.get(name));
+        let existing = context.site.claim(name);
         if let Some(existing) = existing.and_then(|claim| claim.role.as_ref())
             && (*existing == ClaimRole::Directory) != (*role == ClaimRole::Directory)
         {
@@ -330,7 +329,5 @@ fn warn_about_image_files(context: &mut Context<'_>, member: &Member<'_>) {
     let warning = member.node.report(
         "only `quorate compose up` copies an image's files into a new volume, and keeps the data of an image's VOLUME",
     );
-    if context.manifest_warnings.iter().all(|other| other.message != warning.message) {
-        context.manifest_warnings.push(warning);
-    }
+    context.warn_manifests_once(warning);
 }

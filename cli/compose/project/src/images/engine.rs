@@ -10,13 +10,6 @@ use quorate_proto::rpc::image::ImageName;
 /// Timeout of a query. The engine may be a remote one that is down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// An engine that responds.
-#[derive(Debug, Clone)]
-pub(super) struct Engine {
-    /// The ID that tells it from the engines of other clients.
-    pub(super) id: String,
-}
-
 /// An image in an engine.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct EngineImage {
@@ -25,15 +18,14 @@ pub(super) struct EngineImage {
     pub(super) source: Option<String>,
 }
 
-impl Engine {
-    pub(super) async fn find() -> Option<Self> {
-        Some(Self { id: query(&["info", "--format={{.ID}}"]).await? })
-    }
+/// Returns the ID that tells the engine from those of other clients, if an engine responds.
+pub(super) async fn id() -> Option<String> {
+    query(&["info", "--format={{.ID}}"]).await
 }
 
-/// Returns the image that an engine has under a name.
-pub(super) async fn image(engine: Option<&Engine>, name: &str) -> Option<EngineImage> {
-    let parsed = name.parse::<ImageName>().ok().filter(|_| engine.is_some())?;
+/// Returns the image that the engine has under a name.
+pub(super) async fn image(name: &str) -> Option<EngineImage> {
+    let parsed = name.parse::<ImageName>().ok()?;
     // The engine would take a name such as `3f2a` for the start of an ID, so the tag is spelt out.
     let tagged =
         if parsed.is_latest() && !name.ends_with(":latest") { format!("{name}:latest") } else { name.to_owned() };

@@ -52,7 +52,7 @@ pub(super) async fn apply(
     let mut inputs = update.inputs.clone();
     for dependency in service.dependencies.iter().filter(|dependency| dependency.restarts_dependent) {
         let pods = readiness::pods(objects, Some(&dependency.service));
-        inputs.extend(pods.filter_map(|pod| pod.text(&["status", "podIP"])).map(str::to_owned));
+        inputs.extend(pods.filter_map(|pod| pod.as_pod().status().pod_ip()).map(str::to_owned));
     }
     inputs.extend(stored.and_then(|stored| recreation_input(stored, update.recreates)));
     inputs.sort();

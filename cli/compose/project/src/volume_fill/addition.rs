@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_compose::{ClaimMount, ClaimOrigin};
-use quorate_objects::object::Object;
+use quorate_objects::{accessors::Container, object::Object};
 
 /// The key of the project's record that lists the [`Addition::key`] of each copy that has begun and not
 /// ended. The next `up` repeats these, although the claim has the path.
@@ -42,11 +42,12 @@ impl<'a> Addition<'a> {
     /// Returns whether a pod mounts the path, which an earlier `up` has therefore checked.
     pub(super) fn is_mounted(&self, pods: &[Object]) -> bool {
         pods.iter().any(|pod| {
-            let mut volumes = pod.items(&["spec", "volumes"]).iter();
-            let volume = volumes.find(|it| it["persistentVolumeClaim"]["claimName"] == self.mount.claim.as_str());
-            let containers = pod.items(&["spec", "containers"]).iter();
-            let mut mounts = containers.filter_map(|container| container["volumeMounts"].as_array()).flatten();
-            volume.is_some_and(|volume| mounts.any(|it| it["name"] == volume["name"] && it["subPath"] == self.sub_path))
+            let spec = pod.as_pod().spec();
+            let volume = spec.volumes().find(|it| it.claim_name() == Some(self.mount.claim.as_str()));
+            let mut mounts = spec.containers().flat_map(Container::volume_mounts);
+            volume.is_some_and(|volume| {
+                mounts.any(|it| it.name() == volume.name() && it.as_json()["subPath"] == self.sub_path)
+            })
         })
     }
 }

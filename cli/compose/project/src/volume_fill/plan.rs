@@ -12,7 +12,10 @@ use std::{
 use quorate_client::output::escape_control_chars;
 use quorate_compose::{ClaimMount, ClaimOrigin, PROJECT_LABEL, ProjectId, SERVICE_LABEL, dns_label};
 pub(super) use quorate_objects::compose::{FILL_SOURCE, POPULATED};
-use quorate_objects::object::Object;
+use quorate_objects::{
+    accessors::{Container, VolumeMount},
+    object::Object,
+};
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::Value;
 
@@ -367,9 +370,7 @@ fn import_warning(target: Target<'_>, engine_volume: Option<&str>, facts: &Facts
 
 /// Returns the pods that may read or write a claim.
 fn users<'a>(claim: &str, facts: &Facts<'a>) -> Vec<&'a Object> {
-    let has_claim = |pod: &Object| {
-        pod.items(&["spec", "volumes"]).iter().any(|it| it["persistentVolumeClaim"]["claimName"] == claim)
-    };
+    let has_claim = |pod: &Object| pod.as_pod().named_claims().any(|name| name == claim);
     let is_active = |pod: &Object| !pod.as_pod().is_finished() && !is_copy_pod(pod, &facts.project.name);
     facts.pods.iter().filter(|pod| has_claim(pod) && is_active(pod)).collect()
 }
@@ -399,23 +400,22 @@ fn old_pods<'a>(mount: &ClaimMount, facts: &Facts<'a>) -> Vec<&'a Object> {
     }
     // A finished Job keeps a pod for each attempt, and the last one has its result.
     let is_attempt = |pod: &&Object| pod.items(&["metadata", "ownerReferences"]).iter().any(|it| it["kind"] == "Job");
-    let last = finished.into_iter().filter(is_attempt).max_by_key(|&pod| pod.text(&["metadata", "creationTimestamp"]));
+    let last = finished.into_iter().filter(is_attempt).max_by_key(|&pod| pod.creation_timestamp());
     last.into_iter().collect()
 }
 
 fn has_run(pod: &Object, container: &str) -> bool {
-    let status = pod.items(&["status", "containerStatuses"]).iter().find(|status| status["name"] == container);
+    let status = pod.as_pod().status().container_statuses().find(|status| status.name() == Some(container));
     status.is_some_and(|status| {
-        let instances =
-            [&status["state"]["running"], &status["state"]["terminated"], &status["lastState"]["terminated"]];
-        instances.into_iter().any(Value::is_object)
+        let terminated = [status.state().terminated(), status.last_state().terminated()];
+        let has_exited = terminated.into_iter().flatten().any(|instance| instance.as_json().is_object());
+        has_exited || status.state().running().is_some_and(Value::is_object)
     })
 }
 
 fn mount_paths<'a>(pod: &'a Object, container: &str) -> impl Iterator<Item = &'a Path> {
-    let spec = pod.items(&["spec", "containers"]).iter().find(|spec| spec["name"] == container);
-    let mounts = spec.and_then(|spec| spec["volumeMounts"].as_array());
-    mounts.into_iter().flatten().filter_map(|mount| mount["mountPath"].as_str()).map(Path::new)
+    let spec = pod.as_pod().spec().containers().find(|spec| spec.name() == Some(container));
+    spec.into_iter().flat_map(Container::volume_mounts).filter_map(VolumeMount::mount_path).map(Path::new)
 }
 
 /// Returns the pod's mounts inside a volume, relative to it. Their files are not the volume's.

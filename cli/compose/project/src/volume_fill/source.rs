@@ -100,7 +100,7 @@ pub(super) async fn copy_engine_volume(upload: &Upload<'_>, volume: &str, err: &
 /// Returns the directory in which a pod has the data for a mount.
 pub(super) fn container_directory(pod: &Object, mount: &ClaimMount) -> RemoteDirectory {
     RemoteDirectory {
-        namespace: pod.text(&["metadata", "namespace"]).unwrap_or_default().to_owned(),
+        namespace: pod.namespace().unwrap_or_default().to_owned(),
         pod: pod.name().to_owned(),
         container: mount.container.clone(),
         path: mount.path.clone(),

@@ -2,15 +2,15 @@
 
 use std::io;
 
-use quorate_client::output::{Console, TableWriter};
+use quorate_client::output::{self, Console, short_backup_id};
 use quorate_node::recovery::backup::RestoreTarget;
 use quorate_operations::site::{catalog::SiteBackup, plan::SitePlan};
 
-use crate::commands::site::target::{short_id, time_text};
+use crate::commands::site::target::time_text;
 
 /// Names the selected backup, and warns if the target also has those of another cluster.
 pub(super) fn print_choice(selected: &SiteBackup, backups: &[SiteBackup], console: &mut Console<'_>) -> io::Result<()> {
-    writeln!(console.out, "Selected site backup {} of {}.", short_id(&selected.id), time_text(selected.time))?;
+    writeln!(console.out, "Selected site backup {} of {}.", short_backup_id(&selected.id), time_text(selected.time))?;
     if backups.iter().any(|backup| backup.cluster != selected.cluster) {
         writeln!(
             console.err,
@@ -22,17 +22,17 @@ pub(super) fn print_choice(selected: &SiteBackup, backups: &[SiteBackup], consol
 
 /// Prints the volumes and images that are restored.
 pub(super) fn print_plan(plan: &SitePlan, console: &mut Console<'_>) -> io::Result<()> {
-    let mut rows = vec![["NAMESPACE", "CLAIM", "BACKUP", "TIME"].map(str::to_owned).to_vec()];
+    let mut rows = Vec::new();
     for restore in &plan.restores {
-        let backup = short_id(&restore.snapshot);
+        let backup = short_backup_id(&restore.snapshot);
         for claim in &restore.claims {
             rows.push(vec![restore.namespace.clone(), claim.clone(), backup.to_owned(), time_text(restore.time)]);
         }
     }
     writeln!(console.out, "\nImages to restore:   {}", plan.images.len())?;
-    writeln!(console.out, "Volumes to restore:  {}\n", rows.len() - 1)?;
+    writeln!(console.out, "Volumes to restore:  {}\n", rows.len())?;
     if !plan.restores.is_empty() {
-        TableWriter::default().print(&rows, console.out)?;
+        output::table(&["NAMESPACE", "CLAIM", "BACKUP", "TIME"], rows, console.out)?;
         writeln!(console.out)?;
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! Tests of device plugins and of the pod resources API, over real sockets.
 
 use quorate_plugins::{
-    device_plugin::{Empty, HEALTHY, VERSION},
+    device_plugin::{HEALTHY, VERSION},
     grpc::{self, Client, Code},
     pod_resources::{
         AllocatableResourcesResponse, GET, GET_ALLOCATABLE_RESOURCES, GetPodResourcesRequest, GetPodResourcesResponse,
@@ -94,7 +94,7 @@ async fn pods_get_the_healthy_devices_that_the_plugin_prefers() {
     machine.until_status_shows("third", "1 of this node's 3 are unhealthy").await;
 
     let client = Client::new(machine.directory.path().join("pod-resources/kubelet.sock"));
-    let listed: ListPodResourcesResponse = client.call(LIST, &Empty {}, CALL_TIMEOUT).await.unwrap();
+    let listed: ListPodResourcesResponse = client.call(LIST, &(), CALL_TIMEOUT).await.unwrap();
     assert_eq!(listed.pod_resources.len(), 3);
     let mut request = GetPodResourcesRequest { pod_name: "first".to_owned(), pod_namespace: "shop".to_owned() };
     let found: GetPodResourcesResponse = client.call(GET, &request, CALL_TIMEOUT).await.unwrap();
@@ -105,8 +105,7 @@ async fn pods_get_the_healthy_devices_that_the_plugin_prefers() {
     request.pod_name = "unknown".to_owned();
     let missing = client.call::<_, GetPodResourcesResponse>(GET, &request, CALL_TIMEOUT).await;
     assert_eq!(missing.unwrap_err().code, Code::NotFound);
-    let all: AllocatableResourcesResponse =
-        client.call(GET_ALLOCATABLE_RESOURCES, &Empty {}, CALL_TIMEOUT).await.unwrap();
+    let all: AllocatableResourcesResponse = client.call(GET_ALLOCATABLE_RESOURCES, &(), CALL_TIMEOUT).await.unwrap();
     assert_eq!(Vec::from_iter(all.devices.into_iter().flat_map(|device| device.device_ids)), ["a", "c 1"]);
 
     plugin.set_health("b", HEALTHY);

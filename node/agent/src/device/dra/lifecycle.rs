@@ -2,11 +2,7 @@
 //!
 //! Invariant: the calls for one claim never overlap, and no call delays another claim.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quorate_objects::{
     kinds::PODS,
@@ -15,10 +11,7 @@ use quorate_objects::{
 };
 use quorate_plugins::dra::{CallError, PREPARE, UNPREPARE};
 use quorate_runtime::{Container, ContainerSpec};
-use tokio::{
-    sync::{Mutex, OwnedMutexGuard},
-    time::{Instant, sleep, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{
     claims::{ClaimUse, PreparedDevice},
@@ -119,7 +112,7 @@ impl DeviceManager {
     }
 
     async fn prepare_claim(&self, wanted: &ClaimUse, sandbox: &str) -> Result<(), ClaimFailure> {
-        let _lock = self.lock_claim(&wanted.claim.uid).await;
+        let _lock = self.claim_locks.lock(&wanted.claim.uid).await;
         // Another container of the pod may have held the lock.
         if self.is_prepared(&wanted.pod, &wanted.entry, sandbox) {
             return Ok(());
@@ -153,7 +146,7 @@ impl DeviceManager {
     }
 
     async fn release_claim(&self, used: &ClaimUse) -> Result<(), ClaimFailure> {
-        let _lock = self.lock_claim(&used.claim.uid).await;
+        let _lock = self.claim_locks.lock(&used.claim.uid).await;
         let is_last = self.state().ledger.records.claims.is_last(used);
         if is_last {
             let claim = used.claim.to_message();
@@ -208,18 +201,6 @@ impl DeviceManager {
             drivers.push(driver.clone());
         }
         Ok(drivers)
-    }
-
-    async fn lock_claim(&self, uid: &str) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut state = self.state();
-            state.claim_locks.retain(|_, lock| lock.strong_count() > 0);
-            let known: Option<Arc<Mutex<()>>> = state.claim_locks.get(uid).and_then(Weak::upgrade);
-            let lock = known.unwrap_or_default();
-            state.claim_locks.insert(uid.to_owned(), Arc::downgrade(&lock));
-            lock
-        };
-        lock.lock_owned().await
     }
 }
 

@@ -114,7 +114,8 @@ impl PodVolumes<'_> {
         let is_set = |source: &str| {
             stored.and_then(|stored| stored.at(&["spec", source, "readOnly"])).is_some_and(|flag| *flag == true)
         };
-        is_declared_read_only(volume) || is_set("csi") || is_set("iscsi") || is_set("fc") || is_set("flexVolume")
+        let is_read_only_csi = stored.is_some_and(|stored| stored.as_volume().csi().read_only());
+        is_declared_read_only(volume) || is_read_only_csi || is_set("iscsi") || is_set("fc") || is_set("flexVolume")
     }
 
     /// Decides how a volume is relabelled.

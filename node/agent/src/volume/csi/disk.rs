@@ -45,7 +45,7 @@ impl DiskDriver {
 
     pub(super) async fn stage(&self, request: &NodeStageVolumeRequest) -> Result<(), DiskError> {
         let staging = &request.staging_target_path;
-        if file_system::is_mounted(staging).await? {
+        if layout::check_mounted(staging).await? {
             return Ok(());
         }
         let settings = mount_settings(request.volume_capability.as_ref());
@@ -65,7 +65,7 @@ impl DiskDriver {
 
     pub(super) async fn publish(&self, request: &NodePublishVolumeRequest) -> Result<(), DiskError> {
         let target = &request.target_path;
-        if file_system::is_mounted(target).await? {
+        if layout::check_mounted(target).await? {
             return Ok(());
         }
         let path = PathBuf::from(target);
@@ -80,7 +80,7 @@ impl DiskDriver {
         }
         let staging = &request.staging_target_path;
         // The pod would otherwise write to the node's own disk.
-        if !file_system::is_mounted(staging).await? {
+        if !layout::check_mounted(staging).await? {
             return Err(DiskError::NotStaged { path: staging.clone() });
         }
         layout::blocking(move || fs::create_dir_all(&path).map_err(|error| CsiError::io("create", &path, &error)))

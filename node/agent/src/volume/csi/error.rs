@@ -115,7 +115,7 @@ impl CsiError {
     /// Converts the error to one that concerns a single pod. A timeout or an outage of the runtime
     /// would be taken for a fault of the whole node.
     pub(super) fn to_runtime_error(&self, what: impl Into<String>) -> RuntimeError {
-        RuntimeError::Host { what: what.into(), because: self.to_string() }
+        RuntimeError::host(what, self)
     }
 }
 

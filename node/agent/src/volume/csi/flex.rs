@@ -92,7 +92,7 @@ impl FlexDriver {
         if capabilities.attach.unwrap_or(true) {
             return Err(FlexError::NeedsAttach { driver: driver.to_owned() });
         }
-        if !is_mounted(&request.target_path).await? {
+        if !layout::check_mounted(&request.target_path).await? {
             self.mount(driver, request).await?;
         }
         Ok(capabilities.fs_group.unwrap_or(true))
@@ -121,7 +121,7 @@ impl FlexDriver {
     pub(super) async fn unpublish(&self, request: &NodeUnpublishVolumeRequest) -> Result<(), FlexError> {
         let target = request.target_path.as_str();
         // A mount is not inspected, because it may hang.
-        if !is_mounted(target).await? {
+        if !layout::check_mounted(target).await? {
             match tokio::fs::symlink_metadata(target).await {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -132,7 +132,7 @@ impl FlexDriver {
         if !matches!(unmounted, Err(FlexError::NotSupported { .. })) {
             return unmounted.map(drop);
         }
-        if is_mounted(target).await? {
+        if layout::check_mounted(target).await? {
             Program::new("umount").args(["--", target]).run().await?;
         }
         Ok(())
@@ -161,9 +161,4 @@ impl FlexDriver {
         }
         Ok(reply)
     }
-}
-
-async fn is_mounted(path: &str) -> Result<bool, CsiError> {
-    let path = PathBuf::from(path);
-    layout::blocking(move || layout::is_mounted(&path)).await
 }

@@ -225,6 +225,12 @@ pub(super) fn is_mounted(path: &Path) -> Result<bool, CsiError> {
     is_mount_point(path).map_err(|error| CsiError::io("look for a mount at", path, &error))
 }
 
+/// Runs [`is_mounted`] on the blocking thread pool.
+pub(super) async fn check_mounted(path: &str) -> Result<bool, CsiError> {
+    let path = PathBuf::from(path);
+    blocking(move || is_mounted(&path)).await
+}
+
 /// Returns a text that changes whenever the host starts. It includes the start time of the first
 /// process, because a host in a container or in namespaces restarts without its kernel.
 pub(super) fn boot_identity() -> Result<String, CsiError> {

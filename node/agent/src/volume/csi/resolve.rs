@@ -71,11 +71,9 @@ pub(crate) fn persistent(
         publish_secret: secret(source.publish_secret()),
         attachment: csi::attachment_name(&driver, &handle, node),
         claim: Some(CsiClaim {
-            name: claim.name().to_owned(),
-            uid: claim.uid().to_owned(),
-            allows_several_nodes: volume.as_storage().is_shared(),
             stage_secret: secret(source.stage_secret()),
             expand_secret: secret(source.expand_secret()),
+            ..describe_claim(claim, volume)
         }),
         service_account: pod_service_account(bound.spec.service_account_name.as_deref()).to_owned(),
         policy: policy(snapshot, &driver, PERSISTENT, is_exclusive && !fs_type.is_empty()),
@@ -83,6 +81,17 @@ pub(crate) fn persistent(
         handle,
         fs_type,
     })
+}
+
+/// Describes a claim that is bound to `volume`, without the secrets that only a CSI volume has.
+pub(super) fn describe_claim(claim: &Object, volume: &Object) -> CsiClaim {
+    CsiClaim {
+        name: claim.name().to_owned(),
+        uid: claim.uid().to_owned(),
+        allows_several_nodes: volume.as_storage().is_shared(),
+        stage_secret: None,
+        expand_secret: None,
+    }
 }
 
 /// Resolves the inline volume that has `name` in its pod.

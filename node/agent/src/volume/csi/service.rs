@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use quorate_plugins::{
     csi::{
         NodeClient, NodeExpandVolumeRequest, NodeExpandVolumeResponse, NodeGetVolumeStatsRequest,
-        NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeStageVolumeResponse,
-        NodeUnpublishVolumeRequest, NodeUnpublishVolumeResponse, NodeUnstageVolumeRequest, NodeUnstageVolumeResponse,
+        NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeStageVolumeRequest, NodeUnpublishVolumeRequest,
+        NodeUnstageVolumeRequest,
     },
     grpc::{Code, Status},
 };
@@ -32,17 +32,10 @@ pub(super) struct PublishOutcome {
 }
 
 impl NodeService {
-    pub(super) async fn stage_volume(
-        &self,
-        request: &NodeStageVolumeRequest,
-        timeout: Duration,
-    ) -> Result<NodeStageVolumeResponse, Status> {
+    pub(super) async fn stage_volume(&self, request: &NodeStageVolumeRequest, timeout: Duration) -> Result<(), Status> {
         match self {
             Self::Plugin(client) => client.stage_volume(request, timeout).await,
-            Self::BuiltIn(driver) => {
-                Box::pin(driver.stage(request)).await?;
-                Ok(NodeStageVolumeResponse {})
-            }
+            Self::BuiltIn(driver) => Ok(Box::pin(driver.stage(request)).await?),
             Self::Flex(_) => Err(Status::new(Code::Unimplemented, "a `flexVolume` is not staged")),
         }
     }
@@ -51,13 +44,10 @@ impl NodeService {
         &self,
         request: &NodeUnstageVolumeRequest,
         timeout: Duration,
-    ) -> Result<NodeUnstageVolumeResponse, Status> {
+    ) -> Result<(), Status> {
         match self {
             Self::Plugin(client) => client.unstage_volume(request, timeout).await,
-            Self::BuiltIn(driver) => {
-                Box::pin(driver.unstage(request)).await?;
-                Ok(NodeUnstageVolumeResponse {})
-            }
+            Self::BuiltIn(driver) => Ok(Box::pin(driver.unstage(request)).await?),
             Self::Flex(_) => Err(Status::new(Code::Unimplemented, "a `flexVolume` is not staged")),
         }
     }
@@ -84,17 +74,11 @@ impl NodeService {
         &self,
         request: &NodeUnpublishVolumeRequest,
         timeout: Duration,
-    ) -> Result<NodeUnpublishVolumeResponse, Status> {
+    ) -> Result<(), Status> {
         match self {
             Self::Plugin(client) => client.unpublish_volume(request, timeout).await,
-            Self::BuiltIn(driver) => {
-                Box::pin(driver.unpublish(&request.target_path)).await?;
-                Ok(NodeUnpublishVolumeResponse {})
-            }
-            Self::Flex(driver) => {
-                Box::pin(driver.unpublish(request)).await?;
-                Ok(NodeUnpublishVolumeResponse {})
-            }
+            Self::BuiltIn(driver) => Ok(Box::pin(driver.unpublish(&request.target_path)).await?),
+            Self::Flex(driver) => Ok(Box::pin(driver.unpublish(request)).await?),
         }
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use quorate_proto::{
     clock::{Clock, Timestamp},
-    error::{ApiError, Reason},
+    error::ApiError,
     random::Random,
 };
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::{
     backend::{Attributes, User, UserInfo},
     budgets::{BudgetExceeded, BudgetPermit, Budgets, Party, PartyBudgets, Resource},
-    errors::truncate,
+    errors::{http_status, truncate},
     metrics::RequestTimer,
 };
 
@@ -120,7 +120,7 @@ impl RequestRecord {
 
     /// Records the outcome as an error, or as success if there is none.
     pub(crate) fn complete(self, error: Option<&ApiError>) {
-        self.finish(error.map_or(200, |error| status_code(error.reason)));
+        self.finish(error.map_or(200, |error| http_status(error.reason).0.as_u16()));
     }
 }
 
@@ -188,23 +188,4 @@ fn is_routine(Attributes { verb, group, resource, subresource, path, .. }: &Attr
     // The request that imports an uploaded image is recorded, but not each chunk.
     let is_upload = group == "quorate.dev" && subresource == "upload";
     path.is_some() || is_read && !is_sensitive || is_review || is_upload || ROUTINE.contains(&(group, resource))
-}
-
-/// Returns the HTTP status code that corresponds to an error of a QUIC request.
-const fn status_code(reason: Reason) -> u16 {
-    match reason {
-        Reason::BadRequest => 400,
-        Reason::Unauthorized => 401,
-        Reason::Forbidden => 403,
-        Reason::NotFound => 404,
-        Reason::AlreadyExists | Reason::Conflict => 409,
-        Reason::Expired => 410,
-        Reason::TooLarge => 413,
-        Reason::Invalid => 422,
-        Reason::TooManyRequests => 429,
-        Reason::Internal => 500,
-        Reason::Unavailable => 503,
-        Reason::Timeout => 504,
-        Reason::StorageFull => 507,
-    }
 }

@@ -170,7 +170,7 @@ fn is_past_deletion(object: &Object, wall: Timestamp) -> bool {
     let Some(deleted) = object.deletion_timestamp().and_then(|time| time.parse::<Timestamp>().ok()) else {
         return false;
     };
-    let grace = object.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64).unwrap_or_default();
+    let grace = object.deletion_grace_seconds().unwrap_or_default();
     wall.as_second() - deleted.as_second() > grace.saturating_add(DELETION_LEEWAY_SECONDS)
 }
 

@@ -1,11 +1,15 @@
-//! Defaults and validation of CustomResourceDefinitions.
+//! The strategy of CustomResourceDefinitions: their defaults and validation.
 //!
 //! Source: apiextensions-apiserver `pkg/apis/apiextensions/v1/defaults.go` and
 //! `pkg/apis/apiextensions/validation/validation.go`.
 
 use std::collections::BTreeSet;
 
-use quorate_objects::{kinds::is_reserved_group, object::Object};
+use quorate_objects::{
+    kinds::{Kind, is_reserved_group},
+    object::Object,
+};
+use quorate_schema::schema;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -18,6 +22,8 @@ use super::{
 use crate::{
     cel::Budget,
     errors::{FieldError, FieldReason},
+    printers::Column,
+    strategy::Strategy,
     validation::{immutable_field, names},
     webhook::ClientConfig,
 };
@@ -41,48 +47,87 @@ const MAX_VERSIONS: usize = 100;
 /// Maximum number of printer columns per version.
 const MAX_COLUMNS: usize = 100;
 
-/// Removes the unknown keywords from all schemas, and returns their paths.
-pub(crate) fn prune_unknown_keywords(crd: &mut Value) -> Vec<String> {
-    let mut pruned = Vec::new();
-    let versions = crd.pointer_mut("/spec/versions").and_then(Value::as_array_mut).into_iter().flatten();
-    for (index, version) in versions.enumerate() {
-        if let Some(schema) = version.pointer_mut("/schema/openAPIV3Schema") {
-            let path = format!("spec.versions[{index}].schema.openAPIV3Schema");
-            structural::prune_unknown_keywords(&Path::Root(&path), schema, &mut pruned);
+pub(crate) struct CustomResourceDefinitionStrategy;
+
+impl Strategy for CustomResourceDefinitionStrategy {
+    /// Also removes the unknown keywords from all schemas.
+    fn prune_unknown_fields(&self, kind: &Kind, crd: &mut Value) -> Vec<String> {
+        let fields = schema::prune_unknown_fields(kind, crd);
+        let mut keywords = Vec::new();
+        let versions = crd.pointer_mut("/spec/versions").and_then(Value::as_array_mut).into_iter().flatten();
+        for (index, version) in versions.enumerate() {
+            if let Some(schema) = version.pointer_mut("/schema/openAPIV3Schema") {
+                let path = format!("spec.versions[{index}].schema.openAPIV3Schema");
+                structural::prune_unknown_keywords(&Path::Root(&path), schema, &mut keywords);
+            }
+        }
+        [fields, keywords].concat()
+    }
+
+    /// Sets the default names and conversion strategy.
+    fn set_defaults(&self, crd: &mut Object) {
+        let kind = crd.text(&["spec", "names", "kind"]).unwrap_or_default().to_owned();
+        let service = ["spec", "conversion", "webhook", "clientConfig", "service"];
+        let port = [&service[..], &["port"]].concat();
+        let defaults = [
+            (&["spec", "names", "singular"][..], json!(kind.to_lowercase()), !kind.is_empty()),
+            (&["spec", "names", "listKind"], json!(format!("{kind}List")), !kind.is_empty()),
+            (&["spec", "conversion", "strategy"], json!("None"), true),
+            (&port, json!(443), crd.at(&service).is_some()),
+        ];
+        for (path, value, applies) in defaults {
+            if applies && crd.at(path).is_none_or(|value| value == "") {
+                crd.set(path, value);
+            }
+        }
+        if crd.at(&["spec", "preserveUnknownFields"]) == Some(&Value::Bool(false)) {
+            crd.unset(&["spec", "preserveUnknownFields"]);
         }
     }
-    pruned
-}
 
-/// Sets the default names and conversion strategy.
-pub(crate) fn set_defaults(crd: &mut Object) {
-    let kind = crd.text(&["spec", "names", "kind"]).unwrap_or_default().to_owned();
-    let service = ["spec", "conversion", "webhook", "clientConfig", "service"];
-    let port = [&service[..], &["port"]].concat();
-    let defaults = [
-        (&["spec", "names", "singular"][..], json!(kind.to_lowercase()), !kind.is_empty()),
-        (&["spec", "names", "listKind"], json!(format!("{kind}List")), !kind.is_empty()),
-        (&["spec", "conversion", "strategy"], json!("None"), true),
-        (&port, json!(443), crd.at(&service).is_some()),
-    ];
-    for (path, value, applies) in defaults {
-        if applies && crd.at(path).is_none_or(|value| value == "") {
-            crd.set(path, value);
+    /// Sets the status of a new CRD. The CRD controller accepts its names.
+    fn prepare_for_create(&self, crd: &mut Object) {
+        crd.set(&["status"], json!({"acceptedNames": {"kind": "", "plural": ""}}));
+        record_storage_version(crd);
+    }
+
+    fn prepare_for_update(&self, _: &Object, next: &mut Object) {
+        record_storage_version(next);
+    }
+
+    fn validate_create(&self, crd: &Object, errors: &mut Vec<FieldError>) {
+        validate_spec(crd, errors);
+    }
+
+    /// Validates an update. The `spec` is validated only if it changes.
+    fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        let identity: [&[&str]; 4] =
+            [&["spec", "group"], &["spec", "names", "plural"], &["spec", "scope"], &["spec", "names", "kind"]];
+        let immutable = if stored.is_true("Established") { &identity[..] } else { &identity[..2] };
+        immutable.iter().for_each(|path| immutable_field(stored, next, path, errors));
+        if stored.at(&["spec"]) != next.at(&["spec"]) {
+            validate_spec(next, errors);
+        }
+        for (index, name) in next.items(&STORED_VERSIONS).iter().enumerate() {
+            if next.items(&["spec", "versions"]).iter().all(|version| version["name"] != *name) {
+                let error =
+                    invalid(&Path::Root("status.storedVersions").index(index), name, "must appear in spec.versions");
+                errors.push(
+                    error.hint(
+                        "rewrite the objects in a newer version, then remove this one from `status.storedVersions`",
+                    ),
+                );
+            }
         }
     }
-    if crd.at(&["spec", "preserveUnknownFields"]) == Some(&Value::Bool(false)) {
-        crd.unset(&["spec", "preserveUnknownFields"]);
-    }
-}
 
-/// Sets the status of a new CRD. The CRD controller accepts its names.
-pub(crate) fn prepare_for_create(crd: &mut Object) {
-    crd.set(&["status"], json!({"acceptedNames": {"kind": "", "plural": ""}}));
-    record_storage_version(crd);
+    fn columns(&self) -> Vec<Column> {
+        vec![Column::name(), Column::path("CREATED AT", &["metadata", "creationTimestamp"], "")]
+    }
 }
 
 /// Adds the storage version to `status.storedVersions`.
-pub(crate) fn record_storage_version(crd: &mut Object) {
+fn record_storage_version(crd: &mut Object) {
     let storage = crd.items(&["spec", "versions"]).iter().find(|version| version["storage"] == true);
     let stored = crd.items(&STORED_VERSIONS);
     if let Some(name) = storage.map(|version| &version["name"]).filter(|name| !stored.contains(name)) {
@@ -90,28 +135,12 @@ pub(crate) fn record_storage_version(crd: &mut Object) {
     }
 }
 
-/// Validates an update. The `spec` is validated only if it changes.
-pub(crate) fn validate_update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
-    let identity: [&[&str]; 4] =
-        [&["spec", "group"], &["spec", "names", "plural"], &["spec", "scope"], &["spec", "names", "kind"]];
-    let immutable = if stored.is_true("Established") { &identity[..] } else { &identity[..2] };
-    immutable.iter().for_each(|path| immutable_field(stored, next, path, errors));
-    if stored.at(&["spec"]) != next.at(&["spec"]) {
-        validate_spec(next, errors);
-    }
-    for (index, name) in next.items(&STORED_VERSIONS).iter().enumerate() {
-        if next.items(&["spec", "versions"]).iter().all(|version| version["name"] != *name) {
-            let error =
-                invalid(&Path::Root("status.storedVersions").index(index), name, "must appear in spec.versions");
-            errors.push(
-                error.hint("rewrite the objects in a newer version, then remove this one from `status.storedVersions`"),
-            );
-        }
-    }
-}
-
 fn invalid(path: &Path<'_>, value: &Value, requirement: &str) -> FieldError {
     path.error(FieldReason::Invalid, format!("{}: {requirement}", quote(value)))
+}
+
+fn too_many(path: &Path<'_>, items: &[Value], limit: usize) -> FieldError {
+    path.error(FieldReason::TooMany, format!("{}: must have at most {limit} items", items.len()))
 }
 
 /// Checks a required enumeration. `if_unknown` is the reason for a value that is not empty.
@@ -134,7 +163,7 @@ fn check_label(path: &Path<'_>, name: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates the `spec` of a defaulted CRD, and the name and annotation that depend on it.
-pub(crate) fn validate_spec(crd: &Object, errors: &mut Vec<FieldError>) {
+fn validate_spec(crd: &Object, errors: &mut Vec<FieldError>) {
     let (spec, path) = (crd.at(&["spec"]).unwrap_or(&Value::Null), Path::Root("spec"));
     validate_group(crd, &spec["group"], errors);
     validate_names(&path.field("names"), &spec["names"], errors);
@@ -147,9 +176,7 @@ pub(crate) fn validate_spec(crd: &Object, errors: &mut Vec<FieldError>) {
 
     let (versions, path) = (list(&spec["versions"]), path.field("versions"));
     if versions.len() > MAX_VERSIONS {
-        return errors.push(
-            path.error(FieldReason::TooMany, format!("{}: must have at most {MAX_VERSIONS} items", versions.len())),
-        );
+        return errors.push(too_many(&path, versions, MAX_VERSIONS));
     }
     if versions.iter().filter(|version| version["storage"] == true).count() != 1 {
         errors.push(path.error(FieldReason::Invalid, "must have exactly one version marked as storage version"));
@@ -286,9 +313,7 @@ fn validate_scale(path: &Path<'_>, scale: &Value, errors: &mut Vec<FieldError>) 
 
 fn validate_columns(path: &Path<'_>, columns: &[Value], errors: &mut Vec<FieldError>) {
     if columns.len() > MAX_COLUMNS {
-        return errors.push(
-            path.error(FieldReason::TooMany, format!("{}: must have at most {MAX_COLUMNS} items", columns.len())),
-        );
+        return errors.push(too_many(path, columns, MAX_COLUMNS));
     }
     for (index, column) in columns.iter().enumerate() {
         let path = path.index(index);
@@ -306,10 +331,7 @@ fn validate_columns(path: &Path<'_>, columns: &[Value], errors: &mut Vec<FieldEr
 
 fn validate_selectable_fields(path: &Path<'_>, fields: &[Value], schema: &Schema, errors: &mut Vec<FieldError>) {
     if fields.len() > MAX_SELECTABLE_FIELDS {
-        return errors.push(path.error(
-            FieldReason::TooMany,
-            format!("{}: must have at most {MAX_SELECTABLE_FIELDS} items", fields.len()),
-        ));
+        return errors.push(too_many(path, fields, MAX_SELECTABLE_FIELDS));
     }
     for (index, field) in fields.iter().enumerate() {
         let names = field_names(&field["jsonPath"]).filter(|names| names[0] != "metadata");

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{core, entry, inner, items, pod, remove_empty, set_if_missing};
+use super::{core, inner, items, pod, remove_empty, set_if_missing};
 
 /// Sets the defaults of a Deployment spec.
 pub(crate) fn deployment(spec: &mut Map<String, Value>) {
@@ -51,7 +51,7 @@ pub(crate) fn statefulset(spec: &mut Map<String, Value>) {
 /// Defaults the strategy in `field` to `RollingUpdate`. For that strategy, `steps` supplies the
 /// default parameters.
 fn rolling_update<const N: usize>(spec: &mut Map<String, Value>, field: &str, steps: [(&str, impl Into<Value>); N]) {
-    let Value::Object(strategy) = entry(spec, field, || json!({})) else { return };
+    let Value::Object(strategy) = spec.entry(field).or_insert_with(|| json!({})) else { return };
     remove_empty(strategy, &["type"]);
     set_if_missing(strategy, "type", "RollingUpdate");
     if strategy.get("type").and_then(Value::as_str) != Some("RollingUpdate") {

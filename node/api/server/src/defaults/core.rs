@@ -3,7 +3,7 @@
 use data_encoding::BASE64;
 use serde_json::{Map, Value, json};
 
-use super::{entry, items, remove_empty, set_if_missing};
+use super::{items, remove_empty, set_if_missing};
 
 /// Sets the defaults of a Service spec. `node/api/server/src/pipeline/service_allocator.rs`
 /// allocates its address and node ports.
@@ -58,7 +58,7 @@ pub(crate) fn join_base64_lines(object: &mut Value, field: &str) {
 pub(crate) fn encode_string_data(secret: &mut Value) {
     let Value::Object(secret) = secret else { return };
     let Some(Value::Object(texts)) = secret.remove("stringData") else { return };
-    let data = entry(secret, "data", || json!({}));
+    let data = secret.entry("data").or_insert_with(|| json!({}));
     if !data.is_object() {
         *data = json!({});
     }

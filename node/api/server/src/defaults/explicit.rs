@@ -8,7 +8,7 @@
 use quorate_objects::{k8s::api::core::v1::Pod, kinds::Kind, object::Object, pod::resources::QosClass};
 use serde_json::{Map, Value, json};
 
-use super::{edit, entry, inner, items, set_if_missing};
+use super::{edit, inner, items, set_if_missing};
 
 /// Sets the defaults of a new object, or of an update of `stored`.
 pub(crate) fn set(kind: &Kind, stored: Option<&Object>, object: &mut Object) {
@@ -106,7 +106,7 @@ fn limit_range(spec: &mut Map<String, Value>) {
         for (from, to) in [("max", "default"), ("default", "defaultRequest"), ("min", "defaultRequest")] {
             let amounts = inner(limit, from).cloned().unwrap_or_default();
             for (resource, amount) in amounts {
-                if let Value::Object(defaults) = entry(limit, to, || json!({})) {
+                if let Value::Object(defaults) = limit.entry(to).or_insert_with(|| json!({})) {
                     set_if_missing(defaults, &resource, amount);
                 }
             }
@@ -119,7 +119,7 @@ fn autoscaler(spec: &mut Map<String, Value>) {
     let policy = |type_: &str, value: u32| json!({"type": type_, "value": value, "periodSeconds": 15});
     let (up, down) = (vec![policy("Pods", 4), policy("Percent", 100)], vec![policy("Percent", 100)]);
     for (direction, policies) in [("scaleUp", up), ("scaleDown", down)] {
-        let Value::Object(rules) = entry(behavior, direction, || json!({})) else { continue };
+        let Value::Object(rules) = behavior.entry(direction).or_insert_with(|| json!({})) else { continue };
         set_if_missing(rules, "policies", policies);
         set_if_missing(rules, "selectPolicy", "Max");
         if direction == "scaleUp" {

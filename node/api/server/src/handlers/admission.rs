@@ -16,7 +16,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use super::Shared;
+use super::{Shared, write::IdOrigin};
 use crate::{
     backend::Caller,
     dynamic_admission::{Attributes, Operation, Reviewer, Rules},
@@ -35,8 +35,19 @@ impl Shared {
         caller: &Caller,
         write: &WriteRequest,
         snapshot: &Snapshot,
-        context: RequestContext<'_>,
+        origin: IdOrigin,
     ) -> Result<WritePlan, StatusError> {
+        let requester = if let Caller::User(user) = caller { Some(&*user.info) } else { None };
+        let planning_registry = self.registry();
+        let context = RequestContext {
+            wall: self.clock.wall(),
+            request: write.request,
+            nonce: (origin == IdOrigin::Client).then(|| self.random.id()),
+            settings: &self.settings,
+            registry: &planning_registry,
+            options: pipeline::WriteOptions { requester, ..pipeline::WriteOptions::default() },
+            mutation: Mutation::None,
+        };
         let rules = self.admission_rules.get(snapshot);
         if rules.is_empty() {
             return self.plan_authorized(caller, write, snapshot, &context);

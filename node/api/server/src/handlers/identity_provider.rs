@@ -181,7 +181,7 @@ fn settings(snapshot: &Snapshot) -> Result<OidcSettings, ApiError> {
 
 /// Returns the Service that `NAME.NAMESPACE.svc` names, with or without the cluster's zone.
 fn service_named(host: &str, snapshot: &Snapshot) -> Option<ServiceReference> {
-    let zone = stored::cluster(snapshot)?.object.text(&["spec", "zone"])?;
+    let zone = snapshot.cluster()?.object.text(&["spec", "zone"])?;
     let qualified = host.strip_suffix(&format!(".svc.{zone}")).or_else(|| host.strip_suffix(".svc"))?;
     let (name, namespace) = qualified.split_once('.')?;
     Some(ServiceReference { namespace: namespace.to_owned(), name: name.to_owned(), ..ServiceReference::default() })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use quorate_objects::{
-    identity::{SERVICE_ACCOUNTS, service_account_user},
+    identity::service_account_user,
     kinds::PODS,
     object::{MAX_OBJECT, Object},
     snapshot::Snapshot,
@@ -20,6 +20,7 @@ use thiserror::Error;
 
 use super::{Api, Shared};
 use crate::{
+    access::authentication::service_account_groups,
     backend::UserInfo,
     dynamic_admission::{Attributes, Denial, Operation, Reviewer, Rules},
     errors::{ErrorSubject, Verb},
@@ -150,7 +151,7 @@ fn new_pods(txn: &Txn) -> impl Iterator<Item = NewPod> {
             "ReplicationController" => "replication-controller".to_owned(),
             kind => format!("{}-controller", kind.to_lowercase()),
         };
-        let groups = [SERVICE_ACCOUNTS.to_owned(), format!("{SERVICE_ACCOUNTS}:kube-system")];
+        let groups = service_account_groups("kube-system");
         let request = Attributes {
             operation: Operation::Create,
             resource: PODS,

@@ -388,8 +388,10 @@ fn record_event(
     let mut hasher = DefaultHasher::new();
     (&same, source).hash(&mut hasher);
     let mut name = format!("{}.{:016x}", about, hasher.finish());
-    let mut key =
-        EVENTS.key(Some(&namespace), &name).map_err(|error| bad_report(format!("`{}`: {error}", truncate(&name))))?;
+    let key_of = |name: &str| {
+        EVENTS.key(Some(&namespace), name).map_err(|error| bad_report(format!("`{}`: {error}", truncate(name))))
+    };
+    let mut key = key_of(&name)?;
     let mut before = present(&key);
     let identity = |event: &Object| {
         let path = |path: &[&str]| event.text(path).unwrap_or_default().to_owned();
@@ -403,9 +405,7 @@ fn record_event(
     };
     if before.as_ref().is_some_and(|event| identity(event) != same) {
         name = format!("{about}.{:016x}", context.random.number());
-        key = EVENTS
-            .key(Some(&namespace), &name)
-            .map_err(|error| bad_report(format!("`{}`: {error}", truncate(&name))))?;
+        key = key_of(&name)?;
         before = None;
     }
     let now = rfc3339(context.wall);
@@ -435,8 +435,7 @@ fn record_event(
 }
 
 fn truncate_message(message: &str) -> String {
-    let end = (0..=message.len().min(MAX_MESSAGE)).rev().find(|end| message.is_char_boundary(*end)).unwrap_or_default();
-    message[..end].to_owned()
+    message[..message.floor_char_boundary(MAX_MESSAGE)].to_owned()
 }
 
 #[cfg(test)]

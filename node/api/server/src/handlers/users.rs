@@ -41,6 +41,7 @@ use crate::{
     backend::{Attributes, Caller, Credential, UserInfo},
     errors::{contention_error, truncate},
     handlers::{Shared, idempotency::attempt_id},
+    printers::columns::or_none,
 };
 
 /// Maximum number of attempts of a transaction that conflicts with concurrent writes.
@@ -290,5 +291,5 @@ fn list(snapshot: &Snapshot) -> Table {
 }
 
 fn join(items: impl Iterator<Item = String>) -> String {
-    Some(items.collect::<Vec<_>>().join(",")).filter(|text| !text.is_empty()).unwrap_or_else(|| "<none>".to_owned())
+    or_none(items.collect::<Vec<_>>().join(","))
 }

@@ -24,7 +24,7 @@ use crate::{
         Shared,
         idempotency::{self, MAX_WRITE_ATTEMPTS},
     },
-    pipeline::{self, RequestContext, WritePlan, mutation::Mutation},
+    pipeline::WritePlan,
 };
 
 /// The first line of an error that does not depend on the object.
@@ -67,22 +67,12 @@ impl Shared {
         origin: IdOrigin,
         unconverted: &dyn ObjectStore,
     ) -> Result<WriteResult, StatusError> {
-        let requester = if let Caller::User(user) = caller { Some(&*user.info) } else { None };
         let mut attempt = 0;
         loop {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await.map_err(as_write_error)?;
             let snapshot = self.with_unpacked_definition(snapshot);
             let registry = self.registry();
-            let context = RequestContext {
-                wall: self.clock.wall(),
-                request: write.request,
-                nonce: (origin == IdOrigin::Client).then(|| self.random.id()),
-                settings: &self.settings,
-                registry: &registry,
-                options: pipeline::WriteOptions { requester, ..pipeline::WriteOptions::default() },
-                mutation: Mutation::None,
-            };
-            let mut plan = self.plan_admitted(caller, write, &snapshot, context).await?;
+            let mut plan = self.plan_admitted(caller, write, &snapshot, origin).await?;
             if write.dry_run || plan.txn.writes.is_empty() {
                 return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));
             }

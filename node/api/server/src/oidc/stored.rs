@@ -5,11 +5,7 @@
 //!
 //! Invariant: keys are used only for the issuer that they were fetched from.
 
-use quorate_objects::{
-    kinds::{CLUSTERS, CONFIGMAPS},
-    settings::NAMESPACE,
-    snapshot::{Snapshot, Stored},
-};
+use quorate_objects::{kinds::CONFIGMAPS, settings::NAMESPACE, snapshot::Snapshot};
 use quorate_policy::security_settings::NAME;
 use quorate_proto::kv::txn::Txn;
 use serde::{Deserialize, Serialize};
@@ -29,18 +25,13 @@ pub(crate) struct StoredProvider {
 impl StoredProvider {
     /// Reads the record, whichever issuer it belongs to.
     pub(crate) fn read(snapshot: &Snapshot) -> Option<Self> {
-        Self::deserialize(cluster(snapshot)?.object.at(&PATH)?).ok()
+        Self::deserialize(snapshot.cluster()?.object.at(&PATH)?).ok()
     }
 
     /// Reads the record of `issuer`.
     pub(crate) fn of(issuer: &str, snapshot: &Snapshot) -> Option<Self> {
         Self::read(snapshot).filter(|stored| stored.metadata.issuer == issuer)
     }
-}
-
-/// Returns the `Cluster` object.
-pub(crate) fn cluster(snapshot: &Snapshot) -> Option<&Stored> {
-    snapshot.find(&CLUSTERS, None, "cluster").map(AsRef::as_ref)
 }
 
 /// Plans the transaction that stores `fetched`, or removes the record. Returns `None` if nothing
@@ -52,7 +43,7 @@ pub(crate) fn plan_update(snapshot: &Snapshot, fetched: Option<&StoredProvider>)
     if StoredProvider::read(snapshot).as_ref() == fetched {
         return None;
     }
-    let cluster = cluster(snapshot)?;
+    let cluster = snapshot.cluster()?;
     let mut updated = cluster.object.clone();
     match fetched {
         Some(fetched) => updated.set(&PATH, json!(fetched)),

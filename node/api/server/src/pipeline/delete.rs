@@ -130,7 +130,7 @@ fn force_node_deletion(stored: &Stored, propagation: Propagation, snapshot: &Sna
 /// Returns whether an update removes the last finalizer of a terminating object, which completes
 /// its deletion.
 pub(crate) fn completes_deletion(kind: &Kind, stored: &Object, next: &Object) -> bool {
-    let waits_for_its_node = kind == &PODS && deletion_grace(next) != Some(0);
+    let waits_for_its_node = kind == &PODS && next.deletion_grace_seconds() != Some(0);
     next.is_terminating()
         && !stored.finalizers().is_empty()
         && next.finalizers().is_empty()
@@ -169,15 +169,11 @@ fn is_overdue(pod: &Object, node: &Object, wall: Timestamp) -> bool {
     !node.as_node().is_ready() || pod.deletion_timestamp().is_some_and(|end| end < rfc3339(wall).as_str())
 }
 
-fn deletion_grace(object: &Object) -> Option<i64> {
-    object.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64)
-}
-
 /// Marks a pod for graceful termination. A repeated request never extends the grace period, and
 /// shortens it only if it specifies a shorter one.
 fn terminate_gracefully(stored: &Stored, requested: Option<u32>, wall: Timestamp) -> WritePlan {
     let own = stored.object.as_pod().spec().termination_grace_period_seconds().unwrap_or(DEFAULT_GRACE_SECONDS);
-    let present = deletion_grace(&stored.object).filter(|_| stored.object.is_terminating());
+    let present = stored.object.deletion_grace_seconds().filter(|_| stored.object.is_terminating());
     let seconds = requested.map(i64::from).or(present).unwrap_or(own).max(1);
     let mut object = stored.object.clone();
     if requested == Some(0) {
@@ -191,7 +187,7 @@ fn terminate_gracefully(stored: &Stored, requested: Option<u32>, wall: Timestamp
     if object == stored.object {
         return WritePlan::unchanged(stored, ChangeKind::Deleted, Vec::new());
     }
-    update_plan(stored, object)
+    WritePlan::update(stored, object, ChangeKind::Deleted)
 }
 
 /// Plans the immediate removal of an object.
@@ -216,7 +212,7 @@ fn wait_for_dependents(stored: &Stored, finalizer: &str, wall: Timestamp) -> Wri
     if !object.is_terminating() {
         start_finalization(&mut object, wall);
     }
-    update_plan(stored, object)
+    WritePlan::update(stored, object, ChangeKind::Deleted)
 }
 
 /// Marks an object as waiting for its finalizers. It gets a new generation, because many operators
@@ -245,18 +241,7 @@ fn mark_terminating(stored: &Stored, wall: Timestamp, phase: bool) -> WritePlan 
     } else {
         start_finalization(&mut object, wall);
     }
-    update_plan(stored, object)
-}
-
-fn update_plan(stored: &Stored, object: Object) -> WritePlan {
-    let txn = Txn::new().update(stored.key.clone(), stored.modified, object.to_document());
-    WritePlan {
-        txn,
-        object,
-        change: ChangeKind::Deleted,
-        warnings: Vec::new(),
-        previous_revision: Some(stored.modified),
-    }
+    WritePlan::update(stored, object, ChangeKind::Deleted)
 }
 
 #[cfg(test)]

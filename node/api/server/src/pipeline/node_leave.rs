@@ -17,7 +17,6 @@ use quorate_policy::workload::disruption_budget;
 use quorate_proto::{
     clock::rfc3339,
     error::{ApiError, Reason},
-    kv::txn::Txn,
     rpc::{ChangeKind, Reference},
 };
 use quorate_storage::{persistent_volume, replicated_volume::Slot, volume_operation::create::only_current_copy_on};
@@ -83,14 +82,8 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
     let taint = json!({"key": TAINT, "effect": "NoExecute", "timeAdded": rfc3339(context.wall)});
     let taints = object.as_node().taints().as_json().to_vec();
     object.set(&["spec", "taints"], taints.into_iter().chain([taint]).collect::<Vec<_>>());
-    let txn = Txn::new().update(stored.key.clone(), stored.modified, object.to_document());
-    Ok(WritePlan {
-        txn,
-        object,
-        change: ChangeKind::Configured,
-        warnings: node_volumes::copy_warnings(snapshot, node),
-        previous_revision: Some(stored.modified),
-    })
+    let plan = WritePlan::update(stored, object, ChangeKind::Configured);
+    Ok(plan.with_warnings(node_volumes::copy_warnings(snapshot, node)))
 }
 
 /// The reason why the volumes of a node keep it from leaving.

@@ -390,7 +390,7 @@ impl ServiceAllocator<'_> {
         if let Some(owner) =
             present.and_then(|record| owner(record, self.snapshot)).filter(|owner| owner.uid() != self.uid)
         {
-            let owner_name = format!("{}/{}", owner.namespace().unwrap_or_default(), owner.name());
+            let owner_name = owner.namespaced_name();
             let problem = match name.strip_prefix("nodeport-") {
                 Some(port) => FieldError::invalid(
                     "spec.ports",

@@ -12,12 +12,11 @@ use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::{
     HeaderMap, Method, Request as HttpRequest, Uri,
     body::Incoming,
-    header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL},
+    header::{AUTHORIZATION, HeaderValue},
     upgrade,
 };
 use quorate_objects::identity::{AUTHENTICATED, UNAUTHENTICATED, parse_service_account_user};
 use quorate_proto::error::ApiError;
-use url::form_urlencoded;
 
 use crate::{
     access::{
@@ -28,13 +27,14 @@ use crate::{
     backend::{Attributes, Caller, Credential, User, UserInfo},
     budgets::BudgetPermit,
     metrics::RequestTimer,
+    percent_encoding::percent_decode,
     rest::{
         handler::{RestHandler, UpgradedConnection},
         query::Query,
         response::{self, Reply},
         server::admission,
         status::HttpError,
-        streaming::{TOKEN_SUBPROTOCOL, response_relay},
+        streaming::{TOKEN_SUBPROTOCOL, header_list, response_relay},
     },
 };
 
@@ -179,9 +179,8 @@ fn bearer_token(headers: &HeaderMap) -> Option<String> {
         let (scheme, token) = header.to_str().ok()?.trim().split_once(' ')?;
         return scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned());
     }
-    let protocols = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|header| header.to_str().ok());
-    let encoded =
-        protocols.flat_map(|list| list.split(',')).find_map(|name| name.trim().strip_prefix(TOKEN_SUBPROTOCOL))?;
+    let protocols = header_list(headers, "sec-websocket-protocol");
+    let encoded = protocols.into_iter().find_map(|name| name.strip_prefix(TOKEN_SUBPROTOCOL))?;
     String::from_utf8(BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?).ok()
 }
 
@@ -289,16 +288,6 @@ pub(crate) fn attributes(method: &Method, uri: &Uri) -> Result<Attributes, HttpE
         subresource: subresource.to_owned(),
         ..Attributes::new(verb, group, resource).on(namespace, &name)
     })
-}
-
-/// Decodes `%XX` escapes.
-fn percent_decode(text: &str) -> String {
-    if !text.contains('%') {
-        return text.to_owned();
-    }
-    // These characters are special in a form but not in a path.
-    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
-    form_urlencoded::parse(escaped.as_bytes()).map(|(decoded, _)| decoded).collect()
 }
 
 #[cfg(test)]

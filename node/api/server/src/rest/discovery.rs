@@ -248,7 +248,7 @@ fn api_resources(kind: &Kind, registry: &Registry) -> Vec<Value> {
 fn virtual_api_resource(virtual_resource: &VirtualResource) -> Value {
     json!({
         "name": virtual_resource.name, "singularName": "", "namespaced": virtual_resource.namespaced, "kind": virtual_resource.kind,
-        "verbs": virtual_resource.verbs, "shortNames": virtual_resource.short,
+        "verbs": virtual_resource.verbs, "shortNames": [],
     })
 }
 
@@ -299,7 +299,7 @@ fn aggregated_virtual_resource(virtual_resource: &VirtualResource) -> Value {
     let GroupVersion { group, version } = virtual_resource.version;
     json!({
         "resource": virtual_resource.name, "singularResource": "", "responseKind": gvk_json([group, version, virtual_resource.kind]),
-        "scope": scope(virtual_resource.namespaced), "verbs": virtual_resource.verbs, "shortNames": virtual_resource.short,
+        "scope": scope(virtual_resource.namespaced), "verbs": virtual_resource.verbs, "shortNames": [],
     })
 }
 
@@ -401,7 +401,7 @@ mod tests {
 
     #[test]
     fn virtual_resources_are_listed_and_routable() {
-        for virtual_resource in VIRTUAL_RESOURCES.iter() {
+        for virtual_resource in &VIRTUAL_RESOURCES {
             let (resources, _) = read(NonResourcePath::Resources(virtual_resource.version), "*/*");
             let resources = resources["resources"].as_array().unwrap();
             assert!(

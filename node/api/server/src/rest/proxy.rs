@@ -15,7 +15,7 @@ use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Uri,
     body::{Frame, Incoming},
-    header::{CONNECTION, HOST, HeaderName, HeaderValue, LOCATION, UPGRADE},
+    header::{HOST, HeaderName, HeaderValue, LOCATION, UPGRADE},
 };
 use quorate_http::http1::Body;
 use quorate_proto::{
@@ -34,6 +34,7 @@ use crate::{
         response::{self, Reply},
         server::limits,
         status::HttpError,
+        streaming::header_list,
     },
 };
 
@@ -146,8 +147,8 @@ fn groups(delegations: &[Delegation]) -> Vec<Value> {
 
 /// Returns the headers that may cross the proxy.
 fn end_to_end(headers: &HeaderMap) -> HeaderMap {
-    let listed = headers.get_all(CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let hop_by_hop: Vec<&str> = listed.flat_map(|list| list.split(',')).map(str::trim).chain(NOT_FORWARDED).collect();
+    let mut hop_by_hop = header_list(headers, "connection");
+    hop_by_hop.extend(NOT_FORWARDED);
     let is_forwarded = |name: &str| {
         !hop_by_hop.iter().any(|other| other.eq_ignore_ascii_case(name))
             && !["impersonate-", "x-remote-"].iter().any(|prefix| name.starts_with(prefix))

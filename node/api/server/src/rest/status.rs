@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 
 use crate::{
     budgets::BudgetExceeded,
-    errors::{Cause, CauseReason, ErrorSubject, FieldError, FieldReason, StandardFailure, StatusError, Verb},
+    errors::{
+        Cause, CauseReason, ErrorSubject, FieldError, FieldReason, StandardFailure, StatusError, Verb, http_status,
+    },
 };
 
 /// A failed HTTP request.
@@ -160,22 +162,7 @@ impl HttpError {
             }
             HttpErrorKind::ResourceVersionTooLarge => (StatusCode::GATEWAY_TIMEOUT, "Timeout"),
             HttpErrorKind::BudgetExceeded => (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests"),
-            HttpErrorKind::Api => match self.error.reason {
-                Reason::BadRequest => (StatusCode::BAD_REQUEST, "BadRequest"),
-                Reason::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "Invalid"),
-                Reason::NotFound => (StatusCode::NOT_FOUND, "NotFound"),
-                Reason::AlreadyExists => (StatusCode::CONFLICT, "AlreadyExists"),
-                Reason::Conflict => (StatusCode::CONFLICT, "Conflict"),
-                Reason::Forbidden => (StatusCode::FORBIDDEN, "Forbidden"),
-                Reason::Unauthorized => (StatusCode::UNAUTHORIZED, "Unauthorized"),
-                Reason::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "RequestEntityTooLarge"),
-                Reason::TooManyRequests => (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests"),
-                Reason::Expired => (StatusCode::GONE, "Expired"),
-                Reason::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
-                Reason::Timeout => (StatusCode::GATEWAY_TIMEOUT, "Timeout"),
-                Reason::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
-                Reason::StorageFull => (StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage"),
-            },
+            HttpErrorKind::Api => http_status(self.error.reason),
         }
     }
 

@@ -192,7 +192,7 @@ impl SessionRequest {
 }
 
 /// Returns the comma-separated items in all headers of a name.
-fn header_list<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
+pub(super) fn header_list<'a>(headers: &'a HeaderMap, name: &str) -> Vec<&'a str> {
     let texts = headers.get_all(name).iter().filter_map(|text| text.to_str().ok());
     texts.flat_map(|text| text.split(',')).map(str::trim).filter(|item| !item.is_empty()).collect()
 }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use quorate_objects::{meta::selector::Selector, object::Object};
 use quorate_routing::ingress::TLS_ISSUER;
 use serde_json::{Value, json};
@@ -202,21 +203,15 @@ fn peer(peer: &Field<'_>) {
     }
 }
 
-/// Parses a CIDR into its address and prefix length.
-fn cidr(text: &str) -> Result<(IpAddr, u32), SyntaxError> {
-    let parts = text.split_once('/').and_then(|(address, length)| Some((address.parse().ok()?, length.parse().ok()?)));
-    parts
-        .filter(|(address, length): &(IpAddr, u32)| *length <= if address.is_ipv4() { 32 } else { 128 })
-        .ok_or_else(|| SyntaxError::Cidr(truncate(text)))
+/// Parses a CIDR. The address goes through the standard parser, because that of `IpNet` accepts leading zeros.
+fn cidr(text: &str) -> Result<IpNet, SyntaxError> {
+    let parts = text.split_once('/');
+    let network = parts.and_then(|(address, length)| IpNet::new(address.parse().ok()?, length.parse().ok()?).ok());
+    network.ok_or_else(|| SyntaxError::Cidr(truncate(text)))
 }
 
-fn is_strict_subnet((inner, inner_length): (IpAddr, u32), (outer, outer_length): (IpAddr, u32)) -> bool {
-    let common_prefix = match (inner, outer) {
-        (IpAddr::V4(inner), IpAddr::V4(outer)) => (inner.to_bits() ^ outer.to_bits()).leading_zeros(),
-        (IpAddr::V6(inner), IpAddr::V6(outer)) => (inner.to_bits() ^ outer.to_bits()).leading_zeros(),
-        _ => return false,
-    };
-    inner_length > outer_length && common_prefix >= outer_length
+fn is_strict_subnet(inner: IpNet, outer: IpNet) -> bool {
+    outer.contains(&inner) && inner.prefix_len() > outer.prefix_len()
 }
 
 pub(super) struct ServiceCidrStrategy;

@@ -4,6 +4,7 @@ use quorate_objects::object::Object;
 
 use super::Strategy;
 use crate::{
+    defaults::set_at,
     errors::{FieldError, FieldReason},
     printers::Column,
     validation::{self, immutable_field, immutable_field_as, typed},
@@ -13,9 +14,7 @@ pub(super) struct PriorityClassStrategy;
 
 impl Strategy for PriorityClassStrategy {
     fn set_defaults(&self, object: &mut Object) {
-        if object.at(&["preemptionPolicy"]).is_none() {
-            object.set(&["preemptionPolicy"], "PreemptLowerPriority");
-        }
+        set_at(object, "preemptionPolicy", "PreemptLowerPriority");
     }
 
     fn validate(&self, object: &Object, errors: &mut Vec<FieldError>) {

@@ -5,6 +5,7 @@ use quorate_storage::{persistent_volume, replicated_volume};
 
 use super::Strategy;
 use crate::{
+    defaults::set_at,
     errors::{FieldError, FieldReason},
     printers::{
         Column,
@@ -28,11 +29,8 @@ impl Strategy for StorageClassStrategy {
         // A built-in provisioner always creates a volume on the node of its first consumer.
         let is_builtin = builtin_provisioner(object).is_some();
         let binding_mode = if is_builtin { "WaitForFirstConsumer" } else { "Immediate" };
-        for (field, value) in [("reclaimPolicy", "Delete"), ("volumeBindingMode", binding_mode)] {
-            if object.at(&[field]).is_none() {
-                object.set(&[field], value);
-            }
-        }
+        set_at(object, "reclaimPolicy", "Delete");
+        set_at(object, "volumeBindingMode", binding_mode);
     }
 
     fn validate(&self, object: &Object, errors: &mut Vec<FieldError>) {

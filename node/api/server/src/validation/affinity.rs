@@ -3,16 +3,13 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    k8s::{
-        api::core::v1::{NodeSelectorTerm, PodAffinityTerm, PodSpec, WeightedPodAffinityTerm},
-        apimachinery::pkg::apis::meta::v1::LabelSelector,
-    },
-    meta::selector::{Requirement, Selector, is_label_name},
+    k8s::api::core::v1::{NodeSelectorTerm, PodAffinityTerm, PodSpec, WeightedPodAffinityTerm},
+    meta::selector::{Requirement, is_label_name},
 };
 
 use super::{
     names,
-    rules::{number, one_of, required_or_invalid, selector_error},
+    rules::{label_selector, number, one_of, required_or_invalid, selector_error, syntax},
 };
 use crate::errors::{FieldError, FieldReason, truncate};
 
@@ -75,7 +72,7 @@ pub(super) fn spread(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
         ] {
             one_of(&format!("{path}.{field}"), policy.as_deref(), &["Honor", "Ignore"], errors);
         }
-        selector(&format!("{path}.labelSelector"), constraint.label_selector.as_ref(), errors);
+        label_selector(&format!("{path}.labelSelector"), constraint.label_selector.as_ref(), errors);
         let selects = constraint.label_selector.is_some();
         keys(&path, "matchLabelKeys", constraint.match_label_keys.as_deref(), selects, errors);
         if !seen.insert((&constraint.topology_key, when)) {
@@ -120,12 +117,10 @@ fn weighted(path: &str, terms: Option<&[WeightedPodAffinityTerm]>, errors: &mut 
 /// Validates a pod affinity term.
 fn pod_affinity_term(path: &str, term: &PodAffinityTerm, errors: &mut Vec<FieldError>) {
     topology(path, &term.topology_key, errors);
-    selector(&format!("{path}.labelSelector"), term.label_selector.as_ref(), errors);
-    selector(&format!("{path}.namespaceSelector"), term.namespace_selector.as_ref(), errors);
+    label_selector(&format!("{path}.labelSelector"), term.label_selector.as_ref(), errors);
+    label_selector(&format!("{path}.namespaceSelector"), term.namespace_selector.as_ref(), errors);
     for namespace in term.namespaces.iter().flatten() {
-        if let Err(error) = names::label(namespace) {
-            errors.push(error.at(&format!("{path}.namespaces")));
-        }
+        syntax(&format!("{path}.namespaces"), Some(namespace), names::label, errors);
     }
     let selects = term.label_selector.is_some();
     keys(path, "matchLabelKeys", term.match_label_keys.as_deref(), selects, errors);
@@ -137,12 +132,6 @@ fn topology(path: &str, label: &str, errors: &mut Vec<FieldError>) {
         let message = format!("is `{}`, which is not a valid label key", truncate(label));
         let hint = "use `kubernetes.io/hostname` for nodes or `topology.kubernetes.io/zone` for zones";
         errors.push(FieldError::new(required_or_invalid(label), &format!("{path}.topologyKey"), message).hint(hint));
-    }
-}
-
-fn selector(path: &str, selector: Option<&LabelSelector>, errors: &mut Vec<FieldError>) {
-    if let Some(Err(error)) = selector.map(Selector::from_label_selector) {
-        errors.push(selector_error(path, &error));
     }
 }
 

@@ -129,9 +129,8 @@ pub(crate) fn statefulset(set: &StatefulSet, errors: &mut Vec<FieldError>) {
         &policies,
         errors,
     );
-    if let Some(Err(error)) = spec.service_name.as_deref().filter(|name| !name.is_empty()).map(names::label_1035) {
-        errors.push(error.at("spec.serviceName"));
-    }
+    let service_name = spec.service_name.as_deref().filter(|name| !name.is_empty());
+    rules::syntax("spec.serviceName", service_name, names::label_1035, errors);
     if let Some(retention) = &spec.persistent_volume_claim_retention_policy {
         for (field, policy) in [("whenDeleted", &retention.when_deleted), ("whenScaled", &retention.when_scaled)] {
             let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
@@ -183,9 +182,7 @@ fn with_claims(spec: &StatefulSetSpec, errors: &mut Vec<FieldError>) -> PodTempl
     volumes.retain(|volume| !names.contains(&volume.name.as_str()));
     for (index, (claim, name)) in claims.iter().zip(&names).enumerate() {
         let path = format!("spec.volumeClaimTemplates[{index}]");
-        if let Err(error) = names::label(name) {
-            errors.push(error.at(&format!("{path}.metadata.name")));
-        }
+        rules::syntax(&format!("{path}.metadata.name"), Some(name), names::label, errors);
         if names[..index].contains(name) {
             errors.push(FieldError::duplicate(&format!("{path}.metadata.name"), name));
             continue;

@@ -11,7 +11,7 @@ use quorate_objects::{
         apimachinery::pkg::api::resource::Quantity as Text,
     },
     kinds::{SCALABLE, is_custom_api_version},
-    meta::{quantity::Quantity, selector::Selector},
+    meta::quantity::Quantity,
 };
 use quorate_policy::workload::autoscaler::builtin_target;
 
@@ -144,9 +144,7 @@ fn external_source(path: &str, source: &ExternalMetricSource, errors: &mut Vec<F
 /// Validates what the sources `pods`, `object` and `external` have in common.
 fn adapter_metric(path: &str, metric: &MetricIdentifier, target: &MetricTarget, errors: &mut Vec<FieldError>) {
     path_segment(&format!("{path}.metric.name"), &metric.name, errors);
-    if let Some(Err(error)) = metric.selector.as_ref().map(Selector::from_label_selector) {
-        errors.push(rules::selector_error(&format!("{path}.metric.selector"), &error));
-    }
+    rules::label_selector(&format!("{path}.metric.selector"), metric.selector.as_ref(), errors);
     // Kubernetes accepts a type that does not fit the value, and published charts rely on that.
     rules::one_of_as(
         rules::required_or_invalid(&target.type_),

@@ -136,7 +136,7 @@ pub(crate) fn new_job(job: &Object, errors: &mut Vec<FieldError>) {
 pub(crate) fn template_update(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     let path = ["spec", "template"];
     let is_suspended = stored.as_job().suspend();
-    if !is_suspended || stored.at(&["status", "startTime"]).is_some() {
+    if !is_suspended || stored.as_job().start_time_json().is_some() {
         return immutable_field(stored, next, &path, errors);
     }
     immutable_field(&without_scheduling_directives(stored), &without_scheduling_directives(next), &path, errors);
@@ -222,9 +222,7 @@ fn spec(path: &str, spec: &JobSpec, errors: &mut Vec<FieldError>) {
 }
 
 fn managed_by(path: &str, manager: &str, errors: &mut Vec<FieldError>) {
-    if let Err(error) = names::domain_prefixed_path(manager) {
-        errors.push(error.at(path));
-    }
+    rules::syntax(path, Some(manager), names::domain_prefixed_path, errors);
     if manager.len() > MAX_MANAGER_NAME {
         let message = format!("has {} characters, at most {MAX_MANAGER_NAME} are allowed", manager.len());
         errors.push(FieldError::too_long(path, message));

@@ -13,8 +13,8 @@ use quorate_objects::{
 use super::{
     UnionReasons, names,
     rules::{
-        exactly_one, not_negative, number, one_of, pod_field, port_number_or_name, relative_path, required_one_of,
-        required_or_invalid,
+        exactly_one, not_negative, number, one_of, pod_field, port_number_or_name, profiles, relative_path,
+        required_one_of, required_or_invalid, syntax,
     },
 };
 use crate::errors::{FieldError, FieldReason, truncate};
@@ -28,9 +28,7 @@ pub(super) fn container(
     volumes: &BTreeSet<&str>,
     errors: &mut Vec<FieldError>,
 ) {
-    if let Err(error) = names::label(&container.name) {
-        errors.push(error.at(&format!("{path}.name")));
-    }
+    syntax(&format!("{path}.name"), Some(&container.name), names::label, errors);
     image(&format!("{path}.image"), container.image.as_deref(), errors);
     if container.restart_policy.is_some() && !init {
         let problem = FieldError::forbidden(&format!("{path}.restartPolicy"), "is only allowed for init containers");
@@ -127,6 +125,10 @@ pub(super) fn container(
             errors.push(FieldError::forbidden(&path, "must not be set for an init container that runs to completion"));
         }
         self::probe(&path, probe, field != "readinessProbe", errors);
+    }
+    if let Some(own) = &container.security_context {
+        let path = format!("{path}.securityContext");
+        profiles(&path, own.seccomp_profile.as_ref(), own.app_armor_profile.as_ref(), errors);
     }
 }
 

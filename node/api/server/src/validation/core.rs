@@ -197,7 +197,7 @@ pub(crate) fn config_map(map: &ConfigMap, errors: &mut Vec<FieldError>) {
     for (field, key) in
         data.clone().map(|(key, _)| ("data", key)).chain(binary.clone().map(|(key, _)| ("binaryData", key)))
     {
-        data_key(field, key, errors);
+        rules::syntax(field, Some(key), names::data_key, errors);
         if !seen.insert(key) {
             errors.push(FieldError::invalid(
                 "binaryData",
@@ -210,7 +210,7 @@ pub(crate) fn config_map(map: &ConfigMap, errors: &mut Vec<FieldError>) {
 
 pub(crate) fn secret(secret: &Secret, errors: &mut Vec<FieldError>) {
     for key in secret.data.iter().flat_map(|data| data.keys()) {
-        data_key("data", key, errors);
+        rules::syntax("data", Some(key), names::data_key, errors);
     }
     size(secret.data.iter().flatten().map(|(_, ByteString(bytes))| bytes.len()).sum(), errors);
 }
@@ -244,12 +244,6 @@ pub(crate) fn event(event: &Field<'_>) {
             FieldReason::Invalid,
             "must match the event's namespace, which is `default` for a cluster-scoped object",
         );
-    }
-}
-
-fn data_key(field: &str, key: &str, errors: &mut Vec<FieldError>) {
-    if let Err(error) = names::data_key(key) {
-        errors.push(error.at(field));
     }
 }
 

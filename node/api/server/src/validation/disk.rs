@@ -8,7 +8,10 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use super::{names, rules::required_or_invalid};
+use super::{
+    names,
+    rules::{required_or_invalid, syntax},
+};
 use crate::errors::FieldError;
 
 /// Maximum length of an iSCSI name, from RFC 3720. It also bounds the other names.
@@ -16,10 +19,6 @@ const MAX_NAME_LENGTH: usize = 223;
 /// Maximum number of portals, ports or identifiers of one disk.
 const MAX_ROUTES: usize = 32;
 const MAX_LUN: i64 = 255;
-
-pub(super) fn local(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
-    fs_type(path, source, errors);
-}
 
 pub(super) fn iscsi(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
     let text = |field: &str| source[field].as_str().unwrap_or_default();
@@ -110,9 +109,8 @@ fn secret_ref(path: &str, secret: &Value, errors: &mut Vec<FieldError>) {
     if let Err(error) = names::subdomain(name) {
         errors.push(FieldError::new(required_or_invalid(name), &format!("{path}.secretRef.name"), error));
     }
-    if let Some(Err(error)) = secret["namespace"].as_str().filter(|text| !text.is_empty()).map(names::label) {
-        errors.push(error.at(&format!("{path}.secretRef.namespace")));
-    }
+    let namespace = secret["namespace"].as_str().filter(|text| !text.is_empty());
+    syntax(&format!("{path}.secretRef.namespace"), namespace, names::label, errors);
 }
 
 /// Validates a list of ways to reach a disk.
@@ -136,7 +134,7 @@ fn lun(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates an `fsType`, which becomes part of the name of a program.
-fn fs_type(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
+pub(super) fn fs_type(path: &str, source: &Value, errors: &mut Vec<FieldError>) {
     if source["fsType"].as_str().is_some_and(|text| !text.is_empty() && !is_name(text, "")) {
         let problem = "must be the name of a file system, such as `ext4` or `xfs`";
         errors.push(FieldError::invalid(&format!("{path}.fsType"), problem));

@@ -5,9 +5,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, fmt::Display, ops::RangeInclusive};
 
-use quorate_objects::{
-    k8s::apimachinery::pkg::apis::meta::v1::LabelSelector, meta::selector::Selector, object::Object,
-};
+use quorate_objects::{k8s::apimachinery::pkg::apis::meta::v1::LabelSelector, object::Object};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -141,9 +139,7 @@ impl<'a> Field<'a> {
 
     /// Validates a string with a function such as those in [`names`](super::names).
     pub(crate) fn syntax(&self, validate: impl FnOnce(&str) -> Result<(), SyntaxError>) {
-        if let Some(Err(error)) = self.text().map(validate) {
-            self.errors.borrow_mut().push(error.at(&self.path));
-        }
+        rules::syntax(&self.path, self.text(), validate, &mut self.errors.borrow_mut());
     }
 
     pub(crate) fn between(&self, range: RangeInclusive<i64>) {
@@ -201,11 +197,7 @@ impl<'a> Field<'a> {
     }
 
     pub(crate) fn label_selector(&self) {
-        self.typed(|path, selector: &LabelSelector, errors| {
-            if let Err(error) = Selector::from_label_selector(selector) {
-                errors.push(rules::selector_error(path, &error));
-            }
-        });
+        self.typed(|path, selector: &LabelSelector, errors| rules::label_selector(path, Some(selector), errors));
     }
 
     /// Parses the field and passes it, with its path, to a rule for typed values.

@@ -12,7 +12,7 @@ use super::{
     UnionReasons, affinity, container,
     field::Field,
     labels, names, pod_features, pod_storage, resource_claim,
-    rules::{exactly_one, not_negative, one_of, pod_field, profiles, relative_path, required_or_invalid},
+    rules::{exactly_one, not_negative, one_of, pod_field, profiles, relative_path, required_or_invalid, syntax},
 };
 use crate::errors::{FieldError, FieldReason, truncate};
 
@@ -47,10 +47,6 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::duplicate(&format!("{path}.name"), &container.name));
         }
         container::container(&path, container, init, &volumes, errors);
-        if let Some(own) = &container.security_context {
-            let path = format!("{path}.securityContext");
-            profiles(&path, own.seccomp_profile.as_ref(), own.app_armor_profile.as_ref(), errors);
-        }
     }
     if path != "spec" && spec.ephemeral_containers.as_ref().is_some_and(|containers| !containers.is_empty()) {
         errors.push(FieldError::forbidden(&format!("{path}.ephemeralContainers"), "must not be set in a pod template"));
@@ -74,15 +70,11 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
         profiles(&path, security.seccomp_profile.as_ref(), security.app_armor_profile.as_ref(), errors);
     }
     for (field, name) in [("hostname", &spec.hostname), ("subdomain", &spec.subdomain)] {
-        if let Some(Err(error)) = name.as_deref().map(names::label) {
-            errors.push(error.at(&format!("{path}.{field}")));
-        }
+        syntax(&format!("{path}.{field}"), name.as_deref(), names::label, errors);
     }
     let account = spec.service_account_name.as_deref().filter(|name| !name.is_empty());
     for (field, name) in [("nodeName", spec.node_name.as_deref()), ("serviceAccountName", account)] {
-        if let Some(Err(error)) = name.map(names::subdomain) {
-            errors.push(error.at(&format!("{path}.{field}")));
-        }
+        syntax(&format!("{path}.{field}"), name, names::subdomain, errors);
     }
     if spec.node_name.is_some() && spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()) {
         errors.push(FieldError::forbidden(
@@ -97,9 +89,8 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
         ));
     }
     for (index, gate) in spec.readiness_gates.iter().flatten().enumerate() {
-        if let Err(error) = names::qualified(&gate.condition_type) {
-            errors.push(error.at(&format!("{path}.readinessGates[{index}].conditionType")));
-        }
+        let path = format!("{path}.readinessGates[{index}].conditionType");
+        syntax(&path, Some(&gate.condition_type), names::qualified, errors);
     }
     super::security_context::validate(path, spec, errors);
     resource_claim::pod_spec(path, spec, errors);
@@ -127,17 +118,7 @@ pub(crate) fn ephemeral_containers(pod: &Field<'_>) {
     let (volumes, targets) = (names("spec.volumes"), &names("spec.containers") | &names("spec.initContainers"));
     pod.unique("spec.ephemeralContainers", "name");
     for added in pod.each("spec.ephemeralContainers") {
-        added.typed(|path, typed: &Container, errors| {
-            container::container(path, typed, false, &volumes, errors);
-            if let Some(own) = &typed.security_context {
-                profiles(
-                    &format!("{path}.securityContext"),
-                    own.seccomp_profile.as_ref(),
-                    own.app_armor_profile.as_ref(),
-                    errors,
-                );
-            }
-        });
+        added.typed(|path, typed: &Container, errors| container::container(path, typed, false, &volumes, errors));
         if let Some(name) = added.get("name").text().filter(|name| targets.contains(name)) {
             added.get("name").duplicate(name);
         }
@@ -175,9 +156,7 @@ fn dns_and_host_aliases(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>
         }
     }
     for name in aliases.flat_map(|alias| alias.hostnames.iter().flatten()) {
-        if let Err(error) = names::subdomain(name) {
-            errors.push(error.at(&format!("{path}.hostAliases")));
-        }
+        syntax(&format!("{path}.hostAliases"), Some(name), names::subdomain, errors);
     }
 }
 
@@ -185,9 +164,7 @@ fn volumes<'a>(path: &str, volumes: &'a [Volume], errors: &mut Vec<FieldError>) 
     let mut seen = BTreeSet::new();
     for (index, volume) in volumes.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        if let Err(error) = names::label(&volume.name) {
-            errors.push(error.at(&format!("{path}.name")));
-        }
+        syntax(&format!("{path}.name"), Some(&volume.name), names::label, errors);
         if !seen.insert(volume.name.as_str()) {
             errors.push(FieldError::duplicate(&format!("{path}.name"), &volume.name));
         }

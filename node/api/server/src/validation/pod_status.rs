@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use quorate_objects::{dual_stack::Family, object::Object};
+use quorate_objects::{dual_stack::Family, json_list::items, object::Object};
 use serde_json::Value;
 
-use super::names;
+use super::{names, rules::syntax};
 use crate::errors::{FieldError, FieldReason};
 
 /// A field of a pod's status with an address, and the list that repeats it for each family.
@@ -29,7 +29,7 @@ impl AddressFields {
 
     /// Returns the addresses in the list.
     pub(crate) fn listed_in(self, status: &Value) -> impl Iterator<Item = &str> {
-        let entries = status[self.list].as_array().into_iter().flatten();
+        let entries = items(&status[self.list]).iter();
         entries.map(|entry| entry["ip"].as_str().unwrap_or_default())
     }
 
@@ -72,14 +72,10 @@ impl AddressFields {
 pub(crate) fn fields(status: &Value, errors: &mut Vec<FieldError>) {
     observed_generation("status", status, errors);
     let nominated = status["nominatedNodeName"].as_str().filter(|name| !name.is_empty());
-    if let Some(Err(error)) = nominated.map(names::subdomain) {
-        errors.push(error.at("status.nominatedNodeName"));
-    }
-    for (index, condition) in status["conditions"].as_array().into_iter().flatten().enumerate() {
+    syntax("status.nominatedNodeName", nominated, names::subdomain, errors);
+    for (index, condition) in items(&status["conditions"]).iter().enumerate() {
         let path = format!("status.conditions[{index}]");
-        if let Err(error) = names::qualified(condition["type"].as_str().unwrap_or_default()) {
-            errors.push(error.at(&format!("{path}.type")));
-        }
+        syntax(&format!("{path}.type"), Some(condition["type"].as_str().unwrap_or_default()), names::qualified, errors);
         observed_generation(&path, condition, errors);
     }
 }

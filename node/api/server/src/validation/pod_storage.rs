@@ -8,7 +8,11 @@ use quorate_objects::k8s::api::core::v1::{
 use quorate_storage::csi;
 use serde_json::json;
 
-use super::{disk, labels, names, rules::required_or_invalid, storage};
+use super::{
+    disk, labels, names,
+    rules::{required_or_invalid, syntax},
+    storage,
+};
 use crate::errors::{FieldError, truncate};
 
 pub(super) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
@@ -90,9 +94,7 @@ fn ephemeral(path: &str, source: &EphemeralVolumeSource, errors: &mut Vec<FieldE
     let own_labels = metadata.labels.iter().flatten().map(|(key, value)| (key.as_str(), value.as_str()));
     labels(&format!("{path}.metadata.labels"), own_labels, errors);
     for key in metadata.annotations.iter().flat_map(|annotations| annotations.keys()) {
-        if let Err(error) = names::qualified(key) {
-            errors.push(error.at(&format!("{path}.metadata.annotations")));
-        }
+        syntax(&format!("{path}.metadata.annotations"), Some(key), names::qualified, errors);
     }
     let has_text = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let others = [

@@ -1,6 +1,6 @@
 //! Validation for the `policy` group.
 
-use quorate_objects::{k8s::api::policy::v1::PodDisruptionBudget, meta::selector::Selector};
+use quorate_objects::k8s::api::policy::v1::PodDisruptionBudget;
 
 use super::{UnionReasons, apps::count_or_percent, rules};
 use crate::errors::FieldError;
@@ -25,7 +25,5 @@ pub(crate) fn budget(budget: &PodDisruptionBudget, errors: &mut Vec<FieldError>)
     let policies = ["IfHealthyBudget", "AlwaysAllow"];
     let policy = spec.unhealthy_pod_eviction_policy.as_deref();
     rules::one_of("spec.unhealthyPodEvictionPolicy", policy, &policies, errors);
-    if let Some(Err(error)) = spec.selector.as_ref().map(Selector::from_label_selector) {
-        errors.push(rules::selector_error("spec.selector", &error));
-    }
+    rules::label_selector("spec.selector", spec.selector.as_ref(), errors);
 }

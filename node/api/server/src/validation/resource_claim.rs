@@ -10,7 +10,12 @@ use quorate_objects::{
     resource_claim::{self, MAX_CONSUMERS, MAX_DEVICES},
 };
 
-use super::{UnionReasons, devices, field::Field, names, rules::exactly_one};
+use super::{
+    UnionReasons, devices,
+    field::Field,
+    names,
+    rules::{exactly_one, syntax},
+};
 use crate::errors::{FieldError, FieldReason, truncate};
 
 /// Maximum number of requests, selectors, constraints or configurations in one list.
@@ -187,9 +192,7 @@ pub(super) fn pod_spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>)
     let mut entries = BTreeSet::new();
     for (index, entry) in spec.resource_claims.iter().flatten().enumerate() {
         let path = format!("{path}.resourceClaims[{index}]");
-        if let Err(error) = names::label(&entry.name) {
-            errors.push(error.at(&format!("{path}.name")));
-        }
+        syntax(&format!("{path}.name"), Some(&entry.name), names::label, errors);
         if !entries.insert(entry.name.as_str()) {
             errors.push(FieldError::duplicate(&format!("{path}.name"), &entry.name));
         }
@@ -199,9 +202,7 @@ pub(super) fn pod_spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>)
         ];
         exactly_one(&path, &sources.map(|(field, name)| (field, name.is_some())), UnionReasons::INVALID, errors);
         for (field, name) in sources {
-            if let Some(Err(error)) = name.map(names::subdomain) {
-                errors.push(error.at(&format!("{path}.{field}")));
-            }
+            syntax(&format!("{path}.{field}"), name, names::subdomain, errors);
         }
     }
     let init = spec.init_containers.as_deref().unwrap_or_default();
@@ -224,9 +225,7 @@ fn container_claims(path: &str, container: &Container, entries: &BTreeSet<&str>,
             errors.push(FieldError::not_found(&path, sentence));
         }
         let request = claim.request.as_deref().filter(|request| !request.is_empty());
-        if let Some(Err(error)) = request.map(names::label) {
-            errors.push(error.at(&format!("{path}.request")));
-        }
+        syntax(&format!("{path}.request"), request, names::label, errors);
         // A reference without a request covers all requests of the claim.
         let is_covered = requests.contains(&(name, None)) || requests.contains(&(name, request));
         if is_covered || request.is_none() && used.contains(name) {

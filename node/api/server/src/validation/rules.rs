@@ -5,12 +5,12 @@ use std::ops::RangeInclusive;
 use quorate_objects::{
     k8s::{
         api::core::v1::{AppArmorProfile, SeccompProfile},
-        apimachinery::pkg::util::intstr::IntOrString,
+        apimachinery::pkg::{apis::meta::v1::LabelSelector, util::intstr::IntOrString},
     },
-    meta::selector::SelectorError,
+    meta::selector::{Selector, SelectorError},
 };
 
-use super::names;
+use super::{SyntaxError, names};
 use crate::errors::{FieldError, FieldReason, truncate};
 
 /// The reasons that Kubernetes gives if a union does not have exactly one member.
@@ -32,11 +32,7 @@ impl UnionReasons {
 pub(super) fn port_number_or_name(path: &str, port: &IntOrString, errors: &mut Vec<FieldError>) {
     match port {
         IntOrString::Int(port) => number(path, *port, 1..=65_535, errors),
-        IntOrString::String(name) => {
-            if let Err(error) = names::port(name) {
-                errors.push(error.at(path));
-            }
-        }
+        IntOrString::String(name) => syntax(path, Some(name), names::port, errors),
     }
 }
 
@@ -68,6 +64,24 @@ pub(super) fn one_of_as(
 /// Returns the reason for a string that a rule has rejected: an empty one counts as missing.
 pub(super) const fn required_or_invalid(value: &str) -> FieldReason {
     if value.is_empty() { FieldReason::Required } else { FieldReason::Invalid }
+}
+
+/// Checks a value, if there is one, with a rule of [`names`].
+pub(super) fn syntax(
+    path: &str,
+    value: Option<&str>,
+    validate: impl FnOnce(&str) -> Result<(), SyntaxError>,
+    errors: &mut Vec<FieldError>,
+) {
+    if let Some(Err(error)) = value.map(validate) {
+        errors.push(error.at(path));
+    }
+}
+
+pub(super) fn label_selector(path: &str, selector: Option<&LabelSelector>, errors: &mut Vec<FieldError>) {
+    if let Some(Err(error)) = selector.map(Selector::from_label_selector) {
+        errors.push(selector_error(path, &error));
+    }
 }
 
 /// Builds the error for the label or node selector at `path`.

@@ -2,7 +2,7 @@
 
 use quorate_objects::{
     k8s::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
-    meta::{quantity::Quantity, resource_list::ResourceList, selector::Selector},
+    meta::{quantity::Quantity, resource_list::ResourceList},
     object::Object,
 };
 use quorate_storage::{csi, persistent_volume};
@@ -48,9 +48,7 @@ pub(crate) fn claim_spec(path: &str, spec: Option<&PersistentVolumeClaimSpec>, e
     for mode in modes {
         rules::one_of(&format!("{path}.accessModes"), Some(mode), &ACCESS_MODES, errors);
     }
-    if let Some(Err(error)) = spec.selector.as_ref().map(Selector::from_label_selector) {
-        errors.push(rules::selector_error(&format!("{path}.selector"), &error));
-    }
+    rules::label_selector(&format!("{path}.selector"), spec.selector.as_ref(), errors);
     if modes.len() > 1 && modes.iter().any(|mode| mode == READ_WRITE_ONCE_POD) {
         let message = format!("must not combine `{READ_WRITE_ONCE_POD}` with other modes");
         errors.push(FieldError::forbidden(&format!("{path}.accessModes"), message));
@@ -69,9 +67,8 @@ pub(crate) fn claim_spec(path: &str, spec: Option<&PersistentVolumeClaimSpec>, e
         ("volumeAttributesClassName", &spec.volume_attributes_class_name),
     ];
     for (field, name) in references {
-        if let Some(Err(error)) = name.as_deref().filter(|name| !name.is_empty()).map(names::subdomain) {
-            errors.push(error.at(&format!("{path}.{field}")));
-        }
+        let name = name.as_deref().filter(|name| !name.is_empty());
+        rules::syntax(&format!("{path}.{field}"), name, names::subdomain, errors);
     }
     rules::one_of(&format!("{path}.volumeMode"), spec.volume_mode.as_deref(), &VOLUME_MODES, errors);
     data_sources(path, spec, errors);
@@ -134,7 +131,7 @@ fn data_source(path: &str, source: DataSource<'_>, errors: &mut Vec<FieldError>)
 pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     const REQUESTS: [&str; 3] = ["spec", "resources", "requests"];
     let mut allowed = stored.clone();
-    if let Some(requests) = next.at(&REQUESTS) {
+    if let Some(requests) = next.as_claim().requests() {
         allowed.set(&REQUESTS, requests.clone());
     }
     // Binding sets these fields once.
@@ -144,7 +141,7 @@ pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<Fiel
         }
     }
     if stored.as_storage().phase() == Some("Bound") {
-        match next.text(&ATTRIBUTES_CLASS) {
+        match next.as_storage().attributes_class_name() {
             Some(class) => allowed.set(&ATTRIBUTES_CLASS, class),
             None => allowed.unset(&ATTRIBUTES_CLASS),
         }
@@ -163,8 +160,8 @@ pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<Fiel
         return;
     }
 
-    let has_class = |claim: &Object| claim.text(&ATTRIBUTES_CLASS).is_some_and(|class| !class.is_empty());
-    let is_applied = stored.at(&["status", "currentVolumeAttributesClassName"]).is_some();
+    let has_class = |claim: &Object| claim.as_storage().attributes_class_name().is_some_and(|class| !class.is_empty());
+    let is_applied = stored.as_claim().current_attributes_class_name_json().is_some();
     if is_applied && has_class(stored) && !has_class(next) {
         let problem =
             FieldError::forbidden(&ATTRIBUTES_CLASS.join("."), "cannot be removed once the volume has a class");
@@ -224,7 +221,7 @@ pub(crate) fn static_volume(volume: &Field<'_>) {
     spec.get("hostPath.type").one_of(&types);
     if spec.get("local").is_set() {
         spec.get("nodeAffinity.required.nodeSelectorTerms").required();
-        spec.get("local").typed(disk::local);
+        spec.get("local").typed(disk::fs_type);
     }
     if spec.get("iscsi").is_set() {
         spec.get("iscsi").typed(disk::iscsi);

@@ -16,7 +16,7 @@ use super::{COMPONENT, grants};
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
-        edit::{delete, update},
+        edit::{delete, update_or_remove},
         event::{self, Event},
     },
     state::ClusterState,
@@ -59,11 +59,7 @@ fn hold_volumes(state: &ClusterState<'_>, node: &Stored, decision: &mut Decision
     }
     let mut next = node.object.clone();
     next.remove_finalizer(HOLD_FINALIZER);
-    if next.finalizers().is_empty() {
-        decision.propose(Txn::new().remove(node.key.clone(), node.modified));
-    } else {
-        decision.propose(update(Txn::new(), node, &next));
-    }
+    decision.propose(update_or_remove(Txn::new(), node, &next));
 }
 
 /// Deletes a VolumeAttachment whose PersistentVolume is gone, once its node no longer has the volume.
@@ -77,8 +73,8 @@ pub(crate) fn reconcile_attachment(
     if attachment.object.is_terminating() || !is_generated_name(name) {
         return;
     }
-    let Some(source) = attachment.object.text(&["spec", "source", "persistentVolumeName"]) else { return };
-    let Some(node_name) = attachment.object.text(&["spec", "nodeName"]) else { return };
+    let Some(source) = attachment.object.as_attachment().volume_name() else { return };
+    let Some(node_name) = attachment.object.as_attachment().node_name() else { return };
     let is_attached_volume = |unique_name: &str| {
         let parts = single_writer::parse_unique_name(unique_name);
         parts.is_some_and(|(driver, handle)| csi::attachment_name(driver, handle, node_name) == name)

@@ -20,7 +20,7 @@ pub(super) fn is_forfeited(node: &Object) -> bool {
 
 /// Iterates over the unique names of the volumes that a node is granted or lists in use.
 pub(super) fn listed(node: &Object) -> impl Iterator<Item = &str> {
-    node.items(&GRANTED).iter().map(name_of).chain(node.items(&IN_USE).iter().filter_map(Value::as_str))
+    node.items(&GRANTED).iter().map(name_of).chain(node.as_node().volumes_in_use())
 }
 
 fn name_of(grant: &Value) -> &str {

@@ -134,7 +134,7 @@ impl<'a> Obstacle<'a> {
 
     fn of_holder(usage: &Usage<'a>) -> Self {
         let holder = usage.node_name;
-        if let Some(error) = usage.attachment.and_then(|attachment| detach_error(&attachment.object)) {
+        if let Some(error) = usage.attachment.and_then(|attachment| attachment.object.as_attachment().detach_error()) {
             return Self::DetachFailed { holder, error };
         }
         let is_lost = |node: &Stored| !node.object.as_node().is_ready() && !grants::is_forfeited(&node.object);
@@ -142,9 +142,9 @@ impl<'a> Obstacle<'a> {
     }
 
     fn of_attacher(attachment: &'a Object, usage: &Usage<'a>) -> Self {
-        if let Some(error) = detach_error(attachment) {
+        if let Some(error) = attachment.as_attachment().detach_error() {
             Self::DetachFailed { holder: usage.node_name, error }
-        } else if let Some(error) = attachment.text(&["status", "attachError", "message"]) {
+        } else if let Some(error) = attachment.as_attachment().attach_error() {
             Self::AttachFailed { error }
         } else if usage.is_in_use {
             Self::DetachedInUse
@@ -170,8 +170,4 @@ impl<'a> Obstacle<'a> {
             _ => format!("AttachVolume.Attach failed for volume \"{volume}\": {self}"),
         }
     }
-}
-
-fn detach_error(attachment: &Object) -> Option<&str> {
-    attachment.text(&["status", "detachError", "message"])
 }

@@ -12,7 +12,6 @@ use quorate_storage::{
     persistent_volume,
     single_writer::{self, ATTACH_HOLD},
 };
-use serde_json::Value;
 
 /// The storage that a driver and a handle identify.
 pub(super) struct Volume<'a> {
@@ -70,7 +69,7 @@ impl<'a> Volume<'a> {
         possible_holders.extend(snapshot.nodes_with_volume(&unique_name).into_iter().map(|node| node.object.name()));
         for volume in &objects {
             let attachments = snapshot.attachments_of(volume.object.name()).into_iter();
-            possible_holders.extend(attachments.filter_map(|found| found.object.text(&["spec", "nodeName"])));
+            possible_holders.extend(attachments.filter_map(|found| found.object.as_attachment().node_name()));
         }
         for node_name in possible_holders {
             by_node.entry(node_name).or_default();
@@ -109,7 +108,7 @@ impl Usage<'_> {
     /// Returns whether the driver has attached the volume to the node, and is not asked to detach it.
     pub(super) fn is_attached(&self) -> bool {
         let Some(attachment) = self.attachment else { return false };
-        let is_reported = attachment.object.at(&["status", "attached"]).and_then(Value::as_bool) == Some(true);
+        let is_reported = attachment.object.as_attachment().attached();
         is_reported && !attachment.object.is_terminating() && !self.has_outdated_attachment()
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_objects::object::Object;
 use quorate_policy::workload::cron_schedule::{Schedule, ScheduleError};
-use quorate_proto::clock::Timestamp;
+use quorate_proto::clock::{Timestamp, time_between};
 
 use crate::spec_error::SpecError;
 
@@ -49,7 +49,7 @@ impl Spec {
         })?;
         let known = [spec.last_schedule_time(), cron.creation_timestamp()].map(|time| time?.parse().ok());
         // A timestamp further in the future than the tolerated skew came from a wrong clock.
-        let ahead = |known: &Timestamp| Duration::try_from(known.duration_since(now)).unwrap_or_default();
+        let ahead = |known: &Timestamp| time_between(now, *known);
         let from = known.into_iter().flatten().find(|known| ahead(known) <= MAX_CLOCK_SKEW);
         let deadline = spec.starting_deadline_seconds();
         Ok(Self {

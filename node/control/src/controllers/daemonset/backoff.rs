@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use quorate_objects::snapshot::Stored;
-use quorate_proto::{clock::Timestamp, limits::backoff::Backoff};
+use quorate_proto::{
+    clock::{Timestamp, time_between},
+    limits::backoff::Backoff,
+};
 
 use super::{new_pod::FAILURES, node_pods::is_updated, spec::Spec};
-use crate::object::{
-    edit::time,
-    pod::{clamped_finish_time, finished_at},
-};
+use crate::object::pod::{clamped_finish_time, finished_at};
 
 const INITIAL_DELAY: Duration = Duration::from_secs(1);
 const MAX_DELAY: Duration = Duration::from_secs(15 * 60);
@@ -23,13 +23,12 @@ pub(super) fn after_failure(failed: &Stored, spec: &Spec, wall: Timestamp) -> (u
     if !is_updated(&failed.object, spec) {
         return (0, Duration::ZERO);
     }
-    let created = time(&failed.object, &["metadata", "creationTimestamp"]).unwrap_or(wall);
+    let created = failed.object.creation_time().unwrap_or(wall);
     let ended = finished_at(&failed.object).unwrap_or(created);
-    let between = |from: Timestamp, to: Timestamp| Duration::try_from(to.duration_since(from)).unwrap_or_default();
     let before = failed.object.annotation(FAILURES).and_then(|count| count.parse::<u32>().ok()).unwrap_or_default();
     // Both timestamps of the run time come from the node's clock.
     let started = failed.object.as_pod().status().start_time().and_then(|time| time.parse().ok()).unwrap_or(created);
-    let before = if between(started, ended) >= MAX_DELAY { 0 } else { before };
+    let before = if time_between(started, ended) >= MAX_DELAY { 0 } else { before };
     let wait = Backoff::new(INITIAL_DELAY, MAX_DELAY).delay_after(before);
-    (before.saturating_add(1), wait.saturating_sub(between(clamped_finish_time(&failed.object, wall), wall)))
+    (before.saturating_add(1), wait.saturating_sub(time_between(clamped_finish_time(&failed.object, wall), wall)))
 }

@@ -17,8 +17,9 @@ use serde_json::{Value, json};
 
 use super::new_pod::with_daemon_tolerations;
 use crate::{
-    object::{edit::decode, node_affinity::NodeAffinity, taint::tolerations},
+    object::{edit::decode, node_affinity::NodeAffinity, pod::min_ready, taint::tolerations},
     spec_error::SpecError,
+    workload::pod_template::encode_hash,
 };
 
 /// The way in which old pods are replaced.
@@ -63,13 +64,12 @@ impl Spec {
         .map_err(SpecError::PodTemplate)?;
         let mut tolerant = pod.clone();
         with_daemon_tolerations(&mut tolerant);
-        let min_ready = set.as_workload().min_ready_seconds().unwrap_or_default().max(0);
         Ok(Self {
             affinity: NodeAffinity::from_pod(&pod)?,
             node: pod.as_pod().node_name().map(str::to_owned),
             tolerations: tolerations(&tolerant),
             strategy: strategy(set)?,
-            min_ready: Duration::from_secs(min_ready.unsigned_abs()),
+            min_ready: min_ready(set),
             revision: revision(&template),
         })
     }
@@ -110,12 +110,11 @@ fn strategy(set: &Object) -> Result<Strategy, SpecError> {
 /// Hashes a template with 64-bit FNV-1a over its canonical JSON, encoded in Kubernetes' name
 /// alphabet.
 fn revision(template: &Value) -> String {
-    const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let hash = template
         .to_string()
         .bytes()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
-    hash.to_string().bytes().map(|digit| char::from(LETTERS[usize::from(digit) % LETTERS.len()])).collect()
+    encode_hash(hash)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! The transaction compares `before`. Only `after` is modified.
 
-use std::{borrow::Cow, time::Duration};
+use std::borrow::Cow;
 
 use quorate_objects::{
     kinds::PODS,
@@ -16,7 +16,10 @@ use quorate_proto::kv::txn::Revision;
 use super::rollout::SetSize;
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::{edit::set_spec, pod::available_in},
+    object::{
+        edit::set_spec,
+        pod::{available_in, min_ready},
+    },
     state::ClusterState,
 };
 
@@ -48,8 +51,7 @@ impl<'a> SetState<'a> {
             .copied()
             .filter(|pod| pod.object.as_pod().is_active() && !pod.object.as_pod().is_displaced())
             .collect();
-        let min_ready = object.as_workload().min_ready_seconds().unwrap_or_default().max(0);
-        let min_ready = Duration::from_secs(min_ready.unsigned_abs());
+        let min_ready = min_ready(object);
         let waits = active.iter().filter_map(|pod| available_in(pod, min_ready, state, context));
         waits.filter(|wait| !wait.is_zero()).for_each(|wait| decision.wake_at(context.now + wait));
         let count = |counts: &dyn Fn(&Stored) -> bool| {
@@ -57,8 +59,8 @@ impl<'a> SetState<'a> {
         };
         // A pod that has completed is never ready again, but its rollout has succeeded. Checking the
         // template first saves parsing the pods of all other sets.
-        let may_complete =
-            object.at(&["spec", "template", "metadata", "annotations", container_options::ANNOTATION]).is_some();
+        let annotations = object.as_workload().pod_annotations_json();
+        let may_complete = annotations.is_some_and(|all| all.get(container_options::ANNOTATION).is_some());
         let is_available = |pod: &Stored| match available_in(pod, min_ready, state, context) {
             Some(wait) => wait.is_zero(),
             None => may_complete && has_completed(&pod.object),

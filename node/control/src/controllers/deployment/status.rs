@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate_objects::object::Object;
-use quorate_proto::clock::Timestamp;
+use quorate_proto::clock::{Timestamp, time_between};
 use serde_json::json;
 
 use super::spec::Spec;
@@ -178,8 +178,7 @@ fn progress(
         }
         RolloutTarget::Found(_) | RolloutTarget::Missing if reason_before == DEADLINE_EXCEEDED => return,
         RolloutTarget::Found(_) | RolloutTarget::Missing => {
-            let lasted = last_progress(deployment)
-                .map(|since| Duration::try_from(context.wall.duration_since(since)).unwrap_or_default());
+            let lasted = last_progress(deployment).map(|since| time_between(since, context.wall));
             let left = spec.deadline.saturating_sub(lasted.unwrap_or_default());
             if !left.is_zero() {
                 decision.wake_at(context.now + left);

@@ -9,13 +9,12 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_policy::workload::rollout::{TEMPLATE_HASH, is_same_template};
-use quorate_proto::clock::rfc3339;
 use serde_json::{Value, json};
 
 use super::spec::Spec;
 use crate::{
     decision::ReconcileContext,
-    workload::{ownership::controlled_by, pod_template::free_hash},
+    workload::{ownership::owned_metadata, pod_template::free_hash},
 };
 
 /// Returns whether a set has this template.
@@ -33,18 +32,11 @@ pub(super) fn new_set(
 ) -> Option<Object> {
     let owner = &deployment.object;
     let hash = free_hash(objects, &REPLICASETS, owner, &spec.template)?;
+    let name = format!("{}-{hash}", owner.name());
     let mut set = Object::from_value(json!({
         "apiVersion": REPLICASETS.api_version(),
         "kind": REPLICASETS.kind,
-        "metadata": {
-            "name": format!("{}-{hash}", owner.name()),
-            "namespace": owner.namespace(),
-            "uid": context.random.uid(),
-            "creationTimestamp": rfc3339(context.wall),
-            "generation": 1,
-            "labels": spec.template.pointer("/metadata/labels"),
-            "ownerReferences": [controlled_by(owner)],
-        },
+        "metadata": owned_metadata(owner, &name, context),
         "spec": {
             "replicas": 0,
             "minReadySeconds": spec.min_ready_seconds,
@@ -53,6 +45,7 @@ pub(super) fn new_set(
         },
     }))
     .ok()?;
+    set.set(&["metadata", "labels"], spec.template["metadata"]["labels"].clone());
     for labels in
         [&["metadata", "labels"][..], &["spec", "selector", "matchLabels"], &["spec", "template", "metadata", "labels"]]
     {

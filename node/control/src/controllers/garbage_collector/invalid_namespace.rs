@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use quorate_objects::{object::Object, snapshot::Snapshot};
-use quorate_proto::{clock::Timestamp, kv::txn::Txn};
+use quorate_proto::{
+    clock::{Timestamp, distance},
+    kv::txn::Txn,
+};
 use quorate_schema::patch::MANAGED_FIELDS;
 
 use crate::{
@@ -51,5 +54,5 @@ pub(super) fn report(
 fn was_written_recently(object: &Object, wall: Timestamp) -> bool {
     let updates = object.items(&MANAGED_FIELDS).iter().filter_map(|entry| entry["time"].as_str());
     let mut times = updates.chain(object.creation_timestamp()).filter_map(|time| time.parse::<Timestamp>().ok());
-    times.any(|time| wall.duration_since(time).unsigned_abs() < REPORT_PERIOD)
+    times.any(|time| distance(wall, time) < REPORT_PERIOD)
 }

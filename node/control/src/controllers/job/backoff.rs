@@ -6,7 +6,10 @@
 use std::time::Duration;
 
 use quorate_objects::snapshot::Stored;
-use quorate_proto::{clock::Timestamp, limits::backoff::Backoff};
+use quorate_proto::{
+    clock::{Timestamp, time_between},
+    limits::backoff::Backoff,
+};
 
 use crate::object::pod::clamped_finish_time;
 
@@ -31,5 +34,5 @@ pub(super) fn wait(pods: &[&Stored], wall: Timestamp) -> (u32, Duration) {
     }
     let Some(doublings) = failures.checked_sub(1) else { return (0, Duration::ZERO) };
     let wait = Backoff::new(INITIAL_DELAY, MAX_DELAY).delay_after(doublings);
-    (failures, wait.saturating_sub(Duration::try_from(wall.duration_since(last)).unwrap_or_default()))
+    (failures, wait.saturating_sub(time_between(last, wall)))
 }

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use quorate_objects::{k8s::api::batch::v1::SuccessPolicyRule, object::Object};
-use quorate_proto::clock::Timestamp;
+use quorate_proto::clock::{Timestamp, time_between};
 
 use super::{
     failure_policy::{self, Verdict},
@@ -143,7 +143,7 @@ pub(super) fn finished_at(job: &Object) -> Option<Timestamp> {
 pub(super) fn time_left(job: &Object, spec: &Spec, wall: Timestamp) -> Option<Duration> {
     let deadline = spec.deadline.filter(|_| !spec.suspended)?;
     let started = job.as_job().start_time()?.parse().ok()?;
-    Some(deadline.saturating_sub(Duration::try_from(wall.duration_since(started)).unwrap_or_default()))
+    Some(deadline.saturating_sub(time_between(started, wall)))
 }
 
 /// Returns whether the completed indexes satisfy a rule of `successPolicy`.

@@ -39,7 +39,7 @@ pub(super) fn evaluate(rules: &[PodFailurePolicyRule], pod: &Object) -> Verdict 
 
 /// Returns a description of the match, if a pod matches a rule.
 fn match_rule(rule: &PodFailurePolicyRule, pod: &Object) -> Option<String> {
-    let name = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name());
+    let name = pod.namespaced_name();
     if let Some(codes) = &rule.on_exit_codes {
         let (container, code) = failed(pod).find(|(container, code)| matches_exit_code(codes, container, *code))?;
         return Some(format!("Container {container} for pod {name} failed with exit code {code}"));

@@ -70,7 +70,7 @@ pub(super) fn release_and_delete(txn: Txn, pod: &Stored, wall: Timestamp) -> Txn
 
 /// Returns whether the agent has yet to confirm that a terminating pod has stopped.
 fn awaits_agent(pod: &Object) -> bool {
-    let confirmed = pod.at(&["metadata", "deletionGracePeriodSeconds"]).and_then(Value::as_i64) == Some(0);
+    let confirmed = pod.deletion_grace_seconds() == Some(0);
     pod.as_pod().node_name().is_some() && !confirmed
 }
 

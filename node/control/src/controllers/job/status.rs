@@ -59,7 +59,7 @@ pub(super) fn updated(
             if changed.is_true("Suspended") {
                 set_job_condition(&mut changed, "Suspended", "False", "JobResumed", "Job resumed", wall);
             }
-            if changed.at(&["status", "startTime"]).is_none() {
+            if changed.as_job().start_time_json().is_none() {
                 changed.set_start_time(rfc3339(wall));
             }
         }

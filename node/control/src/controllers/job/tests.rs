@@ -3,7 +3,7 @@
 mod managed_by;
 mod per_index;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use proptest::prelude::*;
 use quorate_objects::kinds::NODES;

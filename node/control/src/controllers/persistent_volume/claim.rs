@@ -25,6 +25,7 @@ use quorate_storage::{
 use serde_json::json;
 
 use super::{
+    claim_users,
     error::ProvisionError,
     matching::{
         Provisioner, attributes_class, is_reserved_for, matching_volumes, mismatched_field, waits_for_consumer,
@@ -40,9 +41,10 @@ use super::{
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
-        edit::{Condition, set_condition, unset_condition, update, update_as_lock},
+        edit::{Condition, set_condition, unset_condition, update, update_as_lock, update_or_remove},
         event::{self, Event},
     },
+    state::ClusterState,
 };
 
 /// The condition that explains why a claim is not bound.
@@ -78,14 +80,15 @@ enum ClaimPhase<'a> {
     Lost(&'static str, String),
 }
 
-/// Reconciles one claim. `users` are the unfinished pods that mount it.
-pub(super) fn reconcile(
-    objects: &Snapshot,
-    claim: &Stored,
-    users: &[&Object],
+/// Reconciles a PersistentVolumeClaim.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
+    claim: &Stored,
     decision: &mut Decision,
 ) {
+    let objects = state.objects;
+    let users = claim_users(objects, &claim.object);
     let mut next = claim.object.clone();
     if next.is_terminating() {
         // The node would otherwise remove the data while a step still writes it.
@@ -102,11 +105,7 @@ pub(super) fn reconcile(
             }
             None => {
                 next.remove_finalizer(CLAIM_IN_USE);
-                decision.propose(if next.finalizers().is_empty() {
-                    Txn::new().remove(claim.key.clone(), claim.modified)
-                } else {
-                    update(Txn::new(), claim, &next)
-                });
+                decision.propose(update_or_remove(Txn::new(), claim, &next));
             }
         }
         return;
@@ -118,14 +117,14 @@ pub(super) fn reconcile(
     expire_tried_nodes(&mut next, context, decision);
     next.add_finalizer(CLAIM_IN_USE);
     // A default class also applies to older claims, unless they already have a volume.
-    if next.at(&["spec", "storageClassName"]).is_none()
+    if next.as_storage().class_name_json().is_none()
         && !was_bound(&next)
         && let Ok(class) = storage_class(objects, &next)
     {
         next.set_storage_class_name(class.object.name());
     }
     let mut txn = Txn::new();
-    let (phase, reason, message) = match claim_phase(objects, &next, users) {
+    let (phase, reason, message) = match claim_phase(objects, &next, &users) {
         ClaimPhase::Bound(volume) => {
             mark_bound(&mut next, volume);
             decision.propose(update(txn, claim, &next));

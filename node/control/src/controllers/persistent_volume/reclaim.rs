@@ -19,10 +19,17 @@ use super::claim::data_loss_reason;
 use crate::{
     decision::{Decision, ReconcileContext},
     object::edit::{mark_deleted, update},
+    state::ClusterState,
 };
 
-/// Reconciles one volume.
-pub(super) fn reconcile(objects: &Snapshot, volume: &Stored, context: &ReconcileContext<'_>, decision: &mut Decision) {
+/// Reconciles a PersistentVolume.
+pub(crate) fn reconcile(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    volume: &Stored,
+    decision: &mut Decision,
+) {
+    let objects = state.objects;
     let mut next = volume.object.clone();
     let lost = data_loss_reason(objects, &next);
     let is_provisioned = persistent_volume::is_provisioned(&next);

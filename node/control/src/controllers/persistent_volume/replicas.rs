@@ -16,6 +16,7 @@ use quorate_objects::{
     capability::Capability,
     feature_gate,
     kinds::{CLUSTERS, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
+    meta::ZONE_LABEL,
     node_role,
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -43,7 +44,6 @@ const MIN_VOTERS: usize = 3;
 /// Maximum number of nodes whose reasons a message lists.
 const MAX_LISTED_NODES: usize = 4;
 
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 const VOTER_LABEL: &str = "quorate.dev/voter";
 
 /// The reason why a replicated volume or a copy cannot be created.

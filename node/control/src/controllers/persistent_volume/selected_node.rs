@@ -12,7 +12,10 @@ use quorate_objects::{
     object::Object,
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::{clock::rfc3339, kv::txn::Txn};
+use quorate_proto::{
+    clock::{rfc3339, time_between},
+    kv::txn::Txn,
+};
 
 use super::{matching::waits_for_consumer, storage_class};
 use crate::{
@@ -71,7 +74,7 @@ pub(super) fn expire_tried_nodes(claim: &mut Object, context: &ReconcileContext<
         claim.set(&RETRY_AT, rfc3339(retry_at));
         return;
     };
-    let left = Duration::try_from(retry_at.duration_since(context.wall)).unwrap_or_default();
+    let left = time_between(context.wall, retry_at);
     // A time that is too far ahead means that the clock was set back.
     if left.is_zero() || left > RETRY_DELAY {
         forget_tried_nodes(claim);

@@ -12,10 +12,10 @@ use std::cmp::Reverse;
 use quorate_objects::snapshot::Stored;
 use quorate_proto::kv::txn::Txn;
 
-use super::{MAX_PODS_PER_STEP, min_ready};
+use super::MAX_PODS_PER_STEP;
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::pod::{available_in, delete_pod},
+    object::pod::{available_in, delete_pod, min_ready},
     state::ClusterState,
     workload::{displacement, pod_template::TxnBudget},
 };

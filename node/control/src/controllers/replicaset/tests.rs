@@ -1,6 +1,7 @@
 //! ReplicaSet controller tests.
 
-use quorate_objects::kinds::Kind;
+use std::time::Duration;
+
 use quorate_objects::kinds::REPLICASETS;
 
 use super::*;
@@ -167,9 +168,7 @@ fn creates_no_pods_in_terminating_namespace() {
     cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default", "deletionTimestamp": "2027-01-15T08:00:00Z"}}));
     cluster.apply(replicaset("web", 1));
     let decision = cluster.decide_each(&REPLICASETS, reconcile);
-    assert!(
-        decision.operations.iter().flat_map(|txn| &txn.writes).all(|write| Kind::from_key(write.key()) != Some(&PODS))
-    );
+    assert!(decision.operations.iter().flat_map(|txn| &txn.writes).all(|write| !PODS.matches_key(write.key())));
 }
 
 #[test]

@@ -22,7 +22,7 @@ use quorate_policy::workload::disruption_budget::{self, DisruptionReason};
 use quorate_proto::kv::txn::Txn;
 use quorate_storage::{persistent_volume, replicated_volume::Health, volume_operation::LOCK};
 
-use super::{COMPONENT, Volume, find_node, mobility};
+use super::{COMPONENT, Volume, mobility};
 use crate::{
     controllers::{
         node_lifecycle::mass_outage::NodeLiveness,
@@ -110,7 +110,7 @@ impl<'a> Failover<'a> {
     fn cause(&mut self, volume: &Volume<'_>) -> Option<Cause> {
         let serving = volume.serving();
         let record = &volume.state.record;
-        let Some(node) = find_node(self.state.objects, serving) else { return Some(Cause::Deleted) };
+        let Some(node) = self.state.objects.existing_node(serving) else { return Some(Cause::Deleted) };
         if record.replica(serving).is_none() {
             return Some(Cause::Replaced);
         }
@@ -269,7 +269,7 @@ impl<'a> Failover<'a> {
 
     /// Returns a node if it is ready and sends heartbeats.
     fn available_node(&self, name: &str) -> Option<&'a Object> {
-        find_node(self.state.objects, name).filter(|node| node.as_node().is_ready() && !self.is_overdue(node))
+        self.state.objects.existing_node(name).filter(|node| node.as_node().is_ready() && !self.is_overdue(node))
     }
 
     /// Returns the unfinished pods that use a volume.

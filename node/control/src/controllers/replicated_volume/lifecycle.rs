@@ -18,11 +18,11 @@ use quorate_storage::{
     volume_space,
 };
 
-use super::{Volume, find_node};
+use super::Volume;
 use crate::{
     controllers::persistent_volume::{ReplicaError, ReplicaPlacer},
     decision::{Decision, ReconcileContext},
-    object::edit::update,
+    object::edit::{update, update_or_remove},
     state::ClusterState,
 };
 
@@ -74,11 +74,7 @@ pub(crate) fn reconcile(
 fn release(txn: Txn, volume: &Stored) -> Txn {
     let mut released = volume.object.clone();
     released.remove_finalizer(DATA_FINALIZER);
-    if released.is_terminating() && released.finalizers().is_empty() {
-        txn.remove(volume.key.clone(), volume.modified)
-    } else {
-        update(txn, volume, &released)
-    }
+    update_or_remove(txn, volume, &released)
 }
 
 /// Stops waiting for deleted nodes to delete their copies. Returns the compares on their absence.
@@ -129,7 +125,7 @@ fn grown_record(objects: &Snapshot, record: &Record, requested_bytes: u64) -> Re
 /// Points the PersistentVolume at the current Node of the name that it has. The record knows nodes by
 /// name, and a machine without the copy reports it as failed.
 fn follow_reinstalled_node(objects: &Snapshot, volume: &Volume<'_>) -> Txn {
-    let node = find_node(objects, volume.serving());
+    let node = objects.existing_node(volume.serving());
     let Some(node) = node.filter(|node| !persistent_volume::is_on(&volume.persistent.object, node)) else {
         return Txn::new();
     };

@@ -10,7 +10,7 @@ use std::{fmt, time::Duration};
 
 use quorate_objects::object::Object;
 use quorate_proto::{
-    clock::{Timestamp, rfc3339},
+    clock::{Timestamp, rfc3339, time_between},
     kv::txn::Txn,
 };
 use quorate_storage::{
@@ -21,7 +21,7 @@ use quorate_storage::{
     },
 };
 
-use super::{Volume, find_node};
+use super::Volume;
 use crate::{
     controllers::persistent_volume::{ReplicaError, ReplicaPlacer},
     decision::{Decision, ReconcileContext},
@@ -107,7 +107,7 @@ impl Pass<'_> {
     }
 
     fn loss(&self, volume: &Volume<'_>, node: &str) -> Option<Loss> {
-        match find_node(self.state.objects, node) {
+        match self.state.objects.existing_node(node) {
             None => Some(Loss::Deleted),
             Some(found) if found.is_terminating() => Some(Loss::Leaving),
             Some(found) if !found.as_node().is_ready() => Some(Loss::NotReady),
@@ -117,7 +117,7 @@ impl Pass<'_> {
 
     /// Withdraws a request if the lost copy has returned, or the spare's node is lost too.
     fn review(&mut self, volume: &Volume<'_>, replacement: &Replacement) {
-        let spare = find_node(self.state.objects, &replacement.spare.node);
+        let spare = self.state.objects.existing_node(&replacement.spare.node);
         let is_spare_usable = spare.is_some_and(|node| node.as_node().is_ready() && !node.is_terminating());
         if is_spare_usable && self.loss(volume, &replacement.lost).is_some() {
             let survivor = &volume.state.record.peer(&replacement.lost).node;
@@ -136,7 +136,7 @@ impl Pass<'_> {
             let Some(loss) = self.loss(volume, lost) else { continue };
             let is_lasting = match loss {
                 Loss::Deleted | Loss::Leaving => true,
-                Loss::NotReady => self.has_lasted(find_node(self.state.objects, lost).and_then(not_ready_since)),
+                Loss::NotReady => self.has_lasted(self.state.objects.existing_node(lost).and_then(not_ready_since)),
                 Loss::Failed => self.has_lasted(failed_since),
             };
             if is_lasting && let Some(survivor) = survivor(self.state, volume, lost) {
@@ -148,7 +148,7 @@ impl Pass<'_> {
     /// Returns whether [`LOSS_PERIOD`] has passed, and otherwise sets a deadline.
     fn has_lasted(&mut self, since: Option<Timestamp>) -> bool {
         let Some(since) = since else { return false };
-        let elapsed = Duration::try_from(self.context.wall.duration_since(since)).unwrap_or_default();
+        let elapsed = time_between(since, self.context.wall);
         let left = LOSS_PERIOD.saturating_sub(elapsed.min(self.context.now.since(self.state.leading_since)));
         if !left.is_zero() {
             self.decision.wake_at(self.context.now + left);
@@ -203,7 +203,7 @@ impl Pass<'_> {
 /// controller explains what the volume waits for.
 fn survivor<'a>(state: &ClusterState<'a>, volume: &Volume<'_>, lost: &str) -> Option<&'a Object> {
     let name = volume.state.record.peer(lost).node.as_str();
-    let node = find_node(state.objects, name).filter(|node| node.as_node().is_ready())?;
+    let node = state.objects.existing_node(name).filter(|node| node.as_node().is_ready())?;
     let has_data = volume.serving() == name && volume.state.can_serve(name);
     let is_new = volume.state.record.phase == Phase::Unformatted && !node.is_terminating();
     ((has_data || is_new) && volume.state.health(name) != Some(Health::Failed)).then_some(node)

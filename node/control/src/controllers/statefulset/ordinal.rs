@@ -6,7 +6,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_objects::{object::Object, snapshot::Stored};
-use quorate_proto::{clock::Timestamp, kv::txn::Txn};
+use quorate_proto::{
+    clock::{Timestamp, time_between},
+    kv::txn::Txn,
+};
 
 use super::spec::Spec;
 use crate::{
@@ -107,7 +110,7 @@ impl Ordinal<'_> {
             let since = pod.as_pod().status().ready_transition_time().or_else(|| pod.creation_timestamp());
             since?.parse::<Timestamp>().ok()
         });
-        since.and_then(|since| Duration::try_from(wall.duration_since(since)).ok()).unwrap_or_default()
+        since.map_or(Duration::ZERO, |since| time_between(since, wall))
     }
 
     /// Returns the revision of the pod, including one that this decision creates.

@@ -11,7 +11,10 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use crate::{object::edit::decode, spec_error::SpecError};
+use crate::{
+    object::{edit::decode, pod::min_ready},
+    spec_error::SpecError,
+};
 
 /// A StatefulSet's spec.
 #[derive(Debug)]
@@ -59,9 +62,7 @@ impl Spec {
             replicas,
             start: count(spec.ordinals.and_then(|ordinals| ordinals.start), 0),
             parallel: spec.pod_management_policy.as_deref() == Some("Parallel"),
-            min_ready: Duration::from_secs(
-                u64::try_from(spec.min_ready_seconds.unwrap_or_default()).unwrap_or_default(),
-            ),
+            min_ready: min_ready(set),
             service: spec.service_name.filter(|name| !name.is_empty()),
             claims: set.as_workload().volume_claim_templates().to_vec(),
             delete_with_set: retention.when_deleted.as_deref() == Some("Delete"),

@@ -30,7 +30,7 @@ use super::{
     change::{Change, Obstacle, objects_of},
     limits, replicas,
 };
-use crate::controllers::FitNodes;
+use crate::{controllers::FitNodes, workload::ownership::controlled_by};
 
 /// The space that even small volumes prefer, because their usage is measured rarely and may have grown.
 const MIN_ROOM: u64 = 1 << 30;
@@ -304,10 +304,7 @@ fn future_pod(set: &Object, claim: &str) -> Option<Stored> {
     }
     let mut spec = set.as_workload().pod_spec_json()?.as_object()?.clone();
     spec.insert("volumes".to_owned(), volumes.into());
-    let owner = json!({
-        "apiVersion": set.api_version(), "kind": set.kind(), "name": set.name(), "uid": set.uid(), "controller": true,
-    });
-    let metadata = json!({"labels": set.as_workload().pod_labels_json(), "ownerReferences": [owner]});
+    let metadata = json!({"labels": set.as_workload().pod_labels_json(), "ownerReferences": [controlled_by(set)]});
     new_pod(set.namespace(), &name, &metadata, spec.into())
 }
 

@@ -22,10 +22,7 @@ use super::{
     change::{Change, Obstacle},
     placement, replicas,
 };
-use crate::object::{
-    edit::{number, time, update},
-    pod::mark_terminating,
-};
+use crate::object::{edit::update, pod::mark_terminating};
 
 /// Time beyond the pods' grace period within which their node must confirm that they have stopped.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -81,7 +78,7 @@ pub(super) fn supervise(change: &mut Change<'_>) -> Result<(), Obstacle> {
     // return as fast as they are deleted.
     let held_since = change.operation.phase_started;
     pods.retain(|pod| {
-        let created = time(&pod.object, &["metadata", "creationTimestamp"]);
+        let created = pod.object.creation_time();
         let has_started = pod.object.as_pod().status().phase() == Some("Running");
         has_started || created.is_none_or(|created| created.as_second() <= held_since)
     });
@@ -90,7 +87,7 @@ pub(super) fn supervise(change: &mut Change<'_>) -> Result<(), Obstacle> {
         delete_pods(change, &pods);
     }
     let users = create::pods_using(change.objects, &claims);
-    let periods = users.iter().filter_map(|pod| number(&pod.object, &["metadata", "deletionGracePeriodSeconds"]));
+    let periods = users.iter().filter_map(|pod| pod.object.deletion_grace_seconds());
     let grace = periods.max().and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or_default();
     // A pod that has used up its grace period is gone before the node can confirm that.
     change.operation.grace_seconds = change.operation.grace_seconds.max(grace);

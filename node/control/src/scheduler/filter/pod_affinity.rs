@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{meta::ZONE_LABEL, snapshot::Snapshot};
 
 use super::{
     FitError,
     domain_counts::DomainCounts,
     node_constraints::{EXCLUDED_DOMAIN, NodeFit},
-    topology::{EACH_NODE, ZONE},
+    topology::EACH_NODE,
     topology_spread::SpreadState,
 };
 use crate::scheduler::{
@@ -142,7 +142,8 @@ impl SchedulerCache {
         state.spread = self.spread_state(pod, &rules.spread, &relations.spread);
         if !pod.uses_bin_packing() && !relations.siblings.is_empty() {
             let active = |counts: &NodeCounts| counts.active;
-            state.siblings = [ZONE, EACH_NODE].map(|label| self.count(pod, label, &relations.siblings, active)).into();
+            state.siblings =
+                [ZONE_LABEL, EACH_NODE].map(|label| self.count(pod, label, &relations.siblings, active)).into();
         }
         state
     }

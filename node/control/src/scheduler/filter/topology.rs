@@ -9,9 +9,6 @@ use crate::scheduler::{cache::interner::Interner, node_info::NodeInfo};
 /// Pseudo-label under which every node is its own domain.
 pub(crate) const EACH_NODE: &str = "";
 
-/// The zone label.
-pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
-
 /// The domains of one label.
 #[derive(Debug)]
 pub(crate) struct Topology {

@@ -69,7 +69,7 @@ pub(super) fn fit_error(objects: &Snapshot, node: &NodeInfo, wanted: &BTreeSet<D
 /// Returns the IDs of a driver's volumes that a node's pods need, or that are still attached to it.
 fn present_volumes(objects: &Snapshot, node: &NodeInfo, object: &Object, driver: &str) -> BTreeSet<String> {
     let prefix = csi::unique_name(driver, "");
-    let attached = object.items(&["status", "volumesAttached"]).iter().filter_map(|volume| volume["name"].as_str());
+    let attached = object.as_node().granted_volumes();
     let mut present: BTreeSet<String> = attached.filter(|name| name.starts_with(&prefix)).map(str::to_owned).collect();
     for pod in node.pods.values() {
         for name in &pod.claims {

@@ -2,6 +2,7 @@
 //! capacity that a CSI driver publishes.
 
 use quorate_objects::{
+    json_list::items,
     kinds::{CSIDRIVERS, CSISTORAGECAPACITIES},
     meta::{resource_list::ResourceList, selector::Selector},
     object::Object,
@@ -25,9 +26,9 @@ pub(super) fn is_allowed(class: &Object, node: &Object) -> bool {
     let terms = class.items(&["allowedTopologies"]);
     terms.is_empty()
         || terms.iter().any(|term| {
-            term["matchLabelExpressions"].as_array().into_iter().flatten().all(|rule| {
+            items(&term["matchLabelExpressions"]).iter().all(|rule| {
                 let label = rule["key"].as_str().and_then(|key| node.label(key));
-                label.is_some_and(|label| rule["values"].as_array().into_iter().flatten().any(|value| value == label))
+                label.is_some_and(|label| items(&rule["values"]).iter().any(|value| value == label))
             })
         })
 }

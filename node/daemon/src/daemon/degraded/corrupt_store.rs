@@ -90,7 +90,7 @@ impl Daemon {
                     "node is fenced: it does not vote or serve requests; its containers continue to run"
                 );
             }
-            let members = peer_addresses(fenced, &record);
+            let members = record.peer_addresses(fenced.node);
             let granted = async {
                 match members.is_empty() {
                     true => wait_without_peers(fenced).await,
@@ -112,8 +112,7 @@ impl Daemon {
     /// Shows a member that this node holds its new key, after which the old identity can no longer
     /// repeat its request. If this fails, the running node does the same a little later.
     async fn confirm_new_id(&self, identity: &Identity, record: &NodeRecord) {
-        let others = record.peers.iter().filter(|peer| peer.node != identity.node);
-        let members: Vec<SocketAddr> = others.flat_map(|peer| peer.addresses.clone()).collect();
+        let members = record.peer_addresses(identity.node);
         let renewal = join::renew(identity, &members, Arc::clone(&self.clock));
         match tokio::time::timeout(CONFIRMATION_TIMEOUT, renewal).await {
             Ok(Ok(_)) => {}
@@ -142,18 +141,6 @@ impl Daemon {
         Ok(())
     }
 
-    /// Resolves the configured peer addresses. Names that do not resolve are retried later.
-    async fn resolve_peers(&self) -> Vec<SocketAddr> {
-        let mut found = Vec::new();
-        for peer in &self.settings.peers {
-            match tokio::net::lookup_host(peer).await {
-                Ok(addresses) => found.extend(addresses.take(MAX_RESOLVED)),
-                Err(error) => tracing::debug!(peer, %error, "failed to resolve peer address"),
-            }
-        }
-        found
-    }
-
     async fn request_new_id(
         &self,
         identity: &Identity,
@@ -166,7 +153,7 @@ impl Daemon {
         let (mut identity, mut failures) = (identity.clone(), 0_u32);
         loop {
             let clock = Arc::clone(&self.clock);
-            let members = [members, &self.resolve_peers().await, &discovered].concat();
+            let members = [members, &self.settings.resolve_peers().await, &discovered].concat();
             let request = join::replace(&identity, fenced.request, &members, self.addresses.clone(), build, clock);
             match request.await {
                 Ok(grant) => return grant,
@@ -194,15 +181,6 @@ impl Daemon {
                 tokio::join!(mdns::discover(identity.cluster, identity.node), tokio::time::sleep(RETRY_DELAY));
         }
     }
-}
-
-/// Maximum number of addresses tried per configured peer name.
-const MAX_RESOLVED: usize = 4;
-
-/// Returns the last known addresses of the other members.
-pub(crate) fn peer_addresses(fenced: &FenceRecord, record: &NodeRecord) -> Vec<SocketAddr> {
-    let others = record.peers.iter().filter(|peer| peer.node != fenced.node);
-    others.flat_map(|peer| peer.addresses.clone()).collect()
 }
 
 /// Hint for the only node of a cluster, whose data has no replica.

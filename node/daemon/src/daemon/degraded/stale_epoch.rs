@@ -31,7 +31,7 @@ use quorate_raft::{Fault, Store};
 use serde_json::json;
 use tokio::{sync::watch, time::sleep};
 
-use crate::{backend::objects::RaftObjectStore, daemon::Daemon, data_dir::FenceRecord, membership::registration};
+use crate::{backend::objects::RaftObjectStore, daemon::Daemon, data_dir::FenceRecord};
 
 /// Annotation on a node that was recovered alone although the others had a quorum. The value is its
 /// epoch.
@@ -87,7 +87,7 @@ impl EpochMonitor {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
-            let found = snapshot.list(&NODES).find(|node| registration::node_id(&node.object) == Some(survivor));
+            let found = snapshot.list(&NODES).find(|node| node.object.as_node().id() == Some(survivor));
             // A deleted node has no effect on this cluster.
             let Some(node) = found else { return true };
             if node.object.annotation(SPLIT_OFF_ANNOTATION).is_some() {
@@ -157,7 +157,7 @@ mod tests {
 
     fn survivor(ready: &str) -> Value {
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n3"},
-            "spec": {"providerID": registration::provider_id(CLUSTER, SURVIVOR)},
+            "spec": {"providerID": crate::membership::registration::provider_id(CLUSTER, SURVIVOR)},
             "status": {"conditions": [{"type": "Ready", "status": ready}]}})
     }
 

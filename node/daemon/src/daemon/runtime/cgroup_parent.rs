@@ -76,5 +76,5 @@ pub(super) fn is_unit_stopped(parent: &str) -> bool {
 }
 
 fn file_error(doing: &str, file: &Path, error: &io::Error) -> RuntimeError {
-    RuntimeError::Host { what: format!("failed to {doing} {}", file.display()), because: error.to_string() }
+    RuntimeError::host(format!("failed to {doing} {}", file.display()), error)
 }

@@ -72,7 +72,7 @@ impl RuntimeFactory {
             // The directory goes last, because a repeated call needs the pinned parent.
             let removed = quorate_fs::submounts::unmount_and_remove(&run_dir);
             let what = format!("failed to remove {}", run_dir.display());
-            removed.map_err(|error| RuntimeError::Host { what, because: error.to_string() })
+            removed.map_err(|error| RuntimeError::host(what, error))
         })
         .await
     }

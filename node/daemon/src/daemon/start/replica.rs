@@ -1,7 +1,8 @@
 //! The start of a member or witness: its store, and the tasks that need the store or the keys.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use quorate_fs::if_exists;
 use quorate_mesh::Mesh;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -96,10 +97,7 @@ pub(super) async fn start(
     let sealer =
         SecretSealer::with_keys(&keys, Arc::clone(&daemon.random)).ok_or_else(|| fatal_error("the node has no key"))?;
     // A promoted worker leaves its local copy behind.
-    match std::fs::remove_dir_all(daemon.data_dir.view()) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(startup_error(&error).into()),
-        _ => {}
-    }
+    if_exists(std::fs::remove_dir_all(daemon.data_dir.view())).map_err(|error| startup_error(&error))?;
     quorate_launcher::Installation::new(daemon.data_dir.path())
         .check_store_format(quorate_raft::STORE_FORMAT)
         .map_err(|error| startup_error(&error))?;

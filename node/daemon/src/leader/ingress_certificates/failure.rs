@@ -11,7 +11,7 @@ use quorate_routing::{
 };
 
 use super::{
-    issuance::{IssueError, WRITE_ATTEMPTS, latest},
+    issuance::{IssueError, WRITE_ATTEMPTS},
     plan::DueCertificate,
 };
 use crate::leader::{LeaderTasks, RETRY_DELAY};
@@ -71,7 +71,7 @@ pub(super) fn remaining_backoff(failure: Option<&IssuanceFailure>, wall: Timesta
 
 /// Returns the transactions that create the missing events of the Ingresses whose request is refused.
 pub(super) fn refusal_events(leader: &LeaderTasks, refusals: &Reasons) -> Vec<Txn> {
-    let snapshot = latest(leader);
+    let snapshot = leader.objects.latest();
     let context = leader.reconcile_context();
     let mut transactions = Vec::new();
     for (key, message) in refusals {
@@ -89,7 +89,7 @@ pub(super) async fn store(leader: &LeaderTasks, request: &CertificateRequest, fa
     let Some(key) = request.ingresses.first() else { return false };
     let message = failure.describe(&request.secret);
     for _ in 0..WRITE_ATTEMPTS {
-        let Some(stored) = latest(leader).get(key).cloned() else { return false };
+        let Some(stored) = leader.objects.latest().get(key).cloned() else { return false };
         let mut failures = issuance_failure::read(&stored.object);
         failures.insert(request.secret.clone(), failure.clone());
         if failures.len() > MAX_FAILURES {
@@ -104,7 +104,7 @@ pub(super) async fn store(leader: &LeaderTasks, request: &CertificateRequest, fa
             tracing::debug!(%key, because = error.because, "failed to record a failed issuance");
         }
         // A stale transaction and an unknown outcome both show in the snapshot.
-        let shown = latest(leader).get(key).map(|stored| issuance_failure::read(&stored.object));
+        let shown = leader.objects.latest().get(key).map(|stored| issuance_failure::read(&stored.object));
         if shown.is_some_and(|shown| shown.get(&request.secret) == Some(failure)) {
             return true;
         }

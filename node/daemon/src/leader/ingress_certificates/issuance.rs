@@ -118,16 +118,16 @@ pub(super) async fn issue(
 ) -> Result<WebCertificate, IssueError> {
     // Both checks precede the order, which counts against rate limits.
     SECRETS.key(Some(&request.namespace), &request.secret)?;
-    require_namespace(&latest(leader), &request.namespace)?;
+    require_namespace(&leader.objects.latest(), &request.namespace)?;
     let (certificate, authority, id) = match issuer {
         Issuer::Acme => {
-            let id = issuer_id(&latest(leader), issuer);
+            let id = issuer_id(&leader.objects.latest(), issuer);
             (Box::pin(order(leader, request, replaces, client)).await?, None, id)
         }
         Issuer::ClusterCa => {
             let authority = authority(leader).await?;
             let issued = authority.issue(&request.hosts, leader.clock.wall(), &*leader.random);
-            (issued.map_err(IssueError::Authority)?, Some(authority.chain), issuer_id(&latest(leader), issuer))
+            (issued.map_err(IssueError::Authority)?, Some(authority.chain), issuer_id(&leader.objects.latest(), issuer))
         }
     };
     let mut data = vec![("tls.crt", certificate.chain.as_bytes()), ("tls.key", certificate.key.as_bytes())];
@@ -143,7 +143,7 @@ async fn order(
     replaces: Option<&str>,
     client: &Client,
 ) -> Result<WebCertificate, IssueError> {
-    let snapshot = latest(leader);
+    let snapshot = leader.objects.latest();
     let settings = NetworkSettings::read(&snapshot);
     let dns_settings = DnsSettings::read(&snapshot);
     let mut dns_domains = BTreeMap::new();
@@ -170,7 +170,7 @@ async fn order(
 
 /// Loads the Ingress CA, or generates it.
 async fn authority(leader: &LeaderTasks) -> Result<WebCertificate, IssueError> {
-    if let Some(stored) = latest(leader).find(&SECRETS, Some(NAMESPACE), AUTHORITY_SECRET) {
+    if let Some(stored) = leader.objects.latest().find(&SECRETS, Some(NAMESPACE), AUTHORITY_SECRET) {
         let text = |key| normalize_pem(&secret_value(&stored.object, key).unwrap_or_default());
         return Ok(WebCertificate { chain: text("tls.crt"), key: text("tls.key").into() });
     }
@@ -196,7 +196,7 @@ fn stored_credentials(snapshot: &Snapshot, settings: &NetworkSettings) -> Option
 /// Registers an ACME account and stores it.
 async fn register(leader: &LeaderTasks, settings: &NetworkSettings, client: &Client) -> Result<Account, IssueError> {
     let external = match &settings.acme_eab_secret {
-        Some(name) => Some(ExternalAccount::read(&latest(leader), name)?),
+        Some(name) => Some(ExternalAccount::read(&leader.objects.latest(), name)?),
         None => None,
     };
     let email = settings.acme_email.as_deref();
@@ -217,7 +217,7 @@ async fn write_secret(
     let key = SECRETS.key(Some(namespace), name)?;
     let data: Map<_, _> = data.iter().map(|(key, value)| ((*key).to_owned(), BASE64.encode(value).into())).collect();
     for _ in 0..WRITE_ATTEMPTS {
-        let snapshot = latest(leader);
+        let snapshot = leader.objects.latest();
         let stored = snapshot.get(&key);
         let mut secret = match stored {
             Some(stored) if stored.object.annotation(ISSUED_BY).is_some() => stored.object.clone(),
@@ -238,7 +238,7 @@ async fn write_secret(
             tracing::debug!(%key, because = error.because, "failed to write a certificate's Secret");
         }
         // A stale transaction and an unknown outcome both show in the snapshot.
-        if latest(leader).get(&key).is_some_and(|stored| stored.object.at(&["data"]) == secret.at(&["data"])) {
+        if leader.objects.latest().get(&key).is_some_and(|stored| stored.object.at(&["data"]) == secret.at(&["data"])) {
             return Ok(());
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -251,10 +251,6 @@ fn require_namespace(snapshot: &Snapshot, name: &str) -> Result<Txn, IssueError>
     let namespace = snapshot.find(&NAMESPACES, None, name).filter(|stored| !stored.object.is_terminating());
     let namespace = namespace.ok_or_else(|| IssueError::Namespace(name.to_owned()))?;
     Ok(Txn::new().expect(namespace.key.clone(), Some(namespace.modified)))
-}
-
-pub(super) fn latest(leader: &LeaderTasks) -> Arc<Snapshot> {
-    Arc::clone(&leader.snapshots.borrow())
 }
 
 /// Verifies servers by the cluster's time.

@@ -20,21 +20,17 @@ use quorate_objects::{
     node_role::{self, NodeRole},
     snapshot::Snapshot,
 };
-use quorate_peer::{self as peer, PeerTransport, StreamHeader};
+use quorate_peer::PeerTransport;
 use quorate_proto::{
     clock::Instant,
-    codec::cap,
     ids::NodeId,
     kv::txn::Revision,
     rpc::{ClusterStatus, Request, Response},
 };
 use quorate_raft::Status;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::sleep};
 
-use crate::{cache::Snapshots, membership::roster::OwnRegistration};
+use crate::{cache::Snapshots, membership::roster::OwnRegistration, peer::api_call};
 
 /// Time without a leader before an isolated node admits unknown nodes. It exceeds an election even
 /// with the `edge` timing profile.
@@ -241,10 +237,8 @@ fn select_members_to_query(
 
 /// Queries a member for its revision and the Raft membership.
 async fn query_status(links: &dyn PeerTransport, member: NodeId) -> Option<ClusterStatus> {
-    let request = Request::Status;
-    let targets = peer::call::<_, Response>(links, member, StreamHeader::ApiRequest, &request, cap::API);
-    match timeout(STATUS_TIMEOUT, targets).await {
-        Ok(Ok(Response::Status(status))) => Some(status),
+    match api_call::call(links, member, &Request::Status, STATUS_TIMEOUT).await {
+        Ok(Response::Status(status)) => Some(status),
         _ => None,
     }
 }

@@ -15,7 +15,7 @@ use std::{
     time::SystemTime,
 };
 
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_policy::security_settings::AuditSettings;
 use tokio_util::sync::CancellationToken;
 
@@ -277,10 +277,7 @@ impl RotatedFiles {
 
     /// Returns the rotated files, oldest first.
     fn list(&self) -> io::Result<Vec<RotatedFile>> {
-        let entries = match fs::read_dir(&self.directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?,
-        };
+        let Some(entries) = if_exists(fs::read_dir(&self.directory))? else { return Ok(Vec::new()) };
         let mut files = Vec::new();
         for entry in entries {
             let entry = entry?;

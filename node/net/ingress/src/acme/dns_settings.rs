@@ -8,12 +8,18 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
 use data_encoding::BASE64;
 use hickory_proto::rr::Name;
-use quorate_objects::{kinds::SECRETS, settings::NAMESPACE, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::SECRETS,
+    object::Object,
+    settings::{NAMESPACE, parse_once},
+    snapshot::Snapshot,
+};
 use quorate_routing::network_settings::NetworkSettings;
 use thiserror::Error;
 use url::Url;
@@ -115,17 +121,24 @@ pub struct DnsSettings {
 impl DnsSettings {
     /// Reads the settings, which are empty without `acme-dns-secret`.
     #[must_use]
-    pub fn read(snapshot: &Snapshot) -> Self {
-        let Some(name) = NetworkSettings::read(snapshot).acme_dns_secret.clone() else { return Self::default() };
-        let Some(stored) = snapshot.find(&SECRETS, Some(NAMESPACE), &name) else {
-            return Self { missing_secret: Some(name), domains: BTreeMap::new() };
-        };
+    pub fn read(snapshot: &Snapshot) -> Arc<Self> {
+        let Some(name) = NetworkSettings::read(snapshot).acme_dns_secret.clone() else { return Arc::default() };
+        match snapshot.find(&SECRETS, Some(NAMESPACE), &name) {
+            Some(stored) => parse_once(&stored.object, Self::parse),
+            None => Arc::new(Self { missing_secret: Some(name), domains: BTreeMap::new() }),
+        }
+    }
+
+    fn parse(secret: &Object) -> Self {
         let mut settings = Self::default();
-        for key in stored.object.strings(&["data"]).into_keys() {
+        for key in secret.strings(&["data"]).into_keys() {
             let domain = key.trim_end_matches('.').to_ascii_lowercase();
-            let parsed = DnsDomain::parse(&domain, &secret_value(&stored.object, key).unwrap_or_default());
-            let invalid =
-                |source| DnsSettingsError::InvalidEntry { secret: name.clone(), domain: key.to_owned(), source };
+            let parsed = DnsDomain::parse(&domain, &secret_value(secret, key).unwrap_or_default());
+            let invalid = |source| DnsSettingsError::InvalidEntry {
+                secret: secret.name().to_owned(),
+                domain: key.to_owned(),
+                source,
+            };
             settings.domains.insert(domain, parsed.map_err(invalid));
         }
         settings

@@ -21,7 +21,7 @@ use crate::{
     headers,
     route::{Route, Target},
     spool,
-    upstream::{Backend, Lease, UpstreamError},
+    upstream::{Backend, Lease, UpstreamError, convert_to_http2},
 };
 
 /// The default of `proxy-read-timeout`.
@@ -168,13 +168,8 @@ fn backend_request(
     }
     let length = body.size_hint().exact();
     let mut request = Request::new(body);
-    if protocol.http2 {
-        headers.remove(HOST);
-        let absolute = Uri::builder().scheme(if protocol.tls { "https" } else { "http" }).authority(host.as_bytes());
-        *request.uri_mut() = absolute.path_and_query(uri.path_and_query()?.clone()).build().ok()?;
-        *request.version_mut() = Version::HTTP_2;
-    } else {
-        headers.insert(HOST, host);
+    headers.insert(HOST, host);
+    if !protocol.http2 {
         headers::join_cookies(&mut headers);
         // Some servers respond with 411 if one of these methods has no length, even without a body.
         let needs_length = matches!(*method, Method::POST | Method::PUT | Method::PATCH);
@@ -187,11 +182,13 @@ fn backend_request(
                 headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
             }
         }
-        *request.uri_mut() = uri;
-        *request.version_mut() = Version::HTTP_11;
     }
+    *request.uri_mut() = uri;
     *request.method_mut() = method.clone();
     *request.headers_mut() = headers;
     *request.extensions_mut() = mem::take(&mut context.extensions);
+    if protocol.http2 {
+        convert_to_http2(&mut request, protocol.tls)?;
+    }
     Some(request)
 }

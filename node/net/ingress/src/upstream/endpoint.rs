@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_proto::clock::{Clock, Instant};
 use quorate_routing::ingress::BackendProtocol;
 use tokio::time::timeout;
@@ -50,14 +50,14 @@ impl Endpoint {
 
     /// Returns whether a connect has failed recently.
     pub(super) fn is_ejected(&self, clock: &dyn Clock) -> bool {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         pool.ejected_until.take_if(|until| *until <= clock.now());
         pool.ejected_until.is_some()
     }
 
     /// Takes the most recently used connection that is ready for a request.
     pub(super) fn checkout(&self) -> Option<Connection> {
-        let mut pool = self.pool();
+        let mut pool = self.pool.lock();
         loop {
             let index = pool.idle.iter().rposition(|connection| connection.is_ready() || connection.is_closed())?;
             let connection = pool.idle.remove(index);
@@ -77,24 +77,20 @@ impl Endpoint {
             Connection::handshake(stream, self.protocol, &self.presence, &dialer.tasks).await
         };
         let result = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        self.pool().ejected_until = result.is_err().then(|| dialer.clock.now() + EJECTION);
+        self.pool.lock().ejected_until = result.is_err().then(|| dialer.clock.now() + EJECTION);
         result
     }
 
     /// Closes the connections that have been idle since the previous call.
     pub(super) fn close_idle(&self) {
-        let pool = &mut *self.pool();
+        let pool = &mut *self.pool.lock();
         pool.idle.drain(..pool.unused);
         pool.unused = pool.idle.len();
     }
 
     /// Closes the idle connections now, and the others when their requests end.
     pub(super) fn retire(&self) {
-        *self.pool() = Pool { is_retired: true, ..Pool::default() };
-    }
-
-    fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock()
+        *self.pool.lock() = Pool { is_retired: true, ..Pool::default() };
     }
 }
 
@@ -125,7 +121,7 @@ impl Drop for Lease {
         if is_uploading || connection.is_closed() {
             return;
         }
-        let mut pool = self.endpoint.pool();
+        let mut pool = self.endpoint.pool.lock();
         if !pool.is_retired && pool.idle.len() < MAX_IDLE {
             pool.idle.push(connection);
         }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures_util::task::AtomicWaker;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Whether an endpoint can be expected to finish its requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Presence {
         if self.status.swap(status as u8, SeqCst) == status as u8 {
             return;
         }
-        for waker in self.wakers().iter().filter_map(Weak::upgrade) {
+        for waker in self.wakers.lock().iter().filter_map(Weak::upgrade) {
             waker.wake();
         }
     }
@@ -47,7 +47,7 @@ impl Presence {
     /// Returns a watcher for one task.
     pub(super) fn watch(self: &Arc<Self>) -> Watcher {
         let waker = Arc::new(AtomicWaker::new());
-        let mut wakers = self.wakers();
+        let mut wakers = self.wakers.lock();
         // Pruning only a full list, and then leaving half of it free, takes amortized constant time.
         if wakers.len() == wakers.capacity() {
             wakers.retain(|waker| waker.strong_count() > 0);
@@ -56,10 +56,6 @@ impl Presence {
         }
         wakers.push(Arc::downgrade(&waker));
         Watcher { presence: Arc::clone(self), waker }
-    }
-
-    fn wakers(&self) -> MutexGuard<'_, Vec<Weak<AtomicWaker>>> {
-        self.wakers.lock()
     }
 }
 
@@ -98,7 +94,7 @@ mod tests {
         for _ in 0..1000 {
             drop(presence.watch());
         }
-        let wakers = presence.wakers();
+        let wakers = presence.wakers.lock();
         assert!(wakers.len() < 16, "{} entries", wakers.len());
         assert_eq!(wakers.iter().filter_map(Weak::upgrade).count(), 1);
     }

@@ -21,7 +21,6 @@ async fn connects_to_first_responding_member() {
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
     let ada = UserIdentity::issue(&ca, "ada", wall(), &SeededRandom::new(1)).unwrap();
     let client = connect(&[DEAD_ENDPOINT, &n1.address().to_string()], &ada).await.unwrap();
-    assert_eq!(client.address(), n1.address());
     let mut stream = client.open().await.unwrap();
     let response = with_timeout(echo_request(&mut stream, "hi")).await.unwrap();
     assert_eq!(response, "client heard hi from user/ada for quorate-client/1");
@@ -104,11 +103,9 @@ async fn protocol_that_the_node_does_not_offer_is_recognised() {
 #[tokio::test]
 async fn unreachable_error_lists_all_attempts() {
     let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRandom::new(1)).unwrap();
-    let error =
-        connect(&[DEAD_ENDPOINT, "nowhere.invalid:7443"], &ada).await.unwrap_err().to_api_error("failed to apply web");
-    assert_eq!(error.exit_code(), 3);
+    let error = connect(&[DEAD_ENDPOINT, "nowhere.invalid:7443"], &ada).await.unwrap_err();
     assert!(
-        error.because.starts_with(
+        error.to_string().starts_with(
             "failed to connect to any cluster member (127.0.0.1:9: no response; nowhere.invalid:7443: failed to \
              resolve the host name"
         ),
@@ -125,11 +122,10 @@ async fn endpoint_of_other_cluster_is_reported() {
     assert!(
         matches!(&error, ClientError::OtherCluster { tried } if tried[0].because == "the server belongs to a different cluster")
     );
-    assert_eq!(error.to_api_error("x").exit_code(), 1);
 }
 
 #[tokio::test]
-async fn expired_certificate_error_suggests_renewal() {
+async fn expired_certificate_is_rejected_with_the_reason() {
     let ca = authority(1);
     let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
     let ada = UserIdentity::issue(&ca, "ada", days(-400), &SeededRandom::new(1)).unwrap();
@@ -142,7 +138,5 @@ async fn expired_certificate_error_suggests_renewal() {
         Err(error) => error,
     };
     assert!(matches!(refused, ClientError::Rejected { .. }), "{refused:?}");
-    let api_error = refused.to_api_error("x");
-    assert!(api_error.because.contains("the caller's certificate has expired"), "{api_error}");
-    assert!(api_error.hint.unwrap().contains("quorate context renew"));
+    assert!(refused.to_string().contains("the caller's certificate has expired"), "{refused}");
 }

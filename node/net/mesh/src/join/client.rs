@@ -26,7 +26,10 @@ use super::{JoinFrame, JoinGrant, JoinGrantParts, JoinResponse, Verifier, errors
 use crate::{
     alpn::Alpn,
     error::FailedAttempt,
-    pki::{certificate::pin, identity::Identity},
+    pki::{
+        certificate::pin,
+        identity::{Identity, PrivateKey},
+    },
     quic::{
         dial_error::DialError,
         frame,
@@ -84,14 +87,18 @@ pub fn join<'a>(
         if pin(first).map_err(errors::bad_grant)? != token.pin {
             return Err(errors::bad_grant("its CA does not match the token"));
         }
-        let cluster_key = (&parts.cluster_key).into();
-        let identity =
-            Identity::assemble(pending.key, parts.leaf, parts.authorities, clock.wall()).map_err(errors::bad_grant)?;
-        if identity.node != parts.node {
-            return Err(errors::bad_grant("its certificate is for another node"));
-        }
-        Ok(JoinGrant { identity, name: parts.name, cluster_key, peers: parts.peers, settings: parts.settings })
+        assemble_grant(pending.key, parts, &*clock)
     })
+}
+
+/// Checks that the certificate in a grant is for `key` and for the granted node. The caller checks its CA.
+pub(super) fn assemble_grant(key: PrivateKey, parts: JoinGrantParts, clock: &dyn Clock) -> Result<JoinGrant, ApiError> {
+    let cluster_key = (&parts.cluster_key).into();
+    let identity = Identity::assemble(key, parts.leaf, parts.authorities, clock.wall()).map_err(errors::bad_grant)?;
+    if identity.node != parts.node {
+        return Err(errors::bad_grant("its certificate is for another node"));
+    }
+    Ok(JoinGrant { identity, name: parts.name, cluster_key, peers: parts.peers, settings: parts.settings })
 }
 
 /// Tries each address in turn. The request ID ensures that the token is consumed only once.

@@ -16,7 +16,11 @@ use quorate_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{JoinFrame, JoinGrant, JoinGrantParts, JoinResponse, client::exchange, errors};
+use super::{
+    JoinFrame, JoinGrant, JoinGrantParts, JoinResponse,
+    client::{assemble_grant, exchange},
+    errors,
+};
 use crate::{
     alpn::Alpn,
     error::FailedAttempt,
@@ -83,15 +87,11 @@ pub(super) fn verify_grant(
     parts: JoinGrantParts,
     clock: &dyn Clock,
 ) -> Result<JoinGrant, ApiError> {
-    let cluster_key = (&parts.cluster_key).into();
-    let identity = Identity::assemble(key, parts.leaf, parts.authorities, clock.wall()).map_err(errors::bad_grant)?;
-    if identity.cluster != old.cluster {
+    let grant = assemble_grant(key, parts, clock)?;
+    if grant.identity.cluster != old.cluster {
         return Err(errors::bad_grant("its CA does not belong to this cluster"));
     }
-    if identity.node != parts.node {
-        return Err(errors::bad_grant("its certificate is for another node"));
-    }
-    Ok(JoinGrant { identity, name: parts.name, cluster_key, peers: parts.peers, settings: parts.settings })
+    Ok(grant)
 }
 
 /// Sends a request to each of `members` in turn, until one decides it. `credentials` are presented

@@ -98,7 +98,7 @@ impl Inner {
         if to == self.node || !self.members.is_member(to) {
             return Err(MeshError::NotMember(to));
         }
-        let mut states = self.table().slots.entry((to, alpn)).or_default().state.subscribe();
+        let mut states = self.table.lock().slots.entry((to, alpn)).or_default().state.subscribe();
         loop {
             let state = states.borrow_and_update().clone();
             match state {
@@ -137,7 +137,7 @@ impl Inner {
 
     /// Starts the reconnect loop for a peer, unless the peer is connected or the loop is running.
     pub(super) fn ensure_connecting(self: &Arc<Self>, to: NodeId, alpn: Alpn) {
-        let started = self.table().slots.entry((to, alpn)).or_default().state.send_if_modified(|state| {
+        let started = self.table.lock().slots.entry((to, alpn)).or_default().state.send_if_modified(|state| {
             let start = match state {
                 SlotState::Idle => true,
                 SlotState::Up(link) => !link.is_alive(),
@@ -217,7 +217,7 @@ impl Inner {
         if self.is_superseded() {
             return Err(MeshError::StaleIncarnation);
         }
-        let candidates = self.table().addresses.get(&to).map(|known| known.candidates()).unwrap_or_default();
+        let candidates = self.table.lock().addresses.get(&to).map(|known| known.candidates()).unwrap_or_default();
         if candidates.is_empty() {
             return Err(MeshError::NoAddress(to));
         }
@@ -377,7 +377,7 @@ impl Inner {
             incarnation: self.incarnation,
             dial,
             build: self.build.clone(),
-            addresses: self.table().own_addresses.iter().copied().take(MAX_ADDRESSES).collect(),
+            addresses: self.table.lock().own_addresses.iter().copied().take(MAX_ADDRESSES).collect(),
             seen,
             wall: self.clock.system_wall().as_second(),
         }
@@ -396,7 +396,7 @@ impl Inner {
             return Err(HelloError::StaleIncarnation(later));
         }
         {
-            let mut table = self.table();
+            let mut table = self.table.lock();
             let highest = table.dials.entry(peer).or_default();
             *highest = theirs.dial.max(*highest);
             table.addresses.entry(peer).or_default().record_success(connection.remote_address(), self.clock.now());
@@ -429,7 +429,7 @@ impl Inner {
 
     /// Returns a dial number higher than any seen so far between the two nodes.
     fn next_dial(&self, to: NodeId) -> u64 {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let highest = table.dials.entry(to).or_default();
         *highest = highest.saturating_add(1);
         *highest
@@ -448,7 +448,7 @@ impl Inner {
             return;
         }
         let mut other = None;
-        self.table().slots.entry((link.peer, link.alpn)).or_default().state.send_modify(|state| match state {
+        self.table.lock().slots.entry((link.peer, link.alpn)).or_default().state.send_modify(|state| match state {
             SlotState::Up(present) if present.is_alive() && present.rank >= link.rank => {
                 other = Some(Arc::clone(&link));
             }
@@ -484,7 +484,7 @@ impl Inner {
 
     /// Returns the active connections to a peer.
     fn links(&self, peer: NodeId) -> Vec<Arc<Link>> {
-        let table = self.table();
+        let table = self.table.lock();
         let slots = Alpn::BETWEEN_NODES.into_iter().filter_map(|alpn| table.slots.get(&(peer, alpn)));
         slots.filter_map(Slot::link).collect()
     }
@@ -545,7 +545,7 @@ impl Inner {
         if let Some(later) = reason.as_ref().and_then(NewerIncarnation::from_close_reason) {
             self.record_newer_incarnation(link.peer, later);
         }
-        if let Some(known) = self.table().addresses.get_mut(&link.peer) {
+        if let Some(known) = self.table.lock().addresses.get_mut(&link.peer) {
             known.record_success(link.remote(), self.clock.now());
         }
         let was_used = self.update_state(link.peer, link.alpn, |state| match state {
@@ -567,7 +567,8 @@ impl Inner {
     /// Redials the connections that match `filter`: either the accepted ones, which cannot migrate
     /// to a new local address, or all of them. Streams in flight continue on the old connection.
     pub(super) fn redial(self: &Arc<Self>, filter: impl Fn(&Link) -> bool) {
-        let links: Vec<_> = self.table().slots.values().filter_map(Slot::link).filter(|link| filter(link)).collect();
+        let links: Vec<_> =
+            self.table.lock().slots.values().filter_map(Slot::link).filter(|link| filter(link)).collect();
         links.into_iter().for_each(|link| self.spawn_redial(link, true));
     }
 
@@ -583,7 +584,7 @@ impl Inner {
     }
 
     pub(super) fn slot<T>(&self, to: NodeId, alpn: Alpn, read: impl FnOnce(&Slot) -> T) -> Option<T> {
-        self.table().slots.get(&(to, alpn)).map(read)
+        self.table.lock().slots.get(&(to, alpn)).map(read)
     }
 
     /// Updates the state of an existing slot. Returns `true` if the state changed.

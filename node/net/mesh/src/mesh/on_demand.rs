@@ -51,7 +51,7 @@ impl Inner {
         if !self.members.is_member(to) {
             return;
         }
-        let mut table = self.table();
+        let mut table = self.table.lock();
         let queued = &mut table.slots.entry((to, Alpn::Packet)).or_default().queued;
         if queued.len() < MAX_QUEUED {
             queued.push(packet.to_vec());
@@ -62,13 +62,13 @@ impl Inner {
 
     /// Removes and returns the packets that wait for a connection.
     pub(super) fn take_queued(&self, to: NodeId, alpn: Alpn) -> Vec<Vec<u8>> {
-        self.table().slots.get_mut(&(to, alpn)).map(|slot| std::mem::take(&mut slot.queued)).unwrap_or_default()
+        self.table.lock().slots.get_mut(&(to, alpn)).map(|slot| std::mem::take(&mut slot.queued)).unwrap_or_default()
     }
 
     /// Starts to connect a worker to every member, one of which can relay to a worker behind NAT.
     /// Returns whether any such connection was missing.
     pub(super) fn connect_to_relays(self: &Arc<Self>) -> bool {
-        let known: Vec<NodeId> = self.table().addresses.keys().copied().collect();
+        let known: Vec<NodeId> = self.table.lock().addresses.keys().copied().collect();
         let mut relays = known.into_iter().filter(|node| !self.members.is_worker(*node)).collect::<Vec<_>>();
         relays.retain(|node| self.slot(*node, Alpn::Packet, Slot::link).flatten().is_none());
         relays.iter().for_each(|node| self.ensure_connecting(*node, Alpn::Packet));

@@ -27,7 +27,7 @@ impl Mesh {
     /// Queues a packet for a member. It may be dropped while there is no connection to it, or if
     /// the queue is full.
     pub fn send_packet(&self, to: NodeId, packet: &[u8]) {
-        let link = self.0.table().slots.get(&(to, Alpn::Packet)).and_then(Slot::link);
+        let link = self.0.table.lock().slots.get(&(to, Alpn::Packet)).and_then(Slot::link);
         match link {
             Some(link) => send(&link, packet),
             None if self.0.is_on_demand(to) => self.0.connect_for_packet(to, packet),

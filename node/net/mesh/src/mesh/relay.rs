@@ -150,7 +150,7 @@ impl Inner {
     /// Returns the direct packet connections that may lead to `to`. Workers do not relay.
     fn carriers(&self, to: NodeId) -> Vec<Arc<Link>> {
         let mut links: Vec<_> = {
-            let table = self.table();
+            let table = self.table.lock();
             let slots = table.slots.iter().filter(|((_, alpn), _)| *alpn == Alpn::Packet);
             slots.map(|(_, slot)| slot).filter_map(Slot::link).collect()
         };

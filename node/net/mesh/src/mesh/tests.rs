@@ -39,7 +39,7 @@ async fn round_trip(from: &TestNode, to: NodeId, alpn: Alpn) -> String {
 
 /// Returns the dial number and the dialler of a node's active connection to `to`.
 fn link(node: &TestNode, to: NodeId) -> Option<(u64, NodeId)> {
-    let link = node.mesh.0.table().slots.get(&(to, Alpn::Peer)).and_then(Slot::link)?;
+    let link = node.mesh.0.table.lock().slots.get(&(to, Alpn::Peer)).and_then(Slot::link)?;
     Some((link.rank.dial, link.rank.dialler.0))
 }
 
@@ -137,8 +137,8 @@ async fn newer_connection_replaces_and_drains_older() {
     let mut old = with_timeout(n1.mesh.open(n2.id(), Alpn::Peer)).await.unwrap();
     with_timeout(echo_request(&mut old, "hi")).await.unwrap();
     wait_for_peers(&n2.mesh, is_up(n1.id())).await;
-    // `n2` redials, as it does after an address change.
-    n2.mesh.set_addresses(vec![n2.address()]);
+    // `n2` redials, as it does with a renewed certificate.
+    n2.mesh.0.redial(|_| true);
     with_timeout(async {
         while link(&n1, n2.id()) != Some((2, n2.id())) || link(&n2, n1.id()) != Some((2, n2.id())) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -222,7 +222,7 @@ async fn older_duplicate_is_notified_and_stops_dialling() {
     later.mesh.set_recorded_addresses(n1.id(), vec![n1.address()]);
     round_trip(&later, n1.id(), Alpn::Peer).await;
     assert_eq!(wait_until_superseded(&earlier).await, NewerIncarnation { is_connected: true, incarnation: 2 });
-    let dials = || earlier.mesh.0.table().dials[&n1.id()];
+    let dials = || earlier.mesh.0.table.lock().dials[&n1.id()];
     let before = dials();
     for alpn in [Alpn::Peer, Alpn::Data] {
         assert_eq!(with_timeout(earlier.mesh.open(n1.id(), alpn)).await.unwrap_err(), MeshError::StaleIncarnation);
@@ -297,24 +297,11 @@ async fn connection_migrates_when_dialler_rebinds() {
     let mut stream = with_timeout(n2.mesh.open(n1.id(), Alpn::Peer)).await.unwrap();
     with_timeout(echo_request(&mut stream, "before")).await.unwrap();
     let before = n2.address();
-    n2.mesh.rebind(([127, 0, 0, 1], 0).into()).unwrap();
+    n2.mesh.0.port.rebind(([127, 0, 0, 1], 0).into()).unwrap();
     assert_ne!(n2.address(), before);
     assert!(with_timeout(echo_request(&mut stream, "after")).await.unwrap().starts_with("peer heard after"));
     assert_eq!(link(&n1, n2.id()), Some((1, n2.id())), "it is the same connection");
     assert!(round_trip(&n1, n2.id(), Alpn::Peer).await.starts_with("peer heard"));
-}
-
-#[tokio::test]
-async fn acceptor_redials_immediately_after_rebind() {
-    let (n1, n2) = pair();
-    n1.mesh.set_recorded_addresses(n2.id(), vec![n2.address()]);
-    round_trip(&n1, n2.id(), Alpn::Peer).await;
-    wait_for_peers(&n2.mesh, is_up(n1.id())).await;
-    n2.mesh.rebind(([127, 0, 0, 1], 0).into()).unwrap();
-    let new = n2.address();
-    wait_for_peers(&n1.mesh, |peers| peers[&n2.id()].addresses.first() == Some(&new)).await;
-    assert!(round_trip(&n1, n2.id(), Alpn::Peer).await.starts_with("peer heard"));
-    assert_eq!(link(&n1, n2.id()), Some((2, n2.id())));
 }
 
 #[tokio::test]
@@ -528,7 +515,7 @@ async fn shutdown_notifies_peers_and_stops_all_tasks() {
 
 /// Returns the certificate that a peer presented on the active connection.
 fn peer_certificate(node: &TestNode, peer: NodeId, alpn: Alpn) -> Option<Vec<u8>> {
-    let link = node.mesh.0.table().slots.get(&(peer, alpn)).and_then(Slot::link)?;
+    let link = node.mesh.0.table.lock().slots.get(&(peer, alpn)).and_then(Slot::link)?;
     let chain = link.connection.peer_identity()?.downcast::<Vec<rustls_pki_types::CertificateDer<'static>>>().ok()?;
     Some(chain[0].to_vec())
 }

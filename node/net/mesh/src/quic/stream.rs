@@ -11,7 +11,6 @@ use std::{
 };
 
 use quinn::VarInt;
-use quorate_proto::codec;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -182,25 +181,6 @@ pub struct ReceiveStream {
     guard: Arc<ConnectionGuard>,
     /// The user whose bearer token the connection counts for. `None` unless a client opened the stream.
     token_user: Option<Arc<SetOnce<String>>>,
-}
-
-impl ReceiveStream {
-    /// Sends `STOP_SENDING` with `code`.
-    pub fn stop(&mut self, code: u32) {
-        // Fails only if the stream is already closed.
-        self.inner.stop(VarInt::from_u32(code)).unwrap_or_default();
-    }
-
-    /// Reads the remaining data, up to `limit` bytes.
-    ///
-    /// # Errors
-    /// Fails if the data exceeds `limit`, or if the stream was reset or its connection lost.
-    pub async fn read_to_end(&mut self, limit: usize) -> Result<Vec<u8>, FrameError> {
-        self.inner.read_to_end(limit).await.map_err(|error| match error {
-            quinn::ReadToEndError::TooLong => codec::WireError::TooLarge { length: limit + 1, cap: limit }.into(),
-            quinn::ReadToEndError::Read(error) => FrameError::Stream(error.into()),
-        })
-    }
 }
 
 impl Drop for ReceiveStream {

@@ -21,7 +21,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::RwLock;
 use quinn::{
     AsyncUdpSocket, UdpPoller,
     udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState},
@@ -84,10 +84,6 @@ impl QuicUdpSocket {
     pub(crate) fn close(&self) {
         self.socket.write().take();
     }
-
-    fn socket(&self) -> RwLockReadGuard<'_, Option<AsyncFd<UdpSocket>>> {
-        self.socket.read()
-    }
 }
 
 /// Registers a socket with the runtime for `interest` only.
@@ -106,7 +102,7 @@ impl AsyncUdpSocket for QuicUdpSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let Some(socket) = &*self.socket() else { return Ok(()) };
+        let Some(socket) = &*self.socket.read() else { return Ok(()) };
         let sent = self.state.send(socket.get_ref().into(), transmit);
         if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
             self.full.store(true, Ordering::Relaxed);
@@ -120,7 +116,7 @@ impl AsyncUdpSocket for QuicUdpSocket {
         buffers: &mut [IoSliceMut<'_>],
         found: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let Some(socket) = &*self.socket() else { return Poll::Pending };
+        let Some(socket) = &*self.socket.read() else { return Poll::Pending };
         if let Some(meta) = self.handoff.as_ref().and_then(|handoff| handoff.try_take(context, &mut buffers[0])) {
             found[0] = meta;
             return Poll::Ready(Ok(1));
@@ -150,7 +146,7 @@ impl AsyncUdpSocket for QuicUdpSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket().as_ref().ok_or(ErrorKind::NotConnected)?.get_ref().local_addr()
+        self.socket.read().as_ref().ok_or(ErrorKind::NotConnected)?.get_ref().local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
@@ -194,7 +190,7 @@ impl UdpPoller for WriteReadiness {
 async fn wait_writable(datagrams: Arc<QuicUdpSocket>) {
     // Register a duplicate descriptor, which is closed as soon as the socket is writable.
     let duplicate =
-        datagrams.socket().as_ref().map(|socket| register(socket.get_ref().try_clone()?, Interest::WRITABLE));
+        datagrams.socket.read().as_ref().map(|socket| register(socket.get_ref().try_clone()?, Interest::WRITABLE));
     match duplicate {
         Some(Ok(duplicate)) => drop(duplicate.writable().await),
         // The socket is closed, or the process is out of file descriptors. Let the sender retry.
@@ -258,7 +254,7 @@ mod tests {
                 received += receive(&ours).await;
             }
         }
-        assert!(ours.socket().as_ref().unwrap().readable().now_or_never().is_none());
+        assert!(ours.socket.read().as_ref().unwrap().readable().now_or_never().is_none());
     }
 
     #[tokio::test]

@@ -32,22 +32,9 @@ const UNVERIFIABLE_SCHEMES: [SignatureScheme; 4] = [
     SignatureScheme::Unknown(0x080b),
 ];
 
-/// Performs a TLS 1.2 or 1.3 handshake over `stream` without verifying the server. `host` is the
-/// server name or IP address to request.
+/// Performs a TLS 1.2 or 1.3 handshake without verifying the server, whose name or address is `host`.
 ///
-/// # Errors
-/// Fails if the server supports neither version.
-pub async fn connect_insecure<S: AsyncRead + AsyncWrite + Send + Unpin>(
-    stream: S,
-    host: String,
-    clock: Arc<dyn Clock>,
-) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin> {
-    handshake(stream, host, clock, ring::default_provider()).await
-}
-
-/// Like [`connect_insecure`], but also reaches a TLS 1.2 server with a P-521 certificate.
-///
-/// Such a server requires the client to list the certificate's curve among its key exchange groups.
+/// A TLS 1.2 server with a P-521 certificate requires the client to list that key exchange group.
 /// ring has no P-521 key exchange, and a server that prefers it would select it. The curve is
 /// therefore listed only on a second connection, after the server has refused the first.
 ///
@@ -178,7 +165,9 @@ mod tests {
             };
             let request = async {
                 let mut stream =
-                    connect_insecure(near, "10.214.0.2".to_owned(), Arc::new(FakeClock::default())).await.unwrap();
+                    handshake(near, "10.214.0.2".to_owned(), Arc::new(FakeClock::default()), ring::default_provider())
+                        .await
+                        .unwrap();
                 stream.write_u8(7).await.unwrap();
                 stream.read_u8().await.unwrap()
             };

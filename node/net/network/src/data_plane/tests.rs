@@ -7,7 +7,7 @@ use quorate_objects::{
     ports::Protocol,
 };
 use quorate_proto::{random::Random as _, testing::SeededRandom};
-use quorate_routing::network_policy::{Direction, Isolation, Peers, Rule, Transport};
+use quorate_routing::network_policy::{Direction, Isolation, Peers, Rule};
 
 use super::*;
 use crate::{
@@ -75,7 +75,7 @@ fn generate(random: &SeededRandom, family: Family) -> Vec<Ruleset> {
         let first = pod();
         let peers =
             Arc::new(Peers { id: format!("rule \"{}\"; drop", below(3)), ranges: vec![first..=first.max(pod())] });
-        Rule { peers, ports: (below(2) == 0).then(|| (Transport::Sctp, 80..=80 + u16::from(below(2)))) }
+        Rule { peers, ports: (below(2) == 0).then(|| (Protocol::Sctp, 80..=80 + u16::from(below(2)))) }
     };
     let isolation =
         |direction| ((pod(), direction), Isolation { policies: Vec::new(), rules: (0..below(3)).map(rule).collect() });

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use quorate_objects::dual_stack::Family;
 use serde::{Deserialize, Serialize};
 
@@ -194,10 +194,7 @@ fn read_boot_id() -> io::Result<String> {
 /// Reads the changes of this boot. A corrupt record counts as missing, because it must stop neither a start
 /// nor a reset.
 fn read(file: &Path) -> io::Result<Option<Record>> {
-    let bytes = match fs::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        bytes => bytes?,
-    };
+    let Some(bytes) = if_exists(fs::read(file))? else { return Ok(None) };
     let parsed = serde_json::from_slice::<Record>(&bytes);
     if let Err(error) = &parsed {
         tracing::warn!(file = %file.display(), %error, "the record of the original kernel settings is corrupt");

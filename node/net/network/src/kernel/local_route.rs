@@ -12,7 +12,7 @@
 //! unattended, so the range then takes precedence over any other route, such as a VPN's.
 //! The IPv6 service range is only checked here, because the kernel data plane adds its route.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use ipnet::{IpNet, Ipv4Net};
@@ -20,16 +20,15 @@ use rtnetlink::{
     Error, Handle, RouteMessageBuilder, RuleAddRequest,
     packet_route::{
         AddressFamily, IpProtocol,
-        route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope, RouteType},
+        route::{RouteAttribute, RouteHeader, RouteMessage, RouteScope, RouteType},
         rule::{RuleAction, RuleAttribute},
     },
 };
 
+use super::netlink::{LOCAL_TABLE, Netlink, parse_route};
 pub use crate::error::RouteError;
 use crate::topology::LOOPBACK;
 
-/// The routing table for local addresses, which the kernel consults first (`local` in rt_tables).
-const LOCAL_TABLE: u32 = 255;
 /// Quorate's own routing table and its rule priority, which follows all standard rules (the last is
 /// 32767).
 const FALLBACK_TABLE: u32 = 20_306;
@@ -46,7 +45,10 @@ const EXISTS: i32 = -17;
 /// # Errors
 /// Fails if the range overlaps another route, or the routes cannot be listed.
 pub fn check(range: IpNet) -> BoxFuture<'static, Result<(), RouteError>> {
-    Box::pin(with_netlink(move |handle| async move { check_conflicts(&handle, range).await }))
+    Box::pin(async move {
+        let netlink = connect()?;
+        check_conflicts(&netlink.handle, range).await
+    })
 }
 
 /// Adds the local route for the range. Idempotent. The range takes precedence over all other routes,
@@ -55,10 +57,11 @@ pub fn check(range: IpNet) -> BoxFuture<'static, Result<(), RouteError>> {
 /// # Errors
 /// Fails if the kernel rejects the request.
 pub fn add(range: Ipv4Net) -> BoxFuture<'static, Result<(), RouteError>> {
-    Box::pin(with_netlink(move |handle| async move {
-        let added = handle.route().add(local_route(range)).replace().execute().await;
+    Box::pin(async move {
+        let netlink = connect()?;
+        let added = netlink.handle.route().add(local_route(range)).replace().execute().await;
         added.map_err(|source| RouteError::Kernel { what: "add", range: range.into(), source })
-    }))
+    })
 }
 
 /// Checks for routes that conflict with the range. A default route does not.
@@ -82,31 +85,28 @@ async fn check_conflicts(handle: &Handle, range: IpNet) -> Result<(), RouteError
 /// # Errors
 /// Fails if the kernel rejects the request.
 pub fn remove(range: Ipv4Net) -> BoxFuture<'static, Result<(), RouteError>> {
-    Box::pin(with_netlink(move |handle| async move {
-        let removed = ignore_errno(NO_ROUTE, handle.route().del(local_route(range)).execute().await);
+    Box::pin(async move {
+        let netlink = connect()?;
+        let removed = ignore_errno(NO_ROUTE, netlink.handle.route().del(local_route(range)).execute().await);
         removed.map_err(|source| RouteError::Kernel { what: "remove", range: range.into(), source })
-    }))
+    })
 }
 
 /// Adds the fallback route that lets host processes connect to the pod CIDR. Idempotent.
 pub(crate) async fn add_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "add", range: range.into(), source };
-    with_netlink(|handle| async move {
-        ignore_errno(EXISTS, handle.route().add(fallback_route(range)).execute().await).map_err(failed)?;
-        ignore_errno(EXISTS, fallback_rule(&handle).execute().await).map_err(failed)
-    })
-    .await
+    let netlink = connect()?;
+    ignore_errno(EXISTS, netlink.handle.route().add(fallback_route(range)).execute().await).map_err(failed)?;
+    ignore_errno(EXISTS, fallback_rule(&netlink.handle).execute().await).map_err(failed)
 }
 
 /// Removes the route and the rule that [`add_pod_route`] created. Idempotent.
 pub(crate) async fn remove_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "remove", range: range.into(), source };
-    with_netlink(|handle| async move {
-        let rule = fallback_rule(&handle).message_mut().clone();
-        ignore_errno(NO_RULE, handle.rule().del(rule).execute().await).map_err(failed)?;
-        ignore_errno(NO_ROUTE, handle.route().del(fallback_route(range)).execute().await).map_err(failed)
-    })
-    .await
+    let netlink = connect()?;
+    let rule = fallback_rule(&netlink.handle).message_mut().clone();
+    ignore_errno(NO_RULE, netlink.handle.rule().del(rule).execute().await).map_err(failed)?;
+    ignore_errno(NO_ROUTE, netlink.handle.route().del(fallback_route(range)).execute().await).map_err(failed)
 }
 
 /// Treats the netlink error `code` as success, because it means that the desired state already
@@ -118,16 +118,8 @@ fn ignore_errno(code: i32, result: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-/// Runs `operation` with a netlink connection that lasts until it completes.
-async fn with_netlink<Talk>(operation: impl FnOnce(Handle) -> Talk) -> Result<(), RouteError>
-where
-    Talk: Future<Output = Result<(), RouteError>>,
-{
-    let (connection, handle, _) = rtnetlink::new_connection().map_err(RouteError::Socket)?;
-    tokio::select! {
-        result = operation(handle) => result,
-        () = connection => Err(RouteError::Socket(std::io::ErrorKind::ConnectionAborted.into())),
-    }
+fn connect() -> Result<Netlink, RouteError> {
+    Netlink::connect().map_err(RouteError::Socket)
 }
 
 fn local_route(range: Ipv4Net) -> RouteMessage {
@@ -174,7 +166,7 @@ fn conflicting_network(range: IpNet, route: &RouteMessage) -> Option<IpNet> {
     if !is_relevant {
         return None;
     }
-    let existing = IpNet::new(destination(route)?, route.header.destination_prefix_length).ok()?;
+    let existing = parse_route(route)?.network;
     let ours = existing == range.trunc() && route.header.kind == RouteType::Local && interface(route) == Some(LOOPBACK);
     (!ours && overlaps(existing, range)).then_some(existing)
 }
@@ -182,14 +174,6 @@ fn conflicting_network(range: IpNet, route: &RouteMessage) -> Option<IpNet> {
 /// Returns `true` if the networks share an address, in which case one contains the other.
 fn overlaps(one: IpNet, other: IpNet) -> bool {
     one.contains(&other) || other.contains(&one)
-}
-
-fn destination(route: &RouteMessage) -> Option<IpAddr> {
-    route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(IpAddr::V4(*address)),
-        RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(IpAddr::V6(*address)),
-        _ => None,
-    })
 }
 
 fn interface(route: &RouteMessage) -> Option<u32> {

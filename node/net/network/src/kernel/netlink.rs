@@ -15,13 +15,12 @@ use rtnetlink::{
     AddressAddRequest, Handle, RouteMessageBuilder,
     packet_route::{
         address::{AddressAttribute, AddressHeaderFlags, AddressScope, CacheInfo},
-        link::LinkAttribute,
-        route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType},
+        route::{RouteMessage, RouteProtocol, RouteType},
     },
 };
 use tokio::task::JoinSet;
 
-pub(crate) use self::state::{LOCAL_TABLE, Link, MAIN_TABLE, Route};
+pub(crate) use self::state::{LOCAL_TABLE, Link, MAIN_TABLE, Route, parse_route};
 use super::addresses::{FLOATING_LABEL, HostAddresses};
 use crate::topology::LOOPBACK;
 
@@ -37,7 +36,7 @@ pub(crate) struct NextHop {
 
 /// An rtnetlink connection.
 pub(crate) struct Netlink {
-    handle: Handle,
+    pub(super) handle: Handle,
     _driver: JoinSet<()>,
 }
 
@@ -49,10 +48,7 @@ impl Netlink {
 
     pub(crate) async fn mtu(&self, interface: u32) -> io::Result<Option<u32>> {
         let link = self.handle.link().get().match_index(interface).execute().try_next().await.map_err(to_io)?;
-        Ok(link.into_iter().flat_map(|link| link.attributes).find_map(|attribute| match attribute {
-            LinkAttribute::Mtu(mtu) => Some(mtu),
-            _ => None,
-        }))
+        Ok(link.map(|message| state::parse_link(message).mtu))
     }
 
     /// Returns the request that adds or updates an address. It is usable at once, without duplicate
@@ -94,15 +90,9 @@ impl Netlink {
 
     /// Lists the gateways of the routes that are not Quorate's.
     pub(crate) async fn gateways(&self) -> io::Result<Vec<IpAddr>> {
-        let all = self.handle.route().get(RouteMessageBuilder::<IpAddr>::new().build()).execute();
-        let all: Vec<RouteMessage> = all.try_collect().await.map_err(to_io)?;
-        let foreign = all.iter().filter(|route| route.header.protocol != ROUTE_PROTOCOL);
-        let gateways = foreign.flat_map(|route| &route.attributes).filter_map(|attribute| match attribute {
-            RouteAttribute::Gateway(RouteAddress::Inet(address)) => Some(IpAddr::V4(*address)),
-            RouteAttribute::Gateway(RouteAddress::Inet6(address)) => Some(IpAddr::V6(*address)),
-            _ => None,
-        });
-        Ok(gateways.collect())
+        let routes = self.routes(|_| true).await?;
+        let foreign = routes.into_iter().filter(|route| !route.is_marked);
+        Ok(foreign.filter_map(|route| route.hop?.gateway).collect())
     }
 
     /// Removes all floating addresses.
@@ -114,8 +104,7 @@ impl Netlink {
     }
 
     pub(crate) async fn remove_address(&self, interface: u32, address: IpAddr) -> io::Result<()> {
-        let message = self.add_address(interface, address, IpNet::from(address).prefix_len()).message_mut().clone();
-        ignore_missing(self.handle.address().del(message).execute().await)
+        self.unassign_address(interface, address.into()).await
     }
 }
 

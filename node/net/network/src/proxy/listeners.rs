@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_objects::ports::Protocol;
 use quorate_proto::task_health::TaskHandle;
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
@@ -61,7 +61,7 @@ impl Listeners {
     /// Opens and closes the bound ports to match the latest table. Returns the ports that failed,
     /// with the reasons.
     pub(crate) fn sync_open_ports(&self) -> BTreeMap<ListenAddr, io::Error> {
-        let bound = self.bound();
+        let bound = self.bound.lock();
         // Read the table while holding the lock, so that an older table is never applied last.
         let table = Arc::clone(&self.dialler.table.borrow());
         let failed = bound.iter().filter_map(|(listen, Listener { port, .. })| {
@@ -79,7 +79,7 @@ impl Listeners {
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> BTreeMap<ListenAddr, io::Error> {
-        let (mut bound, mut failed) = (self.bound(), BTreeMap::new());
+        let (mut bound, mut failed) = (self.bound.lock(), BTreeMap::new());
         for listen in desired.ports.keys().copied() {
             let Entry::Vacant(free) = bound.entry(listen) else { continue };
             match start(&self.dialler, listen, tasks, shutdown) {
@@ -96,15 +96,10 @@ impl Listeners {
 
     /// Removes and returns the listeners that are no longer in the table.
     fn take_obsolete(&self, desired: &PublishedTable) -> Vec<Listener> {
-        let mut bound = self.bound();
+        let mut bound = self.bound.lock();
         let obsolete: Vec<ListenAddr> =
             bound.keys().filter(|listen| !desired.ports.contains_key(listen)).copied().collect();
         obsolete.iter().filter_map(|listen| bound.remove(listen)).collect()
-    }
-
-    fn bound(&self) -> MutexGuard<'_, BTreeMap<ListenAddr, Listener>> {
-        // Each entry stays consistent even if another thread panicked while holding the lock.
-        self.bound.lock()
     }
 }
 
@@ -140,7 +135,7 @@ pub(crate) async fn run(
         let mut unbound: BTreeMap<_, _> =
             desired.rejected.iter().map(|(listen, rejection)| (*listen, rejection.to_string())).collect();
         unbound.extend(failed.into_iter().map(|(listen, error)| (listen, error.to_string())));
-        let newest = ProxyHealth { bound: listeners.bound().len(), unbound };
+        let newest = ProxyHealth { bound: listeners.bound.lock().len(), unbound };
         health.send_if_modified(|health| {
             let changed = *health != newest;
             if changed && !newest.unbound.is_empty() {

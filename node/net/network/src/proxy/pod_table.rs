@@ -10,7 +10,7 @@ use std::{
 
 use ipnet::Ipv4Net;
 use quorate_objects::ports::Protocol;
-use quorate_routing::network_policy::{Connection, PolicyTable, Transport};
+use quorate_routing::network_policy::{Connection, PolicyTable};
 
 use crate::proxy::config::Config;
 
@@ -46,8 +46,7 @@ impl PodAddresses {
         let is_node = source.is_loopback()
             || config.services.is_service_address(source)
             || config.services.dual_stack.to_ipv4(source).is_some_and(is_gateway);
-        let transport = Transport::from(protocol);
-        let connection = Connection { source, destination: (*to.ip()).into(), transport, port: to.port() };
+        let connection = Connection { source, destination: (*to.ip()).into(), transport: protocol, port: to.port() };
         is_node || self.policies.blocker(connection).is_none()
     }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_proto::{limits::fair_share::FairShareLimiter, random::Random, task_health::TaskHandle};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -153,11 +153,11 @@ impl Proxy {
     /// Waits for all dials that started before the latest publish. After that, this node opens no
     /// connection to a pod that is not in the latest table.
     pub async fn wait_for_stale_dials(&self) {
-        let earlier = self.stale_dials().clone();
+        let earlier = self.inner.stale_dials.lock().clone();
         for dials in &earlier {
             dials.wait().await;
         }
-        self.stale_dials().retain(|dials| !dials.is_empty());
+        self.inner.stale_dials.lock().retain(|dials| !dials.is_empty());
     }
 
     /// Returns the stream limiter for a node's clients. Nodes are few, so entries are never
@@ -167,11 +167,6 @@ impl Proxy {
         let mut streams = streams.lock();
         let limiter = || FairShareLimiter::new(config.limits.streams_per_peer);
         streams.entry(node.to_owned()).or_insert_with(limiter).clone()
-    }
-
-    fn stale_dials(&self) -> MutexGuard<'_, Vec<TaskTracker>> {
-        // The list stays valid even if another thread panicked while holding the lock.
-        self.inner.stale_dials.lock()
     }
 
     /// Subscribes to the state of the listeners.
@@ -190,7 +185,7 @@ impl Proxy {
             listeners.sync_open_ports();
         }
         before.dials.close();
-        let mut earlier = self.stale_dials();
+        let mut earlier = self.inner.stale_dials.lock();
         earlier.retain(|dials| !dials.is_empty());
         earlier.push(before.dials.clone());
     }

@@ -5,8 +5,8 @@
 
 use std::ops::RangeInclusive;
 
-use quorate_objects::dual_stack::Family;
-use quorate_routing::network_policy::{Direction, Peers, PolicyTable, Rule, Transport};
+use quorate_objects::{dual_stack::Family, ports::Protocol};
+use quorate_routing::network_policy::{Direction, Peers, PolicyTable, Rule};
 use ring::digest::{SHA256, digest};
 
 use super::script::{Ruleset, in_name, keyword};
@@ -47,9 +47,9 @@ fn add_peers(ruleset: &mut Ruleset, peers: &Peers) -> String {
 fn ports(rule: &Rule) -> String {
     let Some((transport, ports)) = &rule.ports else { return String::new() };
     let protocol = match transport {
-        Transport::Tcp => "tcp",
-        Transport::Udp => "udp",
-        Transport::Sctp => "sctp",
+        Protocol::Tcp => "tcp",
+        Protocol::Udp => "udp",
+        Protocol::Sctp => "sctp",
     };
     format!("{protocol} dport {} ", interval(ports))
 }

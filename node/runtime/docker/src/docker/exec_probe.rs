@@ -18,7 +18,7 @@ use futures_util::StreamExt as _;
 use quorate_proto::error;
 use quorate_runtime::{
     ProbeFailure, ProbeResult, RuntimeError,
-    host::command::{MAX_PROBE_OUTPUT, kill},
+    host::command::{ProbeOutput, kill},
 };
 
 use crate::docker::{
@@ -52,13 +52,11 @@ impl Docker {
             })
             .await?;
         let client = self.client().await?.with_timeout(QUERY_TIMEOUT);
-        let mut written = Vec::new();
+        let mut written = ProbeOutput::default();
         let ended = async {
             if let StartExecResults::Attached { mut output, .. } = started {
                 while let Some(Ok(part)) = output.next().await {
-                    let part = part.into_bytes();
-                    let remaining = MAX_PROBE_OUTPUT.saturating_sub(written.len());
-                    written.extend_from_slice(&part[..part.len().min(remaining)]);
+                    written.append(&part.into_bytes());
                 }
             }
             wait_for_exit_code(client.clone(), exec.id.clone()).await
@@ -69,12 +67,7 @@ impl Docker {
             }
             return Ok(Err(ProbeFailure::CommandTimeout(within)));
         };
-        Ok(match code? {
-            0 => Ok(None),
-            code => {
-                Err(ProbeFailure::ExitCode { code, output: String::from_utf8_lossy(&written).trim_end().to_owned() })
-            }
-        })
+        Ok(written.into_result(code?))
     }
 }
 

@@ -5,14 +5,13 @@
 
 use std::sync::Arc;
 
-use bollard::query_parameters::ListContainersOptionsBuilder;
 use quorate_fs::if_exists;
 use quorate_runtime::{
     FreezerState, RuntimeError,
     host::{blocking, freezer::Freezer, stats::StatsReader},
 };
 
-use super::{Docker, QUERY_TIMEOUT};
+use super::Docker;
 
 impl Docker {
     pub(super) async fn change_freezer(&self, id: &str, state: FreezerState) -> Result<(), RuntimeError> {
@@ -29,27 +28,23 @@ impl Docker {
         // This omits those that a user has paused, which only the engine may resume.
         let mut filters = self.filters();
         filters.insert("status", vec!["running".to_owned()]);
-        let options = || ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let listing = self
-            .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(Some(options())).await);
-        let ids: Vec<String> = listing.await?.into_iter().filter_map(|container| container.id).collect();
+        let running = self.list_all_containers(Some(&filters)).await?;
+        let ids: Vec<String> = running.into_iter().filter_map(|container| container.id).collect();
         let reader = Arc::clone(&self.stats);
         blocking(move || ids.iter().try_for_each(|id| thaw(&reader, id))).await
     }
 }
 
 fn find_freezer(reader: &StatsReader, id: &str) -> Result<Option<Freezer>, RuntimeError> {
-    reader.freezer(id).map_err(|error| RuntimeError::Host {
-        what: format!("failed to find the cgroup of container {id}"),
-        because: error.to_string(),
-    })
+    reader
+        .freezer(id)
+        .map_err(|error| RuntimeError::host(format!("failed to find the cgroup of container {id}"), error))
 }
 
 fn thaw(reader: &StatsReader, id: &str) -> Result<(), RuntimeError> {
     let Some(freezer) = find_freezer(reader, id)? else { return Ok(()) };
     // A container that has exited since has lost its cgroup.
-    if_exists(freezer.request(FreezerState::Thawed)).map(drop).map_err(|error| RuntimeError::Host {
-        what: format!("failed to thaw container {id}"),
-        because: error.to_string(),
-    })
+    if_exists(freezer.request(FreezerState::Thawed))
+        .map(drop)
+        .map_err(|error| RuntimeError::host(format!("failed to thaw container {id}"), error))
 }

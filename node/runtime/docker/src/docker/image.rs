@@ -19,7 +19,7 @@ use bollard::{
     models::{ImageInspect, SystemInfo},
     query_parameters::{
         CreateImageOptionsBuilder, ExportImageOptions, ImportImageOptionsBuilder, InspectImageOptions,
-        ListContainersOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
+        ListImagesOptionsBuilder, RemoveImageOptions, TagImageOptionsBuilder,
     },
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
@@ -299,10 +299,7 @@ impl Docker {
     }
 
     pub(super) async fn list_local_images(&self) -> Result<Vec<LocalImage>, RuntimeError> {
-        let containers = || Some(ListContainersOptionsBuilder::new().all(true).build());
-        let containers = self
-            .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(containers()).await)
-            .await?;
+        let containers = self.list_all_containers(None).await?;
         let used: BTreeSet<String> = containers.into_iter().filter_map(|container| container.image_id).collect();
         let options = || Some(ListImagesOptionsBuilder::new().digests(true).build());
         let images =
@@ -320,14 +317,16 @@ impl Docker {
     pub(super) async fn untag_image(&self, image: &LocalImage) -> Result<(), RuntimeError> {
         self.forget_durable(&image.id).await?;
         for name in &image.names {
-            let removed = self
-                .call("removing an image", OPERATION_TIMEOUT, async |client| {
-                    client.remove_image(name, None::<RemoveImageOptions>, None).await.map(drop)
-                })
-                .await;
-            ignore_not_found(removed)?;
+            ignore_not_found(self.remove_image_name(name).await)?;
         }
         Ok(())
+    }
+
+    pub(super) async fn remove_image_name(&self, name: &str) -> Result<(), RuntimeError> {
+        self.call("removing an image", OPERATION_TIMEOUT, async |client| {
+            client.remove_image(name, None::<RemoveImageOptions>, None).await.map(drop)
+        })
+        .await
     }
 
     async fn storage_info(&self) -> Result<SystemInfo, RuntimeError> {
@@ -338,9 +337,8 @@ impl Docker {
         let info = self.storage_info().await?;
         super::blocking(move || {
             let images = storage::image_dir(&info, Path::new(CONTAINERD_ROOT));
-            disk_usage::space_at(&images).map_err(|error| RuntimeError::Host {
-                what: format!("failed to read the disk usage of {}", images.display()),
-                because: error.to_string(),
+            disk_usage::space_at(&images).map_err(|error| {
+                RuntimeError::host(format!("failed to read the disk usage of {}", images.display()), error)
             })
         })
         .await

@@ -7,12 +7,9 @@
 
 use std::{collections::HashMap, fs, io, path::Path, time::Duration};
 
-use bollard::{
-    models::ContainerSummary,
-    query_parameters::{InspectNetworkOptions, ListContainersOptionsBuilder, ListImagesOptions, RemoveImageOptions},
-};
+use bollard::{models::ContainerSummary, query_parameters::ListImagesOptions};
 use futures_util::future::{BoxFuture, join_all};
-use quorate_fs::{if_exists, submounts};
+use quorate_fs::{if_exists, list_names, list_paths, submounts};
 use quorate_runtime::{OWNERSHIP_TAG_REPOSITORY, Runtime as _, RuntimeError, host::volume};
 
 use super::{
@@ -58,11 +55,7 @@ impl Docker {
     pub fn remove_all_resources(&self) -> BoxFuture<'_, Result<usize, RuntimeError>> {
         Box::pin(async move {
             let filters = HashMap::from([("label", vec![CLUSTER.to_owned()])]);
-            let options = || ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-            let listing = self.call("listing containers", QUERY_TIMEOUT, async |client| {
-                client.list_containers(Some(options())).await
-            });
-            let containers = listing.await?;
+            let containers = self.list_all_containers(Some(&filters)).await?;
             // Stop workloads before their sandboxes, so that databases shut down cleanly.
             let workloads = containers.iter().filter(|container| joins_sandbox(container));
             let stops =
@@ -80,10 +73,7 @@ impl Docker {
 
     async fn remove_pod_network(&self) -> Result<(), RuntimeError> {
         let name = &self.config.network;
-        let inspection = self.call("inspecting the pod network", QUERY_TIMEOUT, async |client| {
-            client.inspect_network(name, None::<InspectNetworkOptions>).await
-        });
-        if !inspection.await?.labels.is_some_and(|labels| labels.contains_key(CLUSTER)) {
+        if !self.inspect_pod_network().await?.labels.is_some_and(|labels| labels.contains_key(CLUSTER)) {
             return Ok(());
         }
         self.call("removing the pod network", OPERATION_TIMEOUT, async |client| client.remove_network(name).await).await
@@ -99,10 +89,7 @@ impl Docker {
         };
         let tags: Vec<_> = listing.await?.into_iter().flat_map(|image| image.repo_tags).filter(is_own).collect();
         for tag in &tags {
-            let removal = self.call("removing an image", OPERATION_TIMEOUT, async |client| {
-                client.remove_image(tag, None::<RemoveImageOptions>, None).await.map(drop)
-            });
-            match removal.await {
+            match self.remove_image_name(tag).await {
                 // The engine rejects the removal if a container of the operator uses the image.
                 Ok(()) | Err(RuntimeError::NotFound(_) | RuntimeError::Rejected(_)) => {}
                 Err(error) => return Err(error),
@@ -123,13 +110,9 @@ fn joins_sandbox(container: &ContainerSummary) -> bool {
 /// # Errors
 /// Fails if the directory exists but cannot be read.
 pub fn persistent_volumes(dir: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in if_exists(fs::read_dir(dir.join("volumes")))?.into_iter().flatten() {
-        names.extend(entry?.file_name().into_string().ok());
-    }
+    let mut names = list_names(&dir.join("volumes"))?;
     // The volumes may be on a file system of their own.
     names.retain(|name| name != "lost+found" && volume::component(name).is_ok());
-    names.sort();
     Ok(names)
 }
 
@@ -140,28 +123,21 @@ pub fn persistent_volumes(dir: &Path) -> io::Result<Vec<String>> {
 /// # Errors
 /// Fails if a volume cannot be unmounted or removed.
 pub fn remove_volumes(dir: &Path, persistent: &[String]) -> Result<(), RuntimeError> {
-    ledger::remove(dir).map_err(|error| RuntimeError::Host {
-        what: "failed to remove the image ledger".to_owned(),
-        because: error.to_string(),
-    })?;
+    ledger::remove(dir).map_err(|error| RuntimeError::host("failed to remove the image ledger", error))?;
     volume::mounted(dir)?.iter().try_for_each(|uid| volume::unmount(dir, uid))?;
     persistent.iter().try_for_each(|name| volume::remove(dir, name))?;
-    if_exists(fs::remove_dir_all(dir.join(volume::TOMBSTONES))).map_err(|error| RuntimeError::Host {
-        what: "failed to remove the tombstones of migrated volumes".to_owned(),
-        because: error.to_string(),
-    })?;
-    remove_unfinished_copies(&dir.join("volumes")).map_err(|error| RuntimeError::Host {
-        what: "failed to remove the unfinished copies of volumes".to_owned(),
-        because: error.to_string(),
-    })
+    if_exists(fs::remove_dir_all(dir.join(volume::TOMBSTONES)))
+        .map_err(|error| RuntimeError::host("failed to remove the tombstones of migrated volumes", error))?;
+    remove_unfinished_copies(&dir.join("volumes"))
+        .map_err(|error| RuntimeError::host("failed to remove the unfinished copies of volumes", error))
 }
 
 /// Empties the work directories of volume operations, in which a killed daemon also leaves mounts.
 /// Data that an operation has displaced stays, because it may be the only copy.
 fn remove_unfinished_copies(volumes: &Path) -> io::Result<()> {
     let works = volumes.join(".work");
-    for work in if_exists(fs::read_dir(&works))?.into_iter().flatten() {
-        let work = fs::canonicalize(work?.path())?;
+    for work in list_paths(&works)? {
+        let work = fs::canonicalize(work)?;
         submounts::detach(|mount_point| mount_point.starts_with(&work))?;
         let displaced = if_exists(fs::read_dir(work.join("displaced")))?;
         if displaced.is_none_or(|mut entries| entries.next().is_none()) {

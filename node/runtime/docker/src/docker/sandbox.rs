@@ -175,10 +175,7 @@ impl Docker {
 
     async fn reformat_hosts_file(&self, id: &str) -> Result<(), RuntimeError> {
         let file = self.inspect(id).await?.hosts_path.unwrap_or_default();
-        let failed = |error: io::Error| RuntimeError::Host {
-            what: "failed to write the pod's hosts file".to_owned(),
-            because: error.to_string(),
-        };
+        let failed = |error: io::Error| RuntimeError::host("failed to write the pod's hosts file", error);
         blocking(move || etc_hosts::reformat(Path::new(&file)).map_err(failed)).await
     }
 
@@ -259,7 +256,7 @@ impl Docker {
         Ok(chosen)
     }
 
-    async fn inspect_pod_network(&self) -> Result<NetworkInspect, RuntimeError> {
+    pub(super) async fn inspect_pod_network(&self) -> Result<NetworkInspect, RuntimeError> {
         let name = &self.config.network;
         self.call("inspecting the pod network", QUERY_TIMEOUT, async |client| {
             client.inspect_network(name, None::<InspectNetworkOptions>).await

@@ -56,7 +56,7 @@ pub fn import(lease: &Lease<'_>, input: impl Read) -> Result<Vec<ImportedImage>,
     for image in listed {
         let config = read_config(lease, image.id)?;
         let aliases = listing::aliases(image.id, &received.documents, lease.machine());
-        lease.commit_blobs(&config, &image.blobs, &aliases)?;
+        lease.commit_blobs(&config, &image.blobs, &aliases, &mut |_| true)?;
         imported.push(ImportedImage { id: image.id, names: image.names, architecture: config.architecture });
     }
     Ok(imported)

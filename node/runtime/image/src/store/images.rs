@@ -38,12 +38,6 @@ impl Image {
     pub fn size(&self) -> u64 {
         self.layers.iter().map(|layer| layer.unpacked_size).sum()
     }
-
-    /// Returns the size of the unpacked files and the blobs in bytes, including shared layers.
-    #[must_use]
-    pub fn disk_size(&self) -> u64 {
-        self.size() + self.layers.iter().map(|layer| layer.blob_size).sum::<u64>()
-    }
 }
 
 /// The directories of all images, by their state.

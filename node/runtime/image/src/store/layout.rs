@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_fs::{atomic_file, if_exists};
+use quorate_fs::{atomic_file, if_exists, list_paths};
 
 use super::{
     crash_point,
@@ -153,15 +153,7 @@ pub(super) fn sync_directory(path: &Path) -> Result<(), StoreError> {
 
 /// Returns the sorted paths in a directory. A missing directory is empty.
 pub(super) fn list(directory: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    let Some(entries) = if_exists(fs::read_dir(directory)).context("list", directory)? else {
-        return Ok(Vec::new());
-    };
-    let mut paths = Vec::new();
-    for entry in entries {
-        paths.push(entry.context("list", directory)?.path());
-    }
-    paths.sort();
-    Ok(paths)
+    list_paths(directory).context("list", directory)
 }
 
 /// Returns the digests that name entries of a directory, and ignores all other entries.

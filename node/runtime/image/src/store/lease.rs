@@ -41,7 +41,7 @@ const COPY_BUFFER_SIZE: usize = 128 << 10;
 ///
 /// To pull an image, parse its [`Manifest`] and [`ImageConfig`], pass each of the
 /// [`Lease::missing_blobs`] to [`Lease::add_blob`], from any number of threads, and call
-/// [`Lease::commit`].
+/// [`Lease::commit_while_receiving`].
 pub struct Lease<'a> {
     layout: &'a Layout,
     machine: &'a Platform,
@@ -146,23 +146,13 @@ impl<'a> Lease<'a> {
 
     /// Unpacks an image and makes it durable and visible. It stays pinned, and has no new name.
     ///
-    /// `aliases` are the manifest and the indexes through which it was found, in any order.
+    /// `aliases` are the manifest and the indexes through which it was found, in any order. Other
+    /// threads may still add the [`Lease::missing_blobs`]. Each layer is unpacked as soon as
+    /// `await_blob` returns `true` for its blob.
     ///
     /// # Errors
-    /// Fails if a blob is missing, a layer is invalid, an alias does not lead to the image, or on
-    /// an I/O error.
-    pub fn commit(&self, manifest: &Manifest, config: &ImageConfig, aliases: &[Document]) -> Result<Image, StoreError> {
-        if let Some(blob) = self.missing_blobs(manifest, config)?.first() {
-            return Err(StoreError::NoBlob(blob.digest));
-        }
-        self.commit_while_receiving(manifest, config, aliases, &mut |_| true)
-    }
-
-    /// Like [`Lease::commit`], while other threads still add the [`Lease::missing_blobs`]. Each layer
-    /// is unpacked as soon as `await_blob` returns `true` for its blob.
-    ///
-    /// # Errors
-    /// Also fails, with [`StoreError::NoBlob`], if `await_blob` returns `false`.
+    /// Fails if a layer is invalid, an alias does not lead to the image, on an I/O error, or with
+    /// [`StoreError::NoBlob`] if `await_blob` returns `false`.
     pub fn commit_while_receiving(
         &self,
         manifest: &Manifest,
@@ -171,20 +161,12 @@ impl<'a> Lease<'a> {
         await_blob: &mut dyn FnMut(Digest) -> bool,
     ) -> Result<Image, StoreError> {
         let blobs: Vec<_> = manifest.layers.iter().map(|layer| Some(layer.digest)).collect();
-        self.store_image(config, &blobs, aliases, await_blob)
+        self.commit_blobs(config, &blobs, aliases, await_blob)
     }
 
-    /// Like [`Lease::commit`], with the digest of each layer's blob, or `None` if it was left out.
+    /// Like [`Lease::commit_while_receiving`], with the digest of each layer's blob, or `None` if it was
+    /// left out.
     pub(crate) fn commit_blobs(
-        &self,
-        config: &ImageConfig,
-        blobs: &[Option<Digest>],
-        aliases: &[Document],
-    ) -> Result<Image, StoreError> {
-        self.store_image(config, blobs, aliases, &mut |_| true)
-    }
-
-    fn store_image(
         &self,
         config: &ImageConfig,
         blobs: &[Option<Digest>],
@@ -295,5 +277,21 @@ pub(super) fn live_pins(directory: &Path) -> Result<Option<Vec<Digest>>, StoreEr
         Ok(()) => Ok(None),
         Err(TryLockError::WouldBlock) => layout::list_digests(directory).map(Some),
         Err(TryLockError::Error(error)) => Err(error).context("lock", directory),
+    }
+}
+
+#[cfg(test)]
+impl Lease<'_> {
+    /// Like [`Lease::commit_while_receiving`], for an image whose blobs have all been added.
+    pub(crate) fn commit(
+        &self,
+        manifest: &Manifest,
+        config: &ImageConfig,
+        aliases: &[Document],
+    ) -> Result<Image, StoreError> {
+        if let Some(blob) = self.missing_blobs(manifest, config)?.first() {
+            return Err(StoreError::NoBlob(blob.digest));
+        }
+        self.commit_while_receiving(manifest, config, aliases, &mut |_| true)
     }
 }

@@ -68,9 +68,6 @@ fn tag_moves_and_does_not_outlive_its_image() {
     assert_eq!(store.find("web:1").unwrap().unwrap().id, new.config.id);
     store.remove(new.config.id, no_containers).unwrap();
     assert!(new.pull(&store).names.is_empty());
-    store.tag("web:2", new.config.id).unwrap();
-    store.untag("web:2").unwrap();
-    assert!(store.find(&new.id()).unwrap().unwrap().names.is_empty());
 
     for name in [String::new(), "a b".to_owned(), old.id(), format!("web@{}", old.documents[0].digest)] {
         let error = store.tag(&name, new.config.id).unwrap_err();

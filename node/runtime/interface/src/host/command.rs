@@ -7,10 +7,29 @@ use nix::{
 };
 
 use super::stats;
-use crate::RuntimeError;
+use crate::{ProbeFailure, ProbeResult, RuntimeError};
 
 /// Maximum number of output bytes retained for messages, as in the kubelet.
-pub const MAX_PROBE_OUTPUT: usize = 10 << 10;
+const MAX_PROBE_OUTPUT: usize = 10 << 10;
+
+/// The beginning of the output of a probe's or a hook's command.
+#[derive(Debug, Default)]
+pub struct ProbeOutput(Vec<u8>);
+
+impl ProbeOutput {
+    /// Appends as much of `part` as the limit allows.
+    pub fn append(&mut self, part: &[u8]) {
+        self.0.extend(part.iter().take(MAX_PROBE_OUTPUT - self.0.len()));
+    }
+
+    /// Returns the result of a command that has exited with `code`.
+    pub fn into_result(self, code: i32) -> ProbeResult {
+        if code == 0 {
+            return Ok(None);
+        }
+        Err(ProbeFailure::ExitCode { code, output: String::from_utf8_lossy(&self.0).trim_end().to_owned() })
+    }
+}
 
 /// Kills the process group of `pid` if that process belongs to the container.
 pub fn kill(container: &str, pid: i32) -> Result<(), RuntimeError> {
@@ -27,9 +46,7 @@ pub fn kill(container: &str, pid: i32) -> Result<(), RuntimeError> {
     });
     match killed {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
-        Err(error) => {
-            Err(RuntimeError::Host { what: format!("failed to kill process {pid}"), because: error.to_string() })
-        }
+        Err(error) => Err(RuntimeError::host(format!("failed to kill process {pid}"), error)),
     }
 }
 

@@ -10,12 +10,12 @@ pub mod nvidia;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io::{self, Read as _},
+    fs::File,
+    io::Read as _,
     path::{Path, PathBuf},
 };
 
-use quorate_fs::if_exists;
+use quorate_fs::list_paths;
 
 use super::volume::check_host_path;
 use crate::{
@@ -137,9 +137,8 @@ fn discover_for(injector: Injector, directories: &[PathBuf]) -> Devices {
 /// kubelet's runtimes do it, but the engine refuses such a mount.
 pub fn create_mount_sources(sources: &BTreeSet<String>) -> Result<(), RuntimeError> {
     for source in sources {
-        check_host_path(Path::new(source), "").map_err(|error| RuntimeError::Host {
-            what: format!("failed to create {source}, which a device plugin mounts"),
-            because: error.to_string(),
+        check_host_path(Path::new(source), "").map_err(|error| {
+            RuntimeError::host(format!("failed to create {source}, which a device plugin mounts"), error)
         })?;
     }
     Ok(())
@@ -189,17 +188,11 @@ fn resolve_for(
 
 /// Reads the spec files in a directory. Invalid files are skipped and recorded in `errors`.
 fn specs(directory: &Path, errors: &mut BTreeSet<String>) -> Vec<CdiSpec> {
-    let listed = || -> io::Result<Vec<PathBuf>> {
-        let entries = if_exists(fs::read_dir(directory))?.into_iter().flatten();
-        let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-        paths.retain(|path| path.extension().is_some_and(|extension| extension == "json" || extension == "yaml"));
-        paths.sort();
-        Ok(paths)
-    };
-    let paths = listed().unwrap_or_else(|error| {
+    let mut paths = list_paths(directory).unwrap_or_else(|error| {
         errors.insert(format!("failed to list CDI specs in {}: {error}", directory.display()));
         Vec::new()
     });
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "json" || extension == "yaml"));
     if paths.len() > MAX_SPEC_FILES {
         let directory = directory.display();
         errors.insert(format!("only the first {MAX_SPEC_FILES} CDI specs in {directory} are read"));
@@ -228,6 +221,8 @@ fn read(path: &Path) -> Result<CdiSpec, CdiError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -58,10 +58,8 @@ impl Freezer {
 
     /// Freezes or thaws the container `id`. Fails if it is in that state already.
     pub fn change(&self, id: &str, state: FreezerState) -> Result<(), RuntimeError> {
-        let failed = |error: io::Error| RuntimeError::Host {
-            what: format!("failed to use the freezer of container {id}"),
-            because: error.to_string(),
-        };
+        let failed =
+            |error: io::Error| RuntimeError::host(format!("failed to use the freezer of container {id}"), error);
         // While a process joins a frozen cgroup, that does not read as frozen.
         let was_requested = self.is_requested().map_err(failed)?;
         match state {

@@ -13,6 +13,7 @@ use procfs::{
     ProcError, ProcessCGroup,
     process::{MountInfo, Process},
 };
+use quorate_objects::pod::huge_pages::cgroup_size_name;
 
 use super::{blocking, cgroup, stats};
 use crate::RuntimeError;
@@ -46,9 +47,7 @@ fn read_pools(directory: &Path) -> BTreeMap<u64, u64> {
 pub async fn write_limits(id: &str, pid: i32, limits: BTreeMap<u64, u64>) -> Result<(), RuntimeError> {
     let id = id.to_owned();
     blocking(move || match limit_process(&id, pid, &limits) {
-        Err(error) if stats::contains_pid(&id, pid) => {
-            Err(RuntimeError::Host { what: "failed to limit huge pages".to_owned(), because: error.to_string() })
-        }
+        Err(error) if stats::contains_pid(&id, pid) => Err(RuntimeError::host("failed to limit huge pages", error)),
         // A container that has exited since has lost its cgroup.
         _ => Ok(()),
     })
@@ -91,7 +90,7 @@ impl HugetlbCgroup {
     }
 
     fn write(&self, page_size: u64, bytes: u64) -> io::Result<()> {
-        let prefix = format!("{CONTROLLER}.{}", size_name(page_size));
+        let prefix = format!("{CONTROLLER}.{}", cgroup_size_name(page_size));
         let usage = self.directory.join(format!("{prefix}.{}", self.suffix));
         if !usage.exists() {
             return Err(no_controller());
@@ -102,17 +101,6 @@ impl HugetlbCgroup {
             fs::write(reservations, bytes.to_string())?;
         }
         fs::write(usage, bytes.to_string())
-    }
-}
-
-/// Formats a page size as the kernel does in the names of cgroup files.
-fn size_name(page_size: u64) -> String {
-    if page_size >= 1 << 30 {
-        format!("{}GB", page_size >> 30)
-    } else if page_size >= 1 << 20 {
-        format!("{}MB", page_size >> 20)
-    } else {
-        format!("{}KB", page_size >> 10)
     }
 }
 

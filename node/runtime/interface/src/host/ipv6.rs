@@ -34,14 +34,11 @@ async fn configure(address: Ipv6Addr, prefix: u8, gateway: Ipv6Addr) -> io::Resu
     for setting in ["accept_dad", "accept_ra", "disable_ipv6"] {
         fs::write(format!("/proc/sys/net/ipv6/conf/{INTERFACE}/{setting}"), "0")?;
     }
-    let ((connection, handle, _), interface) = (rtnetlink::new_connection()?, if_nametoindex(INTERFACE)?);
-    let requests = async {
+    let interface = if_nametoindex(INTERFACE)?;
+    let requests = async |handle: rtnetlink::Handle| {
         handle.address().add(interface, address.into(), prefix).execute().await?;
         let route = RouteMessageBuilder::<Ipv6Addr>::new().output_interface(interface).gateway(gateway);
         handle.route().add(route.build()).execute().await
     };
-    tokio::select! {
-        result = requests => result.map_err(io::Error::other),
-        () = connection => Err(io::ErrorKind::ConnectionAborted.into()),
-    }
+    netns::with_netlink(|handle| async { requests(handle).await.map_err(io::Error::other) }).await
 }

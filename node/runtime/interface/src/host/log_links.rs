@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_fs::if_exists;
+use quorate_fs::{if_exists, list_paths};
 
 use super::{blocking, volume::component};
 use crate::{Container, PodRef, Role, RuntimeError};
@@ -56,7 +56,7 @@ pub struct Changes {
 /// Removes the links of all containers that no longer exist.
 pub async fn remove_stale(root: PathBuf) -> Result<(), RuntimeError> {
     let what = format!("failed to remove the links to container logs in {}", root.display());
-    blocking(move || sweep(&root).map_err(|error| RuntimeError::Host { what, because: error.to_string() })).await
+    blocking(move || sweep(&root).map_err(|error| RuntimeError::host(what, error))).await
 }
 
 impl LogLinks {
@@ -184,7 +184,7 @@ fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     if !directory.is_dir() {
         return Ok(Vec::new());
     }
-    if_exists(fs::read_dir(directory))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
+    list_paths(directory)
 }
 
 #[cfg(test)]

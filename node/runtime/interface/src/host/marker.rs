@@ -52,9 +52,8 @@ impl Marker {
             Self::PostStartDone => "postStart completion",
             Self::Interrupted => "the interruption",
         };
-        write().map_err(|error: io::Error| RuntimeError::Host {
-            what: format!("failed to record {fact} for container {name}"),
-            because: error.to_string(),
+        write().map_err(|error: io::Error| {
+            RuntimeError::host(format!("failed to record {fact} for container {name}"), error)
         })
     }
 

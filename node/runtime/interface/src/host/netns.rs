@@ -50,7 +50,7 @@ pub async fn run<T: Send + 'static>(
     let Ok(finished) = tokio::time::timeout(TIMEOUT, finished).await else {
         return Err(RuntimeError::Timeout { what, seconds: TIMEOUT.as_secs() });
     };
-    finished.map_err(|error| RuntimeError::Host { what, because: error.to_string() })
+    finished.map_err(|error| RuntimeError::host(what, error))
 }
 
 /// Moves the current thread into a sandbox's network namespace permanently.
@@ -61,4 +61,16 @@ fn enter(sandbox: &str, network: &PodNetwork) -> io::Result<()> {
         return Err(io::Error::other("the pod sandbox is no longer running"));
     }
     Ok(setns(namespace, CloneFlags::CLONE_NEWNET)?)
+}
+
+/// Sends requests over a new netlink connection in the current thread's network namespace.
+pub async fn with_netlink<F: Future<Output = io::Result<()>>>(
+    requests: impl FnOnce(rtnetlink::Handle) -> F,
+) -> io::Result<()> {
+    let (connection, handle, _) = rtnetlink::new_connection()?;
+    tokio::select! {
+        biased;
+        result = requests(handle) => result,
+        () = connection => Err(io::ErrorKind::ConnectionAborted.into()),
+    }
 }

@@ -27,14 +27,13 @@ pub async fn with_node_settings(sandbox: &SandboxSpec) -> Result<SandboxSpec, Ru
 /// Reads one of the node's name resolution files. Returns an empty string if it does not exist.
 pub(crate) async fn read(file: &'static str) -> Result<String, RuntimeError> {
     blocking(move || {
-        read_lossy(Path::new(file))
-            .map_err(|error| RuntimeError::Host { what: format!("failed to read {file}"), because: error.to_string() })
+        read_lossy(Path::new(file)).map_err(|error| RuntimeError::host(format!("failed to read {file}"), error))
     })
     .await
 }
 
 /// Reads a hand-edited file lossily, so that a comment in another encoding does not block pods.
-fn read_lossy(file: &Path) -> io::Result<String> {
+pub fn read_lossy(file: &Path) -> io::Result<String> {
     let written = if_exists(fs::read(file))?.unwrap_or_default();
     Ok(String::from_utf8_lossy(&written).into_owned())
 }

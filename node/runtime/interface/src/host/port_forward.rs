@@ -24,7 +24,7 @@ pub async fn connect_in_pod(
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             Err(RuntimeError::NotListening(format!("{what}: {error}")))
         }
-        Err(error) => Err(RuntimeError::Host { what, because: error.to_string() }),
+        Err(error) => Err(RuntimeError::host(what, error)),
     }
 }
 

@@ -27,10 +27,7 @@ pub fn read_seccomp(path: &Path) -> Result<String, RuntimeError> {
         }
         Ok(text)
     };
-    read().map_err(|error| RuntimeError::Host {
-        what: format!("failed to read seccomp profile {}", path.display()),
-        because: error.to_string(),
-    })
+    read().map_err(|error| RuntimeError::host(format!("failed to read seccomp profile {}", path.display()), error))
 }
 
 /// Returns the list of loaded AppArmor profiles, or `None` if AppArmor is unavailable.
@@ -38,6 +35,5 @@ pub fn loaded_apparmor() -> Result<Option<String>, RuntimeError> {
     if !Path::new(PARSER).exists() {
         return Ok(None);
     }
-    if_exists(fs::read_to_string(LOADED))
-        .map_err(|error| RuntimeError::Host { what: format!("failed to read {LOADED}"), because: error.to_string() })
+    if_exists(fs::read_to_string(LOADED)).map_err(|error| RuntimeError::host(format!("failed to read {LOADED}"), error))
 }

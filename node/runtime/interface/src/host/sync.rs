@@ -11,8 +11,5 @@ pub fn sync_file_system(mount: &Path) -> Result<(), RuntimeError> {
         return Ok(());
     }
     let synced = File::open(mount).and_then(|directory| nix::unistd::syncfs(directory).map_err(io::Error::from));
-    synced.map_err(|error| RuntimeError::Host {
-        what: format!("failed to sync {}", mount.display()),
-        because: error.to_string(),
-    })
+    synced.map_err(|error| RuntimeError::host(format!("failed to sync {}", mount.display()), error))
 }

@@ -50,9 +50,9 @@ pub fn create(dir: &Path, container: &ContainerSpec) -> Result<PathBuf, RuntimeE
         }
         Ok(path)
     };
-    try_create().map_err(|error: io::Error| RuntimeError::Host {
-        what: format!("failed to create the termination message file for container {}", container.name),
-        because: error.to_string(),
+    try_create().map_err(|error: io::Error| {
+        let what = format!("failed to create the termination message file for container {}", container.name);
+        RuntimeError::host(what, error)
     })
 }
 

@@ -26,7 +26,7 @@ use std::{
 };
 
 use nix::mount::MsFlags;
-use quorate_fs::{if_exists, submounts, tree};
+use quorate_fs::{if_exists, list_names, submounts, tree};
 
 use self::fs_group::{GroupAccess, RemappedRoot};
 use crate::{File, FsGroup, RuntimeError, Volume, VolumeSource};
@@ -60,9 +60,8 @@ pub fn mount(
             }),
             _ => pod_dir(dir, uid).and_then(|pod| set_up(&pod, volume, root)),
         };
-        let result = result.map_err(|error| RuntimeError::Host {
-            what: format!("MountVolume.SetUp failed for volume {:?} ", volume.name),
-            because: error.to_string(),
+        let result = result.map_err(|error| {
+            RuntimeError::host(format!("MountVolume.SetUp failed for volume {:?} ", volume.name), error)
         });
         match result {
             Ok(path) => drop(paths.insert(volume.name.clone(), path.to_string_lossy().into_owned())),
@@ -79,10 +78,7 @@ pub fn unmount(dir: &Path, uid: &str) -> Result<(), RuntimeError> {
         subpath::unmount(dir, uid)?;
         submounts::unmount_and_remove(&pod_dir(dir, uid)?)
     };
-    clear().map_err(|error: io::Error| RuntimeError::Host {
-        what: format!("failed to remove the volumes of pod {uid}"),
-        because: error.to_string(),
-    })
+    clear().map_err(|error: io::Error| RuntimeError::host(format!("failed to remove the volumes of pod {uid}"), error))
 }
 
 /// Removes a persistent volume and all that is in it.
@@ -96,25 +92,12 @@ pub fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
         if_exists(fs::remove_file(tombstone(dir, name)))?;
         if_exists(fs::remove_file(created_marker(dir, name))).map(drop)
     };
-    clear().map_err(|error: io::Error| RuntimeError::Host {
-        what: format!("failed to remove persistent volume {name}"),
-        because: error.to_string(),
-    })
+    clear().map_err(|error: io::Error| RuntimeError::host(format!("failed to remove persistent volume {name}"), error))
 }
 
 /// Returns the UIDs of the pods that have volumes.
 pub fn mounted(dir: &Path) -> Result<Vec<String>, RuntimeError> {
-    let read = || {
-        let mut uids = BTreeSet::new();
-        for entry in if_exists(fs::read_dir(dir.join("pods")))?.into_iter().flatten() {
-            uids.extend(entry?.file_name().into_string().ok());
-        }
-        Ok(uids.into_iter().collect())
-    };
-    read().map_err(|error: io::Error| RuntimeError::Host {
-        what: "failed to list existing pod volumes".to_owned(),
-        because: error.to_string(),
-    })
+    list_names(&dir.join("pods")).map_err(|error| RuntimeError::host("failed to list existing pod volumes", error))
 }
 
 pub(crate) fn pod_dir(dir: &Path, uid: &str) -> io::Result<PathBuf> {

@@ -1,12 +1,15 @@
 //! Configuration and fault injection for a simulated machine: container behaviour, registries and
 //! failures.
 //!
-//! By default, every operation succeeds.
+//! By default, every operation succeeds. Only tests and the simulator have these controls.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use super::{Behaviour, Simulated};
-use crate::{AvailableResources, ContainerSpec, FailureCause, RuntimeError, RuntimeFeatures, SandboxSpec};
+use parking_lot::Mutex;
+use serde_json::json;
+
+use super::{Behaviour, SimState, Simulated};
+use crate::{AvailableResources, ContainerSpec, FailureCause, RuntimeError, RuntimeFeatures, SandboxSpec, archive};
 
 /// The specs of all created containers and started sandboxes, in order.
 #[derive(Debug, Default)]
@@ -16,6 +19,33 @@ pub(super) struct RecordedSpecs {
 }
 
 impl Simulated {
+    /// Returns the machine after a power loss. All containers are gone, and address allocation
+    /// continues from the last one, as on a real engine.
+    #[must_use]
+    pub fn after_power_loss(&self) -> Self {
+        let rows = self.rows();
+        let (behaviours, devices, last_address) = (rows.behaviours.clone(), rows.devices.clone(), rows.last_address);
+        let (architecture, features) = (rows.architecture.clone(), rows.features);
+        drop(rows);
+        let state = SimState { behaviours, features, devices, architecture, last_address, ..SimState::default() };
+        Self { state: Mutex::new(state), ..Self::new(self.config.clone(), Arc::clone(&self.clock)) }
+    }
+
+    /// Returns the number of successful housekeeping runs.
+    #[must_use]
+    pub fn housekeeping_runs(&self) -> u64 {
+        self.rows().housekeeping_runs
+    }
+
+    /// Makes a running container exit with `code`.
+    pub fn crash(&self, id: &str, code: i32) {
+        let now = self.clock.now();
+        if let Some(row) = self.rows().containers.get_mut(id).filter(|row| row.runs(now)) {
+            row.ends = Some((now, code));
+        }
+        self.changed();
+    }
+
     /// Sets the behaviour of an image's containers from their next start. Probe results and
     /// resource usage also change for running ones.
     pub fn set_behaviour(&self, image: &str, behaviour: Behaviour) {
@@ -33,20 +63,16 @@ impl Simulated {
         rows.behaviours.insert(image.to_owned(), behaviour);
     }
 
-    /// Makes images without a configured behaviour do what manifests expect: their user is not root, and
-    /// their init containers and Jobs succeed.
-    pub fn assume_well_behaved_images(&self) {
-        self.rows().assumes_well_behaved = true;
-    }
-
     /// Removes an image from the machine and sets whether a registry has it.
     pub fn set_image_missing(&self, image: &str, in_registry: bool) {
-        self.rows().images.set_missing(image, in_registry);
+        let mut rows = self.rows();
+        rows.images.missing.insert(image.to_owned(), in_registry);
+        rows.images.names.remove(image);
     }
 
     /// Moves a name in its registry to another version of the image.
     pub fn publish(&self, image: &str, version: &str) {
-        self.rows().images.publish(image, version);
+        self.rows().images.published.insert(image.to_owned(), version.to_owned());
     }
 
     /// Sets whether registries are reachable.
@@ -104,7 +130,7 @@ impl Simulated {
 
     /// Sets the size of the image disk in bytes. Each image uses 100 MiB.
     pub fn set_disk(&self, size: u64) {
-        self.rows().images.set_disk(size);
+        self.rows().images.disk = Some(size);
     }
 
     /// Overrides the machine's available resources.
@@ -122,4 +148,20 @@ impl Simulated {
     pub fn fail_housekeeping(&self, times: u64) {
         self.rows().housekeeping_failures = times;
     }
+}
+
+/// Returns an image as `docker save` would export it on a build machine outside the simulation.
+#[must_use]
+pub fn save(image: &str) -> Vec<u8> {
+    archive::pack(&[(image, &[image])], b"")
+}
+
+/// Like [`save`], with one variant of the image for each architecture.
+#[must_use]
+pub fn save_for(image: &str, architectures: &[&str]) -> Vec<u8> {
+    let configuration = |architecture: &&str| json!({"architecture": architecture, "name": image}).to_string();
+    let configurations: Vec<String> = architectures.iter().map(configuration).collect();
+    let names = [image];
+    let images: Vec<(&str, &[&str])> = configurations.iter().map(|text| (text.as_str(), names.as_slice())).collect();
+    archive::pack(&images, b"")
 }

@@ -12,7 +12,7 @@ use std::{
 use futures_util::StreamExt as _;
 use quorate_image::archive::{ArchivedImage, strip_tags};
 use quorate_tar::{Dialect, Reader};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{Archive, DiskSpace, FailureCause, Image, LocalImage, RuntimeError, archive};
 
@@ -23,23 +23,7 @@ const MAX_ARCHIVE: usize = 256 << 20;
 /// Default size of the image disk.
 const DISK: u64 = 1 << 40;
 
-/// Returns an image as `docker save` would export it on a build machine outside the simulation.
-#[must_use]
-pub fn save(image: &str) -> Vec<u8> {
-    archive::pack(&[(image, &[image])], b"")
-}
-
-/// Like [`save`], with one variant of the image for each architecture.
-#[must_use]
-pub fn save_for(image: &str, architectures: &[&str]) -> Vec<u8> {
-    let configuration = |architecture: &&str| json!({"architecture": architecture, "name": image}).to_string();
-    let configurations: Vec<String> = architectures.iter().map(configuration).collect();
-    let names = [image];
-    let images: Vec<(&str, &[&str])> = configurations.iter().map(|text| (text.as_str(), names.as_slice())).collect();
-    archive::pack(&images, b"")
-}
-
-/// Returns the architecture of an image from [`save_for`] or a real machine. Other simulated images
+/// Returns the architecture of an image from `save_for` or a real machine. Other simulated images
 /// have none and run anywhere.
 fn architecture(content: &str) -> String {
     let configuration: Value = serde_json::from_str(content).unwrap_or_default();
@@ -62,34 +46,21 @@ pub(super) async fn collect_archive(mut archive: Archive) -> Result<Vec<u8>, Run
 #[derive(Default)]
 pub(super) struct SimImages {
     /// Names of the images that are missing locally, and whether a registry has each.
-    missing: BTreeMap<String, bool>,
+    pub(super) missing: BTreeMap<String, bool>,
     /// The registry's version of each name that has moved.
-    published: BTreeMap<String, String>,
+    pub(super) published: BTreeMap<String, String>,
     /// Local names and their image IDs.
-    names: BTreeMap<String, String>,
+    pub(super) names: BTreeMap<String, String>,
     /// Image contents by ID.
     contents: BTreeMap<String, String>,
     /// The error with which every pull fails.
     pub(super) pull_error: Option<RuntimeError>,
-    disk: Option<u64>,
+    pub(super) disk: Option<u64>,
     /// Time needed for a pull.
     pub(super) pull_time: Duration,
 }
 
 impl SimImages {
-    pub(super) fn set_missing(&mut self, name: &str, in_registry: bool) {
-        self.missing.insert(name.to_owned(), in_registry);
-        self.names.remove(name);
-    }
-
-    pub(super) fn publish(&mut self, name: &str, version: &str) {
-        self.published.insert(name.to_owned(), version.to_owned());
-    }
-
-    pub(super) const fn set_disk(&mut self, size: u64) {
-        self.disk = Some(size);
-    }
-
     fn insert(&mut self, content: String) -> String {
         let id = archive::id(content.as_bytes());
         self.contents.insert(id.clone(), content);

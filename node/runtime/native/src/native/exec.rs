@@ -24,7 +24,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use quorate_proto::rpc::streaming::TerminalSize;
 use quorate_runtime::{
-    Command, Output, ProbeFailure, ProbeResult, Process, ProcessId, RuntimeError, host::command::MAX_PROBE_OUTPUT,
+    Command, Output, ProbeFailure, ProbeResult, Process, ProcessId, RuntimeError, host::command::ProbeOutput,
 };
 use rustix::termios::{self, Winsize};
 use tokio_util::task::TaskTracker;
@@ -90,13 +90,11 @@ impl Native {
     ) -> Result<ProbeResult, RuntimeError> {
         let launched = self.launch(id, &Command::new(command.to_vec(), false, false), OnDrop::Kill).await?;
         let mut output = relay::start(&self.execs.tasks, self.execs.register(None), launched, PROBE_LINGER)?.output;
-        let mut written = Vec::new();
+        let mut written = ProbeOutput::default();
         let exited = async {
             while let Some(item) = output.try_next().await? {
                 match item {
-                    Output::Stdout(part) | Output::Stderr(part) => {
-                        written.extend(part.iter().take(MAX_PROBE_OUTPUT - written.len()));
-                    }
+                    Output::Stdout(part) | Output::Stderr(part) => written.append(&part),
                     Output::Exited(code) => return Ok(code),
                 }
             }
@@ -107,12 +105,7 @@ impl Native {
             drop(output);
             return Ok(Err(ProbeFailure::CommandTimeout(within)));
         };
-        Ok(match code? {
-            0 => Ok(None),
-            code => {
-                Err(ProbeFailure::ExitCode { code, output: String::from_utf8_lossy(&written).trim_end().to_owned() })
-            }
-        })
+        Ok(written.into_result(code?))
     }
 
     async fn launch(&self, id: &str, command: &Command, on_drop: OnDrop) -> Result<Launched, RuntimeError> {

@@ -9,12 +9,12 @@ use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
 
 use futures_util::future::{BoxFuture, join_all};
 use nix::net::if_::if_nametoindex;
-use quorate_fs::{if_exists, submounts};
+use quorate_fs::{if_exists, list_names, list_paths, submounts};
 use quorate_image::{archive, platform::Platform, store::Store};
 use quorate_proto::rpc::image::ImageName;
 use quorate_runtime::{
     Container, LocalImage, OWNERSHIP_TAG_REPOSITORY, Runtime, RuntimeError, RuntimeFeatures,
-    host::{blocking, log_links},
+    host::{blocking, log_links, netns},
 };
 use quorate_tar::layer;
 use tokio::time::{sleep, timeout};
@@ -103,10 +103,7 @@ fn kill_and_remove_cgroups(parent: &str) -> Result<bool, RuntimeError> {
     let mut names = BTreeSet::new();
     // On cgroup v1, an interrupted removal leaves a cgroup in only some hierarchies.
     for controller in ["freezer", "memory", "cpu", "pids"] {
-        let children = if_exists(fs::read_dir(cgroups.directory(controller, ""))).context("list the cgroups")?;
-        for child in children.into_iter().flatten() {
-            names.extend(child.context("list the cgroups")?.file_name().into_string().ok());
-        }
+        names.extend(list_names(&cgroups.directory(controller, "")).context("list the cgroups")?);
     }
     let mut is_done = true;
     for name in names.iter().filter(|name| is_own_cgroup(name)) {
@@ -131,12 +128,9 @@ fn is_own_cgroup(name: &str) -> bool {
 
 async fn remove_link(name: &str) -> io::Result<()> {
     let Ok(index) = if_nametoindex(name) else { return Ok(()) };
-    let (connection, netlink, _) = rtnetlink::new_connection()?;
-    tokio::select! {
-        biased;
-        removed = netlink.link().del(index).execute() => removed.map_err(io::Error::other),
-        () = connection => Err(io::ErrorKind::ConnectionAborted.into()),
-    }
+    let remove =
+        |netlink: rtnetlink::Handle| async move { netlink.link().del(index).execute().await.map_err(io::Error::other) };
+    netns::with_netlink(remove).await
 }
 
 /// Unmounts and removes the containers' files, the images and the links to logs. No container may run.
@@ -150,8 +144,8 @@ pub fn remove_files(config: &Config) -> BoxFuture<'_, Result<(), RuntimeError>> 
         blocking(move || {
             let remove = || {
                 // The directory may be a file system of its own, or a link to one. Both stay.
-                for entry in if_exists(fs::read_dir(&directory))?.into_iter().flatten() {
-                    submounts::unmount_and_remove(&entry?.path())?;
+                for path in list_paths(&directory)? {
+                    submounts::unmount_and_remove(&path)?;
                 }
                 match if_exists(fs::remove_dir(&directory)) {
                     Err(error)

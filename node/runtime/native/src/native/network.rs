@@ -17,7 +17,7 @@ use quorate_runtime::{
     RuntimeError,
     host::{
         ipv6,
-        netns::{self, PodNetwork},
+        netns::{self, PodNetwork, with_netlink},
     },
 };
 use rtnetlink::{
@@ -145,15 +145,4 @@ async fn configure(address: Ipv4Addr, range: Ipv4Net, gateway: Ipv4Addr) -> io::
 /// Derives a local MAC address, so that ARP entries for an earlier pod with this address stay valid.
 fn mac_address(address: Ipv4Addr) -> Vec<u8> {
     [0x02, 0x42].into_iter().chain(address.octets()).collect()
-}
-
-async fn with_netlink<F: Future<Output = io::Result<()>>>(
-    requests: impl FnOnce(rtnetlink::Handle) -> F,
-) -> io::Result<()> {
-    let (connection, handle, _) = rtnetlink::new_connection()?;
-    tokio::select! {
-        biased;
-        result = requests(handle) => result,
-        () = connection => Err(io::ErrorKind::ConnectionAborted.into()),
-    }
 }

@@ -9,10 +9,9 @@ use std::{
 };
 
 use nix::mount::{MsFlags, mount};
-use quorate_fs::if_exists;
 use quorate_runtime::{
     SandboxSpec,
-    host::{etc_hosts, resolv_conf},
+    host::{etc_hosts, node_file, resolv_conf},
 };
 
 use super::config::Config;
@@ -31,7 +30,8 @@ pub(super) fn create(
     hostname: &str,
     address: Option<Ipv4Addr>,
 ) -> io::Result<()> {
-    let resolver = resolv_conf::pod_file(sandbox, config.dual_stack.is_enabled(), read_node_file)?;
+    let resolver =
+        resolv_conf::pod_file(sandbox, config.dual_stack.is_enabled(), |file| node_file::read_lossy(Path::new(file)))?;
     let contents = [format!("{hostname}\n"), hosts(config, sandbox, address)?, resolver];
     for (name, content) in ETC_FILES.into_iter().zip(contents) {
         fs::write(directory.join(name), content)?;
@@ -44,13 +44,9 @@ pub(super) fn create(
     Ok(mount(Some("shm"), &shared_memory, Some("tmpfs"), flags, Some("mode=1777,size=64m"))?)
 }
 
-fn read_node_file(path: &str) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&if_exists(fs::read(path))?.unwrap_or_default()).into_owned())
-}
-
 fn hosts(config: &Config, sandbox: &SandboxSpec, address: Option<Ipv4Addr>) -> io::Result<String> {
     if sandbox.host_network && sandbox.hosts.is_empty() {
-        return read_node_file(etc_hosts::FILE);
+        return node_file::read_lossy(Path::new(etc_hosts::FILE));
     }
     let own = address.map(|address| etc_hosts::own_entries(sandbox, &config.dual_stack, address)).unwrap_or_default();
     let lines: String =

@@ -64,7 +64,7 @@ impl Native {
             let publish = |Progress { bytes, layers, complete }| {
                 fetched.send_replace(PullProgress { bytes, layers, complete });
             };
-            let pulled = quorate_pull::run(&program, &request, &cancel, publish).await;
+            let pulled = quorate_pull::run(&program, &request, &cancel, &publish).await;
             let cause = pulled.as_ref().err().map(|failure| failure.cause);
             // After these, the store can have layers without an image, or damaged ones.
             if matches!(cause, Some(Cause::Aborted | Cause::DiskFull | Cause::Store)) {

@@ -3,17 +3,16 @@
 //! Invariant: a sandbox is listed only after its network is ready.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use nix::net::if_::if_nametoindex;
 use quorate_monitor::{Monitor, MonitorError, Namespace, PodConfig};
 use quorate_runtime::{
-    DnsConfig, Limits, PodRef, RuntimeError, SANDBOX_OOM_SCORE, SandboxSpec, SeLinuxLabel,
+    Limits, RuntimeError, SANDBOX_OOM_SCORE, SandboxSpec,
     host::{netns::PodNetwork, oom_score, resolver_redirect},
     ipam,
 };
@@ -96,22 +95,10 @@ impl Containers {
         // Pods can use up the addresses, which is no fault of the node.
         let has_free_address = ipam::next_free(self.config.pod_range, None, &self.taken_addresses()).is_ok();
         let started = self.start_sandbox(&SandboxSpec {
-            pod: PodRef { namespace: String::new(), name: String::new(), uid: String::new() },
-            attempt: 0,
-            grace: Duration::ZERO,
             host_network: !has_free_address,
-            hostname: "probe".to_owned(),
-            domain: None,
-            fqdn_as_hostname: false,
-            dns: Some(DnsConfig { servers: vec![self.config.gateway().to_string()], ..DnsConfig::default() }),
-            cluster_dns: None,
-            hosts: Vec::new(),
-            sysctls: BTreeMap::new(),
             // The pause container tests the OCI runtime.
             share_processes: true,
-            selinux: SeLinuxLabel::default(),
-            user_namespace: false,
-            pod_limits: None,
+            ..SandboxSpec::probe(vec![self.config.gateway().to_string()])
         });
         started.and(self.remove_probes())
     }

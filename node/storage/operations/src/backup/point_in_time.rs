@@ -231,7 +231,7 @@ impl<'a> Volumes<'a> {
             None
         } else {
             let on_progress = |progress: Progress| step.progress(progress);
-            let capture = match Box::pin(Capture::prepare(&step.work, &self.locals, &on_progress)).await {
+            let capture = match Capture::prepare(&step.work, &self.locals, &on_progress).await {
                 Err(VolumeError::NoSpace { .. } | VolumeError::NoInodes(_) | VolumeError::RsyncMissing) => {
                     return Ok(None);
                 }
@@ -319,7 +319,7 @@ impl<'a> Volumes<'a> {
         let source = Source { root, directories: self.names, tags: self.tags, parent };
         let step = self.session.step;
         let on_progress = |progress: Progress| step.progress(progress);
-        Box::pin(self.session.repository.back_up(source, &on_progress)).await
+        self.session.repository.back_up(source, &on_progress).await
     }
 }
 

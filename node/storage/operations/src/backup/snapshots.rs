@@ -80,7 +80,7 @@ impl<'a> Snapshots<'a> {
         let view = self.step.work.path().join(VIEW);
         for Replica { name, devices } in &self.replicas {
             self.step.host.machine.perform(snapshot::mount(devices)).await?;
-            let data = Layout::new(&snapshot::mount_point(devices)).volume(name)?;
+            let data = Layout::new(&devices.snapshot_mount_point()).volume(name)?;
             self.bind(&data, &view.join(name)).await?;
         }
         for name in self.step.local_volumes()? {
@@ -140,7 +140,7 @@ pub(crate) async fn remove_abandoned(host: &VolumeHost) -> Result<(), StepError>
 
 async fn remove_if_abandoned(host: &VolumeHost, slot: Slot) -> Result<(), StepError> {
     let devices = host.machine.layout(slot).await?;
-    let exists = files::blocking("inspect", &snapshot::cow_file(&devices), Path::try_exists).await?;
+    let exists = files::blocking("inspect", &devices.snapshot_cow_file(), Path::try_exists).await?;
     // A backup's step starts only after this node's snapshot of the store has shown it.
     if exists && !is_being_backed_up(host, slot) {
         host.machine.perform(snapshot::remove(&devices)).await?;

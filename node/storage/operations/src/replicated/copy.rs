@@ -2,16 +2,15 @@
 //!
 //! Invariant: the record is taken before the machine is observed, and steps never overlap.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use quorate_drbd::{
     planner::Planner,
     status::Role,
     step::{Observation, Operation, Step, Wait, Want},
 };
-use quorate_objects::snapshot::Snapshot;
 use quorate_proto::limits::backoff::Backoff;
-use quorate_runtime::{ReplicatedMount, ReplicatedMounts};
+use quorate_runtime::ReplicatedMount;
 use quorate_storage::replicated_volume::{
     Health, Report, Slot,
     record::Phase,
@@ -24,13 +23,12 @@ use tokio::{
 
 use super::{
     assignment::{self, Assignment},
-    machine::{Link, Machine, MachineError},
-    network::ReplicationNetwork,
-    release::{MachineShutdown, release},
+    machine::{Link, MachineError},
+    release::release,
     report::{self, DiskHistory},
+    supervisor::Replicator,
     watchdog,
 };
-use crate::calls::VolumeCalls;
 
 /// The interval between two looks at a copy that has nothing to do. DRBD needs 3 s to notice a lost link.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,21 +41,8 @@ const FAILING_DISK_DELAY: Duration = Duration::from_secs(30);
 /// A failure is reported for this long, unless its step succeeds or is no longer needed.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(15);
 
-/// What the tasks of all copies share.
-pub(super) struct Context {
-    /// This node's name.
-    pub name: String,
-    pub machine: Arc<dyn Machine>,
-    /// The network over which the copies replicate.
-    pub network: Box<dyn ReplicationNetwork>,
-    pub calls: VolumeCalls,
-    pub snapshots: watch::Receiver<Arc<Snapshot>>,
-    pub mounts: watch::Sender<ReplicatedMounts>,
-    pub shutdown: MachineShutdown,
-}
-
 /// Keeps the copy in `slot` until the cluster drops it or the machine shuts down, and then releases it.
-pub(super) async fn run(context: &Context, slot: Slot, assignment: watch::Receiver<Option<Assignment>>) {
+pub(super) async fn run(context: &Replicator, slot: Slot, assignment: watch::Receiver<Option<Assignment>>) {
     let (reports, latest) = watch::channel(None);
     let reporting = report::keep_current(&context.calls, slot, latest, assignment.clone());
     let mut copy = CopyTask {
@@ -101,7 +86,7 @@ enum Next {
 }
 
 struct CopyTask<'a> {
-    context: &'a Context,
+    context: &'a Replicator,
     slot: Slot,
     assignment: watch::Receiver<Option<Assignment>>,
     reports: watch::Sender<Option<Report>>,
@@ -220,7 +205,7 @@ impl CopyTask<'_> {
 
     /// Returns the addresses of a new connection, or what it waits for.
     fn link(&self) -> Result<Link, Wait> {
-        let Context { name, snapshots, network, .. } = self.context;
+        let Replicator { name, snapshots, network, .. } = self.context;
         let peer = &self.planner.record().ok_or(Wait::Backoff)?.peer(name).node;
         let link = assignment::link(&snapshots.borrow(), &**network, self.slot, name, peer);
         let link = link.ok_or_else(|| Wait::Peer(peer.clone()))?;

@@ -10,13 +10,13 @@ use futures_util::future::join_all;
 use quorate_drbd::fence::{FENCE_PROPOSAL, Verdict};
 use tokio::{sync::watch, time::sleep};
 
-use super::{copy::Context, machine::FenceRequest};
+use super::{machine::FenceRequest, supervisor::Replicator};
 
 /// The interval at which a node that has copies looks for calls.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs until `has_copies` is closed.
-pub(super) async fn run(context: &Context, mut has_copies: watch::Receiver<bool>) {
+pub(super) async fn run(context: &Replicator, mut has_copies: watch::Receiver<bool>) {
     while has_copies.wait_for(|has_copies| *has_copies).await.is_ok() {
         match context.machine.fence_requests().await {
             Ok(requests) => drop(join_all(requests.iter().map(|request| decide(context, request))).await),
@@ -27,7 +27,7 @@ pub(super) async fn run(context: &Context, mut has_copies: watch::Receiver<bool>
 }
 
 /// Ends a call if the store answers. Otherwise the call stays, and the next pass finds it again.
-async fn decide(context: &Context, request: &FenceRequest) {
+async fn decide(context: &Replicator, request: &FenceRequest) {
     let slot = request.slot;
     let answer = match context.calls.commit_replica(slot, FENCE_PROPOSAL).await {
         Ok(answer) => Some(answer.map(|written| written.stored)),

@@ -33,7 +33,7 @@ use quorate_drbd::{
     status::Role,
     step::{Image, Observation, Operation},
 };
-use quorate_fs::{atomic_file, if_exists, mount_table, submounts};
+use quorate_fs::{atomic_file, if_exists, list_names, mount_table, submounts};
 use quorate_process::Program;
 use quorate_runtime::ReplicatedMount;
 use quorate_storage::{
@@ -185,7 +185,7 @@ impl HostMachine {
                 .await?)
             }
             // So would those of a backup that was interrupted.
-            Operation::Down => Ok(blocking("detach", &snapshot::mount_point(layout), detach_snapshot_binds).await?),
+            Operation::Down => Ok(blocking("detach", &layout.snapshot_mount_point(), detach_snapshot_binds).await?),
             _ => Ok(()),
         }
     }
@@ -261,11 +261,7 @@ fn rename_copy(directory: &Path, marker: &Path) -> io::Result<PathBuf> {
 }
 
 fn list_slots(root: &Path) -> io::Result<Vec<Slot>> {
-    let mut slots = Vec::new();
-    for entry in if_exists(fs::read_dir(root))?.into_iter().flatten() {
-        slots.extend(entry?.file_name().to_str().and_then(Slot::parse));
-    }
-    Ok(slots)
+    Ok(list_names(root)?.iter().filter_map(|name| Slot::parse(name)).collect())
 }
 
 #[async_trait]
@@ -281,7 +277,7 @@ impl Machine for HostMachine {
 
     async fn recover(&self, slot: Slot) -> Result<(), MachineError> {
         let layout = self.layout(slot).await?;
-        if layout.data_loop.is_some() && blocking("inspect", &snapshot::cow_file(&layout), Path::try_exists).await? {
+        if layout.data_loop.is_some() && blocking("inspect", &layout.snapshot_cow_file(), Path::try_exists).await? {
             self.perform(snapshot::resume(&layout)).await?;
         }
         Ok(())

@@ -36,7 +36,7 @@ impl MachineShutdown {
     pub async fn release_volumes(&self) {
         self.begun.cancel();
         // The sender is in `self`, so the channel cannot close.
-        let _ = self.has_copies.subscribe().wait_for(|has_copies| !has_copies).await;
+        let _ = self.watch_copies().wait_for(|has_copies| !has_copies).await;
     }
 
     /// Waits for the start of the shutdown.
@@ -49,7 +49,12 @@ impl MachineShutdown {
     }
 
     pub(super) fn set_has_copies(&self, has_copies: bool) {
-        self.has_copies.send_replace(has_copies);
+        self.has_copies.send_if_modified(|known| std::mem::replace(known, has_copies) != has_copies);
+    }
+
+    /// Returns whether any copy has a task.
+    pub(super) fn watch_copies(&self) -> watch::Receiver<bool> {
+        self.has_copies.subscribe()
     }
 }
 

@@ -20,12 +20,7 @@ use tokio::{sync::watch, time::sleep};
 use tracing::Instrument as _;
 
 use super::{
-    assignment::Assignment,
-    copy::{self, Context},
-    fence,
-    machine::Machine,
-    network::ReplicationNetwork,
-    release::MachineShutdown,
+    assignment::Assignment, copy, fence, machine::Machine, network::ReplicationNetwork, release::MachineShutdown,
     support,
 };
 use crate::calls::VolumeCalls;
@@ -57,19 +52,16 @@ impl Replicator {
     /// Runs until the snapshots end.
     pub fn run(self, task: TaskHandle) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Self { name, machine, network_obstacle, network, calls, snapshots, mounts, shutdown } = self;
-            let context = Context { name, machine, network, calls, snapshots, mounts, shutdown };
-            let (has_copies, watched) = watch::channel(false);
             tokio::select! {
-                () = follow(&context, &has_copies, &task) => {}
-                () = fence::run(&context, watched) => {}
-                () = support::run(&context, network_obstacle) => {}
+                () = follow(&self, &task) => {}
+                () = fence::run(&self, self.shutdown.watch_copies()) => {}
+                () = support::run(&self) => {}
             }
         })
     }
 }
 
-async fn follow(context: &Context, has_copies: &watch::Sender<bool>, task: &TaskHandle) {
+async fn follow(context: &Replicator, task: &TaskHandle) {
     // A copy that the snapshot does not list may still have devices, if it was dropped while the daemon was down.
     let mut found_on_disk = loop {
         match context.machine.slots().await {
@@ -101,7 +93,6 @@ async fn follow(context: &Context, has_copies: &watch::Sender<bool>, task: &Task
             let latest = assignments.remove(slot);
             sender.send_if_modified(|known| std::mem::replace(known, latest) != *known);
         }
-        has_copies.send_if_modified(|known| std::mem::replace(known, !running.is_empty()) != *known);
         context.shutdown.set_has_copies(!running.is_empty());
         task.succeeded();
 

@@ -6,7 +6,7 @@ use quorate_objects::{capability::Capability, feature_gate, kinds::NODES};
 use quorate_storage::replicated_volume::{SUPPORT, SUPPORTED};
 use tokio::time::{Instant, sleep};
 
-use super::copy::Context;
+use super::supervisor::Replicator;
 
 /// The interval at which the machine is checked, so that an installed package needs no restart.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -14,10 +14,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Runs for ever.
-pub(super) async fn run(context: &Context, network_obstacle: Option<String>) {
+pub(super) async fn run(context: &Replicator) {
     loop {
         let lack = context.machine.check_support().await.err().map(|error| error.0);
-        let support = lack.or_else(|| network_obstacle.clone()).unwrap_or_else(|| SUPPORTED.to_owned());
+        let support = lack.or_else(|| context.network_obstacle.clone()).unwrap_or_else(|| SUPPORTED.to_owned());
         let next_check = Instant::now() + CHECK_INTERVAL;
         while Instant::now() < next_check {
             if is_due(context, &support)
@@ -30,7 +30,7 @@ pub(super) async fn run(context: &Context, network_obstacle: Option<String>) {
     }
 }
 
-fn is_due(context: &Context, support: &str) -> bool {
+fn is_due(context: &Replicator, support: &str) -> bool {
     let snapshot = context.snapshots.borrow();
     let Some(node) = snapshot.find(&NODES, None, &context.name) else { return false };
     // An older member would let any editor of Nodes forge the annotation.

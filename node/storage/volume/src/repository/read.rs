@@ -11,6 +11,7 @@ use tokio::{
 };
 
 use super::{Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, UNOBSERVED_TIMEOUT, command::Limit};
+use crate::BoxFuture;
 
 /// The shortest time between two measurements of a running restore.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,30 +75,32 @@ impl Repository {
     ///
     /// # Errors
     /// Fails if the snapshot cannot be read, lacks a directory, or a file cannot be written.
-    pub async fn restore(
-        &self,
-        id: &SnapshotId,
-        directories: &[String],
-        target: &Path,
-        on_progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<(), RepositoryError> {
-        self.cache.trim().await?;
-        let restores_holes = self.restores_holes().await?;
-        let mut call = self.call(&["restore", "--no-lock", id.as_str(), "--target"]).await?;
-        call.program = call.program.arg(target).args(restores_holes.then_some("--sparse"));
-        call.program = call.program.args(directories.iter().map(|name| format!("--include=/{name}")));
-        tokio::select! {
-            restored = call.run_lines(Limit::Stall(UNOBSERVED_TIMEOUT), |_| true) => restored?,
-            stalled = watch_restore(target, on_progress) => return Err(stalled),
-        }
-        for name in directories {
-            // A symbolic link in its place would become a pod's mount of any path on the node.
-            let metadata = quorate_fs::if_exists(tokio::fs::symlink_metadata(target.join(name)).await)?;
-            if !metadata.is_some_and(|metadata| metadata.is_dir()) {
-                return Err(RepositoryError::NoDirectory(name.clone()));
+    pub fn restore<'a>(
+        &'a self,
+        id: &'a SnapshotId,
+        directories: &'a [String],
+        target: &'a Path,
+        on_progress: &'a (dyn Fn(u64) + Sync),
+    ) -> BoxFuture<'a, Result<(), RepositoryError>> {
+        Box::pin(async move {
+            self.cache.trim().await?;
+            let restores_holes = self.restores_holes().await?;
+            let mut call = self.call(&["restore", "--no-lock", id.as_str(), "--target"]).await?;
+            call.program = call.program.arg(target).args(restores_holes.then_some("--sparse"));
+            call.program = call.program.args(directories.iter().map(|name| format!("--include=/{name}")));
+            tokio::select! {
+                restored = call.run_lines(Limit::Stall(UNOBSERVED_TIMEOUT), |_| true) => restored?,
+                stalled = watch_restore(target, on_progress) => return Err(stalled),
             }
-        }
-        if restores_holes { Ok(()) } else { self.dig_holes(target).await }
+            for name in directories {
+                // A symbolic link in its place would become a pod's mount of any path on the node.
+                let metadata = quorate_fs::if_exists(tokio::fs::symlink_metadata(target.join(name)).await)?;
+                if !metadata.is_some_and(|metadata| metadata.is_dir()) {
+                    return Err(RepositoryError::NoDirectory(name.clone()));
+                }
+            }
+            if restores_holes { Ok(()) } else { self.dig_holes(target).await }
+        })
     }
 
     /// Turns the zeros of large files into holes, and keeps their mtimes.

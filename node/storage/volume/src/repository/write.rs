@@ -10,7 +10,7 @@ use super::{
     COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, cache,
     command::{Call, Limit},
 };
-use crate::{error::VolumeError, space::Space};
+use crate::{BoxFuture, error::VolumeError, space::Space};
 
 /// The free space that the cache must leave. It is less than the reserve of copies, so that a node
 /// whose disk is nearly full can still be backed up.
@@ -48,18 +48,20 @@ impl Repository {
     ///
     /// # Errors
     /// Fails if a file cannot be read, or the repository cannot be opened, locked or written.
-    pub async fn back_up(
-        &self,
-        source: Source<'_>,
-        on_progress: &(dyn Fn(Progress) + Sync),
-    ) -> Result<SnapshotId, RepositoryError> {
-        match self.back_up_once(source, on_progress).await {
-            // Retention or a user has deleted the parent.
-            Err(RepositoryError::NoSnapshot { .. }) if source.parent.is_some() => {
-                self.back_up_once(Source { parent: None, ..source }, on_progress).await
+    pub fn back_up<'a>(
+        &'a self,
+        source: Source<'a>,
+        on_progress: &'a (dyn Fn(Progress) + Sync),
+    ) -> BoxFuture<'a, Result<SnapshotId, RepositoryError>> {
+        Box::pin(async move {
+            match self.back_up_once(source, on_progress).await {
+                // Retention or a user has deleted the parent.
+                Err(RepositoryError::NoSnapshot { .. }) if source.parent.is_some() => {
+                    self.back_up_once(Source { parent: None, ..source }, on_progress).await
+                }
+                outcome => outcome,
             }
-            outcome => outcome,
-        }
+        })
     }
 
     async fn back_up_once(

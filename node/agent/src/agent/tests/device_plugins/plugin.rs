@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_plugins::{
     device_plugin::{
         self as api, AllocateRequest, AllocateResponse, ContainerAllocateResponse, Device, DeviceIds,
-        DevicePluginOptions, Empty, ListAndWatchResponse, PreferredAllocationRequest, PreferredAllocationResponse,
+        DevicePluginOptions, ListAndWatchResponse, PreferredAllocationRequest, PreferredAllocationResponse,
         RegisterRequest,
     },
     grpc::{self, Client, Code, Reply, Service, Status},
@@ -133,7 +133,7 @@ impl Service for TestPlugin {
             api::PRE_START_CONTAINER => {
                 let request: DeviceIds = grpc::decode(request)?;
                 self.calls.lock().push(format!("PreStartContainer {}", request.ids.join(",")));
-                Ok(grpc::reply(&Empty {}))
+                Ok(grpc::reply(&()))
             }
             _ => Err(Status::new(Code::Unimplemented, method)),
         }
@@ -145,11 +145,11 @@ pub(super) fn request(version: &str, endpoint: &str, resource: &str) -> Register
 }
 
 /// Calls `Register` as soon as the agent listens.
-pub(super) async fn register(kubelet_dir: &Path, request: RegisterRequest) -> Result<Empty, Status> {
+pub(super) async fn register(kubelet_dir: &Path, request: RegisterRequest) -> Result<(), Status> {
     let client = Client::new(kubelet_dir.join("device-plugins/kubelet.sock"));
     let started = tokio::time::Instant::now();
     loop {
-        match client.call::<_, Empty>(api::REGISTER, &request, CALL_TIMEOUT).await {
+        match client.call::<_, ()>(api::REGISTER, &request, CALL_TIMEOUT).await {
             Err(status) if status.code == Code::Unavailable && started.elapsed() < CALL_TIMEOUT => {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -83,15 +83,10 @@ pub(super) async fn bind(source: &str, target: &str, is_read_only: bool) -> Resu
 
 /// Unmounts `path` if it is mounted. A lazy unmount would report success while the device is written.
 pub(super) async fn unmount(path: &str) -> Result<(), DiskError> {
-    if is_mounted(path).await? {
+    if layout::check_mounted(path).await? {
         Program::new("umount").args(["--recursive", "--", path]).run().await?;
     }
     Ok(())
-}
-
-pub(super) async fn is_mounted(path: &str) -> Result<bool, DiskError> {
-    let path = PathBuf::from(path);
-    Ok(layout::blocking(move || layout::is_mounted(&path)).await?)
 }
 
 /// Fails if a device is mounted in any mount namespace, or belongs to swap, an array or a volume group.

@@ -1,11 +1,8 @@
 //! The places on the host at which SAN disks appear and are configured.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use quorate_fs::if_exists;
+use quorate_fs::list_names;
 
 use crate::volume::csi::error::CsiError;
 
@@ -26,12 +23,5 @@ impl Default for Host {
 
 /// Returns the sorted names in a directory, or none if it does not exist. Blocks on I/O.
 pub(super) fn names_in(directory: &Path) -> Result<Vec<String>, CsiError> {
-    let failed = |error: io::Error| CsiError::io("read", directory, &error);
-    let Some(entries) = if_exists(fs::read_dir(directory)).map_err(failed)? else { return Ok(Vec::new()) };
-    let mut names = Vec::new();
-    for entry in entries {
-        names.extend(entry.map_err(failed)?.file_name().into_string().ok());
-    }
-    names.sort();
-    Ok(names)
+    list_names(directory).map_err(|error| CsiError::io("read", directory, &error))
 }

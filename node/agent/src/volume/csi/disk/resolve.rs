@@ -7,11 +7,11 @@ use quorate_objects::{
     k8s::api::core::v1 as core,
     object::Object,
 };
-use quorate_runtime::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret, CsiVolume};
+use quorate_runtime::{CsiAccessMode, CsiPolicy, CsiSecret, CsiVolume};
 use serde_json::{Value, json};
 
 use super::file_system::is_read_only;
-use crate::volume::csi::record::DiskSettings;
+use crate::volume::csi::{record::DiskSettings, resolve::describe_claim};
 
 /// The attribute that holds the [`SanDisk`] of a volume as JSON.
 pub(super) const DISK_ATTRIBUTE: &str = "disk";
@@ -42,13 +42,7 @@ pub(crate) fn persistent(claim: &Object, volume: &Object, read_only: bool) -> Op
     }
     resolved.publish_secret = chap_secret(volume)
         .map(|(namespace, name)| CsiSecret { namespace: namespace.to_owned(), name: name.to_owned() });
-    resolved.claim = Some(CsiClaim {
-        name: claim.name().to_owned(),
-        uid: claim.uid().to_owned(),
-        allows_several_nodes: volume.as_storage().is_shared(),
-        stage_secret: None,
-        expand_secret: None,
-    });
+    resolved.claim = Some(describe_claim(claim, volume));
     Some(resolved)
 }
 

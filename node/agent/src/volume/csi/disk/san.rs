@@ -7,14 +7,12 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Weak},
 };
 
-use parking_lot::Mutex;
 use quorate_fs::{atomic_file, if_exists};
 use quorate_objects::disk::{IscsiLun, SanDisk};
+use quorate_runtime::KeyedLocks;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex as AsyncMutex;
 
 use super::{
     error::DiskError,
@@ -47,12 +45,12 @@ pub(super) struct San {
     /// The directory of the records, and of the markers of sessions.
     records: PathBuf,
     /// A lock for each iSCSI target, whose units share sessions. A target that hangs delays no other.
-    locks: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+    locks: KeyedLocks,
 }
 
 impl San {
     pub(super) fn new(host: Host, records: PathBuf) -> Self {
-        Self { host, records, locks: Mutex::default() }
+        Self { host, records, locks: KeyedLocks::default() }
     }
 
     /// Connects a disk that is not mounted. Returns the path of its device, which nothing else holds.
@@ -77,8 +75,7 @@ impl San {
         }
         let device = scsi::wait_for(&self.host, disk).await?;
         file_system::check_unused(&device.path).await?;
-        let lock = self.lock(CLAIM_LOCK);
-        let _guard = lock.lock().await;
+        let _guard = self.locks.lock(CLAIM_LOCK).await;
         // A disk can have several handles, and the kernel knows no holder of a raw block volume.
         for other in self.other_records(&handle).await?.iter().filter(|other| other.is_claimed) {
             if scsi::find(&self.host, &other.disk).await?.is_some_and(|found| found.path == device.path) {
@@ -113,8 +110,7 @@ impl San {
         }
         let SanDisk::Iscsi(unit) = &record.disk else { return self.remove(handle).await };
         // The record goes under the lock, or two units could each leave the logout to the other.
-        let lock = self.lock(&unit.iqn);
-        let _guard = lock.lock().await;
+        let _guard = self.locks.lock(&unit.iqn).await;
         let mut needed = Vec::new();
         for other in self.other_records(handle).await? {
             if let SanDisk::Iscsi(other_unit) = &other.disk {
@@ -132,8 +128,7 @@ impl San {
     /// Logs in to all portals. One that answers is enough.
     async fn log_in(&self, unit: &IscsiLun, secret: &BTreeMap<String, String>) -> Result<(), DiskError> {
         let credentials = if unit.uses_chap { Some(iscsi::credentials(secret)?) } else { None };
-        let lock = self.lock(&unit.iqn);
-        let _guard = lock.lock().await;
+        let _guard = self.locks.lock(&unit.iqn).await;
         let (mut is_connected, mut failure) = (false, None);
         for session in Session::all(unit) {
             match session.open(&self.host, &self.records, credentials.as_deref()).await {
@@ -145,14 +140,6 @@ impl San {
             }
         }
         failure.filter(|_| !is_connected).map_or(Ok(()), Err)
-    }
-
-    fn lock(&self, iqn: &str) -> Arc<AsyncMutex<()>> {
-        let mut locks = self.locks.lock();
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = locks.get(iqn).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(iqn.to_owned(), Arc::downgrade(&lock));
-        lock
     }
 
     fn path(&self, handle: &str) -> PathBuf {

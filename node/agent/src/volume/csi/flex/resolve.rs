@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{flex_volume, identity::pod_service_account, k8s::api::core::v1 as core, object::Object};
-use quorate_runtime::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret, CsiVolume, PodRef};
+use quorate_runtime::{CsiAccessMode, CsiPolicy, CsiSecret, CsiVolume, PodRef};
 use serde_json::{Value, json};
+
+use crate::volume::csi::resolve::describe_claim;
 
 /// Resolves a pod's claim, if it is bound to a `flexVolume`. `read_only` is the pod's setting.
 pub(crate) fn persistent(
@@ -21,13 +23,7 @@ pub(crate) fn persistent(
     }
     resolved.publish_secret = flex_volume::secret(volume)
         .map(|(namespace, name)| CsiSecret { namespace: namespace.to_owned(), name: name.to_owned() });
-    resolved.claim = Some(CsiClaim {
-        name: claim.name().to_owned(),
-        uid: claim.uid().to_owned(),
-        allows_several_nodes: volume.as_storage().is_shared(),
-        stage_secret: None,
-        expand_secret: None,
-    });
+    resolved.claim = Some(describe_claim(claim, volume));
     Some(resolved)
 }
 

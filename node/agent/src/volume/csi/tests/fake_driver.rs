@@ -86,12 +86,12 @@ impl DriverState {
                 let request: csi::NodeStageVolumeRequest = decode(request)?;
                 self.paths.insert(request.staging_target_path.clone());
                 self.stages.push(request);
-                Ok(reply(&csi::NodeStageVolumeResponse {}))
+                Ok(reply(&()))
             }
             csi::NODE_UNSTAGE_VOLUME => {
                 let request: csi::NodeUnstageVolumeRequest = decode(request)?;
                 self.paths.remove(&request.staging_target_path);
-                Ok(reply(&csi::NodeUnstageVolumeResponse {}))
+                Ok(reply(&()))
             }
             csi::NODE_PUBLISH_VOLUME => {
                 let request: csi::NodePublishVolumeRequest = decode(request)?;
@@ -102,13 +102,13 @@ impl DriverState {
                 fs::create_dir_all(&request.target_path).unwrap();
                 self.paths.insert(request.target_path.clone());
                 self.publishes.push(request);
-                Ok(reply(&csi::NodePublishVolumeResponse {}))
+                Ok(reply(&()))
             }
             // Like many drivers, this one leaves the target path for the node to remove.
             csi::NODE_UNPUBLISH_VOLUME => {
                 let request: csi::NodeUnpublishVolumeRequest = decode(request)?;
                 self.paths.remove(&request.target_path);
-                Ok(reply(&csi::NodeUnpublishVolumeResponse {}))
+                Ok(reply(&()))
             }
             csi::NODE_EXPAND_VOLUME => {
                 self.expansions.push(decode(request)?);

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
+    json_list::items,
     meta::{quantity::Quantity, resource_list::ResourceList},
     object::Object,
     snapshot::Snapshot,
@@ -29,7 +30,6 @@ use crate::{authorization, backend::Caller, errors::truncate};
 /// The reason of the event for a volume that is not the node's.
 const FOREIGN_VOLUME: &str = "ForeignVolume";
 
-const IN_USE: [&str; 2] = ["status", "volumesInUse"];
 const CONDITIONS: [&str; 2] = ["status", "conditions"];
 const RESIZE_STATUSES: [&str; 2] = ["status", "allocatedResourceStatuses"];
 const RESIZE_STATUS: [&str; 3] = ["status", "allocatedResourceStatuses", "storage"];
@@ -53,9 +53,7 @@ pub(super) fn move_volumes_in_use(patch: &mut Value, node: &mut Object, refusals
         refusals.push(Refusal::new(INVALID_STATUS, "`status.volumesInUse` must be a list of strings".to_owned()));
         return;
     };
-    let granted = node.items(&["status", "volumesAttached"]).iter().filter_map(|volume| volume["name"].as_str());
-    let listed = node.items(&IN_USE).iter().filter_map(Value::as_str);
-    let allowed: BTreeSet<&str> = granted.chain(listed).collect();
+    let allowed: BTreeSet<&str> = node.as_node().granted_volumes().chain(node.as_node().volumes_in_use()).collect();
     let (accepted, refused): (BTreeSet<String>, BTreeSet<String>) =
         reported.into_iter().flatten().partition(|name| allowed.contains(name.as_str()));
     if let Some(name) = refused.first() {
@@ -72,7 +70,7 @@ pub(crate) fn reported_volumes(updates: &[StatusUpdate]) -> Vec<String> {
         let StatusUpdate::Node { status } = update else { continue };
         // Planning has rejected a status that is not JSON.
         let Ok(status) = serde_json::from_slice::<Value>(&status.0) else { continue };
-        let names = status["volumesInUse"].as_array().into_iter().flatten();
+        let names = items(&status["volumesInUse"]).iter();
         volumes.extend(names.filter_map(Value::as_str).map(str::to_owned));
     }
     volumes
@@ -86,7 +84,7 @@ pub(crate) fn confirm_volumes(
     cluster: ClusterId,
 ) -> Result<(), ApiError> {
     let node = authorization::caller_node(caller, snapshot, cluster);
-    let stored: BTreeSet<&str> = node.iter().flat_map(|node| node.items(&IN_USE)).filter_map(Value::as_str).collect();
+    let stored: BTreeSet<&str> = node.iter().flat_map(|node| node.as_node().volumes_in_use()).collect();
     let Some(name) = volumes.iter().find(|name| !stored.contains(name.as_str())) else { return Ok(()) };
     let because = format!("volume `{}` is not granted to the node", truncate(name));
     Err(ApiError::new(Reason::Conflict, "failed to record a volume as in use", because))
@@ -109,8 +107,7 @@ pub(super) fn record_expansion(
     refusals: &mut Vec<Refusal>,
 ) -> Option<Object> {
     if !is_used_on(&claim, report.node, snapshot) {
-        let namespace = claim.namespace().unwrap_or_default();
-        let because = format!("no pod of this node uses the claim {namespace}/{}", claim.name());
+        let because = format!("no pod of this node uses the claim {}", claim.namespaced_name());
         refusals.push(Refusal::new(FOREIGN_VOLUME, because));
         return None;
     }
@@ -134,7 +131,7 @@ pub(super) fn record_expansion(
             let capacity = volume.as_volume().storage_capacity()?;
             claim.set_status_storage_capacity(capacity.clone());
             claim.unset(&RESIZE_STATUS);
-            if claim.strings(&RESIZE_STATUSES).is_empty() {
+            if claim.as_claim().resize_statuses().is_empty() {
                 claim.unset(&RESIZE_STATUSES);
             }
             remove_conditions(&mut claim, &RESIZE_CONDITIONS);

@@ -33,8 +33,7 @@ use super::{Planned, earlier_attempt, internal, plan_operation};
 use crate::{
     backend::Caller,
     errors::truncate,
-    handlers::Shared,
-    pipeline::{RequestContext, WriteOptions, mutation::Mutation},
+    handlers::{Shared, write::IdOrigin},
 };
 
 const NOT_RESTORED: &str = "failed to start the restore";
@@ -163,17 +162,8 @@ impl Shared {
         snapshot: &Snapshot,
     ) -> Planned<Object> {
         let write = WriteRequest::new(request, WriteOperation::Create(manifest), false);
-        let (user, registry) = (caller.user(), self.registry());
-        let context = RequestContext {
-            wall: self.clock.wall(),
-            request,
-            nonce: Some(self.random.id()),
-            settings: &self.settings,
-            registry: &registry,
-            options: WriteOptions { requester: Some(&*user), ..WriteOptions::default() },
-            mutation: Mutation::None,
-        };
-        let plan = self.plan_admitted(caller, &write, snapshot, context).await.map_err(|failure| failure.error)?;
+        let plan =
+            self.plan_admitted(caller, &write, snapshot, IdOrigin::Client).await.map_err(|failure| failure.error)?;
         let (mut txn, mut claim) = (plan.txn, plan.object);
         Hold::Unrestored.set(&mut claim);
         let key = PERSISTENTVOLUMECLAIMS.key(claim.namespace(), claim.name());

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
+    json_list::items,
     kinds::{INGRESSES, Kind, SERVICES},
     object::Object,
     snapshot::{Claimable, Snapshot, Stored},
@@ -188,7 +189,7 @@ fn paths<'a>(ingress: &'a Object, host: &str) -> Vec<&'a str> {
     let mut paths = Vec::new();
     for rule in ingress.items(&["spec", "rules"]) {
         if rule["host"].as_str().unwrap_or_default() == host {
-            let entries = rule["http"]["paths"].as_array().into_iter().flatten();
+            let entries = items(&rule["http"]["paths"]).iter();
             paths.extend(entries.map(|entry| entry["path"].as_str().unwrap_or_default()));
         }
     }

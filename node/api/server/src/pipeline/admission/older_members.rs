@@ -113,7 +113,7 @@ fn new_field(object: &Object) -> Option<&'static str> {
     } else if kind == JOBS.kind {
         is_managed_externally(object).then_some("`managedBy`")
     } else if kind == CRONJOBS.kind {
-        external_manager(object.as_cron_job().job_spec()?).map(|_| "`managedBy`")
+        external_manager(object.as_cron_job().job_managed_by()).map(|_| "`managedBy`")
     } else if kind == HORIZONTALPODAUTOSCALERS.kind {
         autoscaler::needs_extended_spec(object)
             .then_some("an autoscaler with a metric of an adapter or a custom target")

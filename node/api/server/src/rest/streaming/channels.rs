@@ -104,11 +104,6 @@ impl ChannelCodec {
         }
     }
 
-    /// Sends a keepalive ping.
-    pub(super) fn ping(to: &mut BytesMut) {
-        WebSocket::ping(to);
-    }
-
     /// Closes the WebSocket.
     pub(super) fn close(&mut self, to: &mut BytesMut) {
         self.websocket.close(to);

@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use quorate_fs::atomic_file;
+use quorate_fs::{atomic_file, if_exists};
 use zeroize::Zeroizing;
 
 use super::{IdentityError, MAX_FILE};
@@ -29,10 +29,7 @@ pub(crate) fn write(directory: &Path, name: &str, text: &str) -> Result<(), Iden
 pub(crate) fn read(directory: &Path, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, IdentityError> {
     let path = directory.join(name);
     let failed = |source| IdentityError::File { path: path.clone(), doing: "read", source };
-    let mut file = match File::open(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(failed)?,
-    };
+    let Some(mut file) = if_exists(File::open(&path)).map_err(failed)? else { return Ok(None) };
     let mode = file.metadata().map_err(failed)?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
         return Err(IdentityError::InsecurePermissions { path, mode });

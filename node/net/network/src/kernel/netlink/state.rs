@@ -20,7 +20,7 @@ use rtnetlink::{
 
 use super::{Netlink, NextHop, ROUTE_PROTOCOL, to_io};
 
-/// The routing tables `main` and `local`.
+/// The routing tables `main` and `local`. The kernel consults `local` first.
 pub(crate) const MAIN_TABLE: u32 = 254;
 pub(crate) const LOCAL_TABLE: u32 = 255;
 
@@ -96,7 +96,7 @@ impl Netlink {
     }
 }
 
-fn parse_link(message: LinkMessage) -> Link {
+pub(super) fn parse_link(message: LinkMessage) -> Link {
     let is_up = message.header.flags.contains(LinkFlags::Up);
     let mut link = Link { index: message.header.index, is_up, ..Link::default() };
     for attribute in message.attributes {
@@ -138,7 +138,7 @@ fn parse_address(message: &AddressMessage) -> Option<IpNet> {
     IpNet::new(address?, message.header.prefix_len).ok()
 }
 
-pub(super) fn parse_route(message: &RouteMessage) -> Option<Route> {
+pub(crate) fn parse_route(message: &RouteMessage) -> Option<Route> {
     let ip = |address: &RouteAddress| match address {
         RouteAddress::Inet(address) => Some(IpAddr::V4(*address)),
         RouteAddress::Inet6(address) => Some(IpAddr::V6(*address)),

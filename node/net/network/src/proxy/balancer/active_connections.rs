@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddrV4, sync::Arc};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// Connection counts by endpoint. Clones share the counts.
 #[derive(Debug, Clone, Default)]
@@ -20,24 +20,19 @@ pub(crate) struct ConnectionGuard {
 impl ActiveConnections {
     /// Returns the number of active connections to an endpoint.
     pub(crate) fn count(&self, endpoint: SocketAddrV4) -> usize {
-        self.lock().get(&endpoint).copied().unwrap_or_default()
+        self.0.lock().get(&endpoint).copied().unwrap_or_default()
     }
 
     /// Counts a new connection until the returned guard is dropped.
     pub(crate) fn add(&self, endpoint: SocketAddrV4) -> ConnectionGuard {
-        *self.lock().entry(endpoint).or_default() += 1;
+        *self.0.lock().entry(endpoint).or_default() += 1;
         ConnectionGuard { endpoint, counts: self.clone() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SocketAddrV4, usize>> {
-        // The counts stay valid even if another thread panicked while holding the lock.
-        self.0.lock()
     }
 }
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let mut counts = self.counts.lock();
+        let mut counts = self.counts.0.lock();
         if let Some(count) = counts.get_mut(&self.endpoint) {
             *count -= 1;
             if *count == 0 {

@@ -5,9 +5,8 @@
 
 use std::path::PathBuf;
 
-use bollard::{
-    models::{ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum},
-    query_parameters::ListContainersOptionsBuilder,
+use bollard::models::{
+    ContainerInspectResponse, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum,
 };
 use futures_util::StreamExt as _;
 use quorate_runtime::{
@@ -44,10 +43,7 @@ impl Docker {
         if let Some(only) = &refresh.only {
             filters.insert("id", only.iter().cloned().collect());
         }
-        let options = || ListContainersOptionsBuilder::new().all(true).filters(&filters).build();
-        let listed = self
-            .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(Some(options())).await)
-            .await?;
+        let listed = self.list_all_containers(Some(&filters)).await?;
         let mut has_timed_out = false;
         for summary in &listed {
             let Some(id) = &summary.id else { continue };
@@ -60,10 +56,7 @@ impl Docker {
                 Err(why @ (RuntimeError::Rejected(_) | RuntimeError::Timeout { .. })) => {
                     // The engine itself may hang, or only several containers that share a frozen volume.
                     if has_timed_out {
-                        self.call("listing containers", QUERY_TIMEOUT, async |client| {
-                            client.list_containers(Some(options())).await
-                        })
-                        .await?;
+                        self.list_all_containers(Some(&filters)).await?;
                     }
                     has_timed_out |= matches!(why, RuntimeError::Timeout { .. });
                     Some(self.fallback_entry(id, summary, &why).await?)

@@ -10,14 +10,12 @@ use std::cmp::Reverse;
 
 use bollard::{
     models::{ContainerSummary, ContainerSummaryStateEnum},
-    query_parameters::{ListContainersOptionsBuilder, RemoveImageOptionsBuilder},
+    query_parameters::RemoveImageOptionsBuilder,
 };
 use quorate_runtime::{LocalImage, OWNERSHIP_TAG_REPOSITORY, RuntimeError, count_shared};
 
 use super::{layers::count_stored, verify::LayerOrigin};
-use crate::docker::{
-    Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert, diagnose, ignore_not_found, storage,
-};
+use crate::docker::{Docker, OPERATION_TIMEOUT, container::convert, diagnose, ignore_not_found, storage};
 
 /// What keeps a damaged image from being removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -139,10 +137,7 @@ impl Docker {
         if !is_replaceable(image) {
             return Ok(Some(Obstacle::ForeignImage(image.names.join(" "))));
         }
-        let options = || Some(ListContainersOptionsBuilder::new().all(true).build());
-        let mut containers = self
-            .call("listing containers", QUERY_TIMEOUT, async |client| client.list_containers(options()).await)
-            .await?;
+        let mut containers = self.list_all_containers(None).await?;
         let present = self.list_local_images().await?;
         let cluster = self.config.cluster.to_string();
         containers.retain(|container| {

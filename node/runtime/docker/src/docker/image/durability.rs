@@ -202,5 +202,5 @@ fn storage_error(what: &str, error: &io::Error) -> RuntimeError {
     if error.kind() == io::ErrorKind::StorageFull {
         return RuntimeError::diagnosed(FailureCause::DiskFull, format!("{what}: {error}"));
     }
-    RuntimeError::Host { what: what.to_owned(), because: error.to_string() }
+    RuntimeError::host(what, error)
 }

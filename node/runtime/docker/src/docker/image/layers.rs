@@ -90,10 +90,8 @@ impl Docker {
 
     /// Makes the engine delete those of these layers, lowest first, that nothing references.
     pub(super) async fn release_unused_layers(&self, layers: &[String]) -> Result<(), RuntimeError> {
-        let archive = unloadable_archive(layers).map_err(|error| RuntimeError::Host {
-            what: "failed to release unused layers".to_owned(),
-            because: error.to_string(),
-        })?;
+        let archive =
+            unloadable_archive(layers).map_err(|error| RuntimeError::host("failed to release unused layers", error))?;
         let body = stream::iter([Ok::<Bytes, io::Error>(archive)]).boxed();
         let options = ImportImageOptionsBuilder::new().quiet(true).build();
         let client = self.client().await?.with_timeout(OPERATION_TIMEOUT);

@@ -6,13 +6,15 @@
 //!
 //! Invariant: an image that this cluster fetched is reported as present only once it is durable.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bollard::query_parameters::ExportImageOptions;
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use quorate_proto::rpc::image::ImageName;
-use quorate_runtime::{Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, RuntimeError, count_shared, suspects::Suspects};
+use quorate_runtime::{
+    Image, KeyedLocks, LocalImage, OWNERSHIP_TAG_REPOSITORY, RuntimeError, count_shared, suspects::Suspects,
+};
 use tokio::time::Instant;
 
 use super::{describe, discard::damage_error, durability::Transfer, layers::count_stored};
@@ -26,18 +28,9 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) struct VerificationState {
     pub(crate) suspects: Mutex<Suspects>,
     /// One lock per image ID, held while it is checked, so that concurrent lookups share one check.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    turns: KeyedLocks,
     /// Held while a check exports an image, because each export takes disk space.
     export: tokio::sync::Mutex<()>,
-}
-
-impl VerificationState {
-    /// Returns the lock of an image, and forgets those that nobody holds or waits for.
-    fn turn(&self, id: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.turns.lock();
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(id.to_owned()).or_default())
-    }
 }
 
 /// Where the layers of an image come from.
@@ -129,7 +122,7 @@ impl Docker {
         if self.is_durable(id).await? && !suspects.lock().contains(id) {
             return Ok(None);
         }
-        let _turn = self.verification.turn(id).lock_owned().await;
+        let _turn = self.verification.turns.lock(id).await;
         let is_durable = self.is_durable(id).await?;
         let suspicion = suspects.lock().take(id);
         if is_durable && suspicion.is_none() {

@@ -2,9 +2,9 @@
 //!
 //! Invariant: no setting of the probe comes from a pod, so no pod can make it fail.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
-use quorate_runtime::{DnsConfig, PodRef, Runtime as _, RuntimeError, SandboxSpec, SeLinuxLabel};
+use quorate_runtime::{Runtime as _, RuntimeError, SandboxSpec};
 
 use super::setup;
 use crate::docker::{
@@ -91,23 +91,6 @@ impl Docker {
     }
 
     fn probe_spec(&self) -> SandboxSpec {
-        let servers = setup::gateway(&self.config).iter().map(ToString::to_string).collect();
-        SandboxSpec {
-            pod: PodRef { namespace: String::new(), name: String::new(), uid: String::new() },
-            attempt: 0,
-            grace: Duration::ZERO,
-            host_network: false,
-            hostname: "probe".to_owned(),
-            domain: None,
-            fqdn_as_hostname: false,
-            dns: Some(DnsConfig { servers, ..DnsConfig::default() }),
-            hosts: Vec::new(),
-            sysctls: BTreeMap::new(),
-            share_processes: false,
-            selinux: SeLinuxLabel::default(),
-            user_namespace: false,
-            pod_limits: None,
-            cluster_dns: None,
-        }
+        SandboxSpec::probe(setup::gateway(&self.config).iter().map(ToString::to_string).collect())
     }
 }

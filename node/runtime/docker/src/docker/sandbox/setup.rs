@@ -18,7 +18,7 @@ use futures_util::StreamExt as _;
 use ipnet::Ipv4Net;
 use quorate_runtime::{RuntimeError, archive::scratch};
 
-use crate::docker::{Config, Docker, OPERATION_TIMEOUT, QUERY_TIMEOUT, container::convert, diagnose};
+use crate::docker::{Config, Docker, OPERATION_TIMEOUT, container::convert, diagnose};
 
 /// The pure parts of the sandbox binary are tested here.
 #[cfg(test)]
@@ -47,11 +47,7 @@ fn sandbox_tag() -> String {
 
 impl Docker {
     pub(crate) async fn prepare_network(&self) -> Result<(), RuntimeError> {
-        let name = &self.config.network;
-        let inspection = self.call("inspecting the pod network", QUERY_TIMEOUT, async |client| {
-            client.inspect_network(name, None::<bollard::query_parameters::InspectNetworkOptions>).await
-        });
-        match inspection.await {
+        match self.inspect_pod_network().await {
             Ok(network) => {
                 let subnets = subnets(&network);
                 if subnets == [self.config.pod_range.to_string()] {
@@ -152,10 +148,7 @@ impl Docker {
     pub(super) async fn replace_sandbox_image(&self, previous: Option<&str>) -> Result<String, RuntimeError> {
         let mut files = vec![(SANDBOX_BINARY_PATH, SANDBOX_BINARY)];
         files.extend(previous.map(|id| ("/replaces", id.as_bytes())));
-        let files = scratch(&files).map_err(|error| RuntimeError::Host {
-            what: "failed to build the sandbox image".to_owned(),
-            because: error.to_string(),
-        })?;
+        let files = scratch(&files).map_err(|error| RuntimeError::host("failed to build the sandbox image", error))?;
         self.import_files(SANDBOX_REPOSITORY, &sandbox_tag(), files).await.map_err(diagnose::image_store_error)?;
         self.sync_image_store().await?;
         let missing = || RuntimeError::NotFound("the sandbox image is missing after its import".to_owned());

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_fs::if_exists;
+use quorate_fs::list_paths;
 use thiserror::Error;
 
 /// The extended resource name of NVIDIA GPUs.
@@ -47,11 +47,8 @@ pub fn find_hook() -> Option<PathBuf> {
 
 /// Returns the GPU UUIDs in the driver's order. Empty if no driver is loaded.
 fn list_uuids(dir: &Path) -> io::Result<Vec<String>> {
-    let Some(entries) = if_exists(fs::read_dir(dir))? else { return Ok(Vec::new()) };
-    let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.sort();
     let mut gpus = Vec::new();
-    for path in paths {
+    for path in list_paths(dir)? {
         let text = fs::read_to_string(path.join("information"))?;
         gpus.extend(text.lines().find_map(|line| line.strip_prefix("GPU UUID:")).map(|id| id.trim().to_owned()));
     }

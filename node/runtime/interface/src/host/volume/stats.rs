@@ -18,8 +18,7 @@ const STAT_FORMAT: &str = "%S %b %f %a %c %d";
 
 /// Measures the volume at a host path.
 pub async fn measure(path: &str, extent: VolumeExtent) -> Result<VolumeStats, RuntimeError> {
-    let failed =
-        |error: io::Error| RuntimeError::Host { what: format!("failed to measure {path}"), because: error.to_string() };
+    let failed = |error: io::Error| RuntimeError::host(format!("failed to measure {path}"), error);
     let mut stats = file_system_stats(path).await.map_err(failed)?;
     if extent == VolumeExtent::Directory {
         let directory = PathBuf::from(path);

@@ -31,7 +31,7 @@ use nix::{
     sys::stat::{Mode, mkdirat},
 };
 use quorate_fs::{
-    if_exists,
+    if_exists, list_paths,
     submounts::{detach_stack, make_private, make_slave},
 };
 
@@ -76,8 +76,8 @@ pub(crate) fn unmount(dir: &Path, uid: &str) -> io::Result<()> {
     let earlier = dir.join("parts");
     for root in [Path::new(SUBPATH_ROOT), earlier.as_path()] {
         let pod = root.join(component(uid)?);
-        for container in entries(&pod)? {
-            for mount_point in entries(&container)? {
+        for container in list_paths(&pod)? {
+            for mount_point in list_paths(&container)? {
                 release(&mount_point)?;
             }
             fs::remove_dir(container)?;
@@ -85,10 +85,6 @@ pub(crate) fn unmount(dir: &Path, uid: &str) -> io::Result<()> {
         if_exists(fs::remove_dir(pod))?;
     }
     Ok(())
-}
-
-fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    if_exists(fs::read_dir(dir))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
 }
 
 /// Opens a path below `root`, following links only while they stay inside it. With an `owner`,

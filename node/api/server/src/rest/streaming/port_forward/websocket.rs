@@ -94,7 +94,7 @@ impl StreamProtocol for WebSocketPortForward {
     }
 
     fn ping(&self, to: &mut BytesMut) {
-        ChannelCodec::ping(to);
+        WebSocket::ping(to);
     }
 
     fn record_len(&self, output: &[u8]) -> usize {

@@ -97,7 +97,7 @@ impl StreamProtocol for WebSocketRemoteCommand {
     }
 
     fn ping(&self, to: &mut BytesMut) {
-        ChannelCodec::ping(to);
+        WebSocket::ping(to);
     }
 
     fn record_len(&self, output: &[u8]) -> usize {

@@ -2,7 +2,8 @@
 
 use std::{net::SocketAddr, ops::RangeInclusive, sync::Arc};
 
-use quorate_routing::network_policy::{Connection, Direction, Isolation, Peers, PolicyTable, Rule, Transport};
+use quorate_objects::ports::Protocol;
+use quorate_routing::network_policy::{Connection, Direction, Isolation, Peers, PolicyTable, Rule};
 
 use super::{
     fixture::*,
@@ -14,7 +15,7 @@ const POD_B: &str = "10.214.2.2";
 
 /// Returns a rule for peers that are written as an address or as `first-last`. Addresses in the pod
 /// network also get their IPv6 counterparts.
-pub(super) fn rule(peers: &[&str], ports: Option<(Transport, RangeInclusive<u16>)>) -> Rule {
+pub(super) fn rule(peers: &[&str], ports: Option<(Protocol, RangeInclusive<u16>)>) -> Rule {
     let mut ranges = Vec::new();
     for peer in peers {
         let (first, last) = peer.split_once('-').unwrap_or((peer, peer));
@@ -37,15 +38,15 @@ pub(super) fn isolate(node: &mut TestNode, pod: &str, direction: Direction, rule
 fn rules_allow_what_the_policy_table_allows() {
     let everyone = ["0.0.0.0-255.255.255.255", "::-ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff"];
     let ports = [
-        ("tcp", Transport::Tcp, 79),
-        ("tcp", Transport::Tcp, 80),
-        ("tcp", Transport::Tcp, 90),
-        ("tcp", Transport::Tcp, 91),
-        ("udp", Transport::Udp, 80),
-        ("sctp", Transport::Sctp, 80),
+        ("tcp", Protocol::Tcp, 79),
+        ("tcp", Protocol::Tcp, 80),
+        ("tcp", Protocol::Tcp, 90),
+        ("tcp", Protocol::Tcp, 91),
+        ("udp", Protocol::Udp, 80),
+        ("sctp", Protocol::Sctp, 80),
     ];
     let peers = [ip(CLIENT), ip(POD_B), ip(OUTSIDER), ipv6(CLIENT), ipv6(POD_B), ip("2001:db8::7")];
-    let tcp = |ports| Some((Transport::Tcp, ports));
+    let tcp = |ports| Some((Protocol::Tcp, ports));
     // The last column counts the allowed combinations of the peers and the ports above.
     let forms = [
         ("deny all", vec![], 0),
@@ -57,8 +58,8 @@ fn rules_allow_what_the_policy_table_allows() {
         ("IPv6 ipBlock", vec![rule(&["2001:db8::-2001:db8::ff"], None)], 6),
         ("one port", vec![rule(&everyone, tcp(80..=80))], 6),
         ("endPort", vec![rule(&everyone, tcp(80..=90))], 12),
-        ("all ports of UDP", vec![rule(&everyone, Some((Transport::Udp, 0..=u16::MAX)))], 6),
-        ("SCTP", vec![rule(&[CLIENT], Some((Transport::Sctp, 80..=80)))], 2),
+        ("all ports of UDP", vec![rule(&everyone, Some((Protocol::Udp, 0..=u16::MAX)))], 6),
+        ("SCTP", vec![rule(&[CLIENT], Some((Protocol::Sctp, 80..=80)))], 2),
         ("rules add up", vec![rule(&[CLIENT], tcp(80..=80)), rule(&[POD_B], tcp(90..=91))], 6),
     ];
     let mut node = TestNode::new([]);
@@ -91,10 +92,10 @@ fn rules_allow_what_the_policy_table_allows() {
 #[test]
 fn policies_see_the_endpoint_behind_a_service() {
     for (direction, pod, rule, expected) in [
-        (Direction::Egress, CLIENT, rule(&[POD_B], Some((Transport::Tcp, 8080..=8080))), "b dropped"),
-        (Direction::Egress, CLIENT, rule(&[POD_B], Some((Transport::Tcp, 80..=80))), "dropped"),
+        (Direction::Egress, CLIENT, rule(&[POD_B], Some((Protocol::Tcp, 8080..=8080))), "b dropped"),
+        (Direction::Egress, CLIENT, rule(&[POD_B], Some((Protocol::Tcp, 80..=80))), "dropped"),
         (Direction::Egress, CLIENT, rule(&["10.213.1.1"], None), "dropped"),
-        (Direction::Ingress, POD_A, rule(&[CLIENT], Some((Transport::Tcp, 8080..=8080))), "a b"),
+        (Direction::Ingress, POD_A, rule(&[CLIENT], Some((Protocol::Tcp, 8080..=8080))), "a b"),
         (Direction::Ingress, POD_A, rule(&[POD_B], None), "b dropped"),
     ] {
         let mut node = TestNode::new([service("ab")]);
@@ -123,7 +124,7 @@ fn isolated_pod_still_accepts_nodes_itself_and_responses() {
 
 #[test]
 fn egress_policy_covers_dns_and_the_host() {
-    let dns = |port| vec![rule(&["10.213.0.10"], Some((Transport::Udp, port..=port)))];
+    let dns = |port| vec![rule(&["10.213.0.10"], Some((Protocol::Udp, port..=port)))];
     for (rules, to_dns, to_host) in [
         (Vec::new(), "dropped", "dropped"),
         (dns(53), DNS_LISTENER, "dropped"),

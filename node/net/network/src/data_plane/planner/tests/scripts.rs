@@ -6,7 +6,7 @@ use quorate_objects::ports::Protocol;
 use quorate_proto::{random::Random as _, testing::SeededRandom};
 use quorate_routing::{
     endpoints::{DEFAULT_AFFINITY_SECONDS, ServiceAddress, ServiceEndpoints},
-    network_policy::{Direction, Peers, Rule, Transport},
+    network_policy::{Direction, Peers, Rule},
 };
 
 use super::{
@@ -49,7 +49,7 @@ fn incremental_scripts_equal_a_full_render() {
             1 => node.desired.host_ports = vec![host_port(None, [80, 81][below(&random, 2)])],
             2 | 3 => {
                 let peers = ["10.214.2.2", "10.214.2.0-10.214.2.9", "10.214.2.5-10.214.3.9"][below(&random, 3)];
-                let mut rule = rule(&[peers], (below(&random, 2) == 0).then_some((Transport::Tcp, 80..=81)));
+                let mut rule = rule(&[peers], (below(&random, 2) == 0).then_some((Protocol::Tcp, 80..=81)));
                 // The same rule of a policy selects other peers over time.
                 Arc::get_mut(&mut rule.peers).unwrap().id = below(&random, 2).to_string();
                 let direction = [Direction::Ingress, Direction::Egress][below(&random, 2)];

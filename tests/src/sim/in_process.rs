@@ -19,8 +19,6 @@ use quorate_client::{
 };
 use quorate_proto::{clock::Clock, random::Random};
 
-use crate::dispatch;
-
 /// Captures stdout and stderr in the order of writing.
 #[derive(Default, Clone)]
 struct CapturedOutput(Rc<RefCell<Vec<u8>>>);
@@ -36,7 +34,7 @@ impl Write for CapturedOutput {
 }
 
 /// Runs a command line that contacts the cluster, with `input` as its stdin. Returns its output.
-pub async fn run_in_process(
+pub(super) async fn run_in_process(
     line: &str,
     mut input: &[u8],
     handler: RequestHandler,
@@ -56,7 +54,7 @@ pub async fn run_in_process(
         clock,
         console: Console { out: &mut out, err: &mut err },
     };
-    let done = Box::pin(dispatch::client_command(&mut session, verb, &mut input)).await;
+    let done = Box::pin(quorate::client_command(&mut session, verb, &mut input)).await;
     let mut printed = String::from_utf8_lossy(&captured.0.borrow()).into_owned();
     if let Err(failure) = done {
         printed.push_str(&format!("{failure}\n"));
