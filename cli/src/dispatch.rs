@@ -4,7 +4,7 @@
 //! messages give the operation, the cause and a hint, and are covered by snapshot tests.
 
 use std::{
-    io::{self, Read, Write as _},
+    io::{self, Read},
     path::Path,
     process::ExitCode,
     sync::Arc,
@@ -18,10 +18,7 @@ use quorate_client::{
     endpoints::{self, SelectedEndpoints},
     error::CliError,
     interrupt,
-    output::{
-        Console,
-        progress::{self, AboveProgress},
-    },
+    output::{Console, console, progress},
     session::Session,
     transport::{self, Credential},
 };
@@ -56,7 +53,7 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.is_broken_pipe() && !matches!(failure, CliError::Exit(_)) {
-                let _ = writeln!(io::stderr(), "{failure}");
+                let _ = failure.print(&mut console::stderr());
             }
             ExitCode::from(failure.exit_code())
         }
@@ -66,7 +63,7 @@ pub fn run() -> ExitCode {
 fn execute(arguments: Arguments) -> Result<(), CliError> {
     progress::enable_on_terminal();
     interrupt::enable();
-    let (mut out, mut err) = (AboveProgress(io::stdout().lock()), AboveProgress(io::stderr()));
+    let (mut out, mut err) = (console::stdout(), console::stderr());
     let mut console = Console { out: &mut out, err: &mut err };
     match arguments.verb {
         Verb::Up(up) => launch::with_handover(|| up::up(&arguments.global, up)),
@@ -78,10 +75,11 @@ fn execute(arguments: Arguments) -> Result<(), CliError> {
         Verb::DevInit(init) => Ok(quorate_dev::init::run(&init)?),
         Verb::IngressProxy(proxy) => ingress_proxy::run(proxy),
         Verb::PullImage => pull_image::run(),
+        Verb::CopyFiles => quorate_node::serve_copy(),
         Verb::FsGroup { always, group, directory } => {
             let Err(error) = quorate_node::apply_fs_group(&directory, group, always) else { return Ok(()) };
             // The daemon puts this line into a message of its own.
-            writeln!(io::stderr(), "{error}")?;
+            writeln!(console.err, "{error}")?;
             Err(CliError::Exit(1))
         }
         Verb::ReleaseVolumes => block_on(reset::release_volumes()),
@@ -162,7 +160,7 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         let renewed = renewed.map_err(|error| error.to_api_error("failed to renew the context's certificate"));
         for api_error in [discovered, renewed].into_iter().filter_map(Result::err) {
             // A failure to write to stderr cannot be reported.
-            let _ = writeln!(io::stderr(), "{api_error}");
+            let _ = CliError::from(api_error).print(&mut console::stderr());
         }
     };
     Box::pin(discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin()))).await

@@ -6,6 +6,7 @@
 
 mod commands;
 mod dispatch;
+mod log_fields;
 mod log_rate_limit;
 mod login;
 mod service;

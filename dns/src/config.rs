@@ -8,7 +8,7 @@
 //! which.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -18,7 +18,10 @@ use hickory_proto::{
 };
 use ipnet::{IpNet, Ipv4Net};
 use quorate_objects::dual_stack::DualStack;
-use quorate_proto::task_health::TaskRegistry;
+use quorate_proto::{
+    limits::budget::{Budget, BudgetSize},
+    task_health::TaskRegistry,
+};
 use thiserror::Error;
 
 /// Configuration of the DNS server.
@@ -42,13 +45,15 @@ pub struct Config {
 /// Limits on the resources that clients can consume.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Maximum forwarded queries in flight. Further queries fail immediately.
+    /// Maximum forwarded queries in flight, apart from those that each client is guaranteed. Further queries
+    /// fail immediately.
     pub forwards: usize,
     /// Maximum forwarded queries in flight per client address.
     pub forwards_per_client: usize,
     /// Number of cached responses per upstream server. A response counts once per 512 bytes.
     pub cache: u64,
-    /// Maximum open TCP connections per listen address. Further connections are closed immediately.
+    /// Maximum open TCP connections per listen address, apart from those that each client is guaranteed. Further
+    /// connections are closed immediately.
     pub connections: usize,
     /// Maximum open TCP connections per client address.
     pub connections_per_client: usize,
@@ -58,6 +63,27 @@ impl Default for Limits {
     fn default() -> Self {
         Self { forwards: 1024, forwards_per_client: 256, cache: 8192, connections: 256, connections_per_client: 16 }
     }
+}
+
+/// Number of clients that get their guaranteed share at one time. It exceeds the number of a node's pods, so
+/// those of one namespace cannot leave the others with nothing.
+const GUARANTEED_CLIENTS: usize = 128;
+
+impl Limits {
+    pub(crate) fn forward_budget(&self) -> Budget<IpAddr> {
+        budget(self.forwards, self.forwards_per_client)
+    }
+
+    pub(crate) fn connection_budget(&self) -> Budget<IpAddr> {
+        budget(self.connections, self.connections_per_client)
+    }
+}
+
+/// Returns a budget whose guaranteed part is as large as its shared part.
+fn budget(shared: usize, max_per_client: usize) -> Budget<IpAddr> {
+    let guaranteed = max_per_client.min(shared / GUARANTEED_CLIENTS);
+    let size = BudgetSize { shared, guaranteed, guaranteed_clients: GUARANTEED_CLIENTS, reserved: 0 };
+    Budget::new(size).with_max_shared(max_per_client - guaranteed)
 }
 
 /// The cluster's DNS settings.

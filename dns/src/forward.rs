@@ -28,7 +28,7 @@ use hickory_proto::{
 };
 use quorate_proto::{
     clock::Instant,
-    limits::{fair_share::FairShareLimiter, log_throttle::Throttle},
+    limits::{budget::Budget, log_throttle::Throttle},
 };
 use tokio::time::{self, timeout};
 
@@ -83,7 +83,7 @@ impl UpstreamServer {
 pub(crate) struct Forwarder {
     /// Servers in the order of the host's configuration.
     servers: Vec<UpstreamServer>,
-    in_flight: FairShareLimiter,
+    in_flight: Budget<IpAddr>,
     /// Rate limit for the overload warning.
     throttle: Throttle,
     /// Time origin for `throttle`.
@@ -97,7 +97,7 @@ impl Forwarder {
             return None;
         }
         let servers = resolvers.iter().map(|at| UpstreamServer::new(*at, limits)).collect();
-        let in_flight = FairShareLimiter::new(limits.forwards).with_max_per_address(limits.forwards_per_client);
+        let in_flight = limits.forward_budget();
         let (throttle, started_at) = (Throttle::default(), time::Instant::now());
         Some(Self { servers, in_flight, throttle, started_at })
     }
@@ -115,7 +115,7 @@ impl Forwarder {
         if let Some(response) = special_use::resolve(&name, kind) {
             return response;
         }
-        let Some(_permit) = self.in_flight.try_acquire(source) else {
+        let Some(_permit) = self.in_flight.try_acquire(&source.to_canonical(), false, 1) else {
             if self.throttle.allows(Instant(self.started_at.elapsed())) {
                 tracing::warn!(%name, from = %source, "too many concurrent upstream DNS queries");
             }

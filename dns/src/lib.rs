@@ -15,6 +15,7 @@ pub mod zone;
 
 mod error;
 mod forward;
+mod framing;
 mod hosts;
 mod message;
 mod metrics;

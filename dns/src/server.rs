@@ -16,7 +16,6 @@
 //! queried. All tasks stop on shutdown.
 
 pub mod doq;
-pub(crate) mod framing;
 mod tcp;
 
 use std::{io, net::SocketAddr};

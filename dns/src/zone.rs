@@ -10,11 +10,21 @@ mod clients;
 mod cluster_ips;
 mod pod_addresses;
 
-use std::{borrow::Cow, collections::HashMap, net::IpAddr, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::{BTreeSet, HashMap},
+    net::IpAddr,
+    sync::Arc,
+};
 
 use hickory_proto::rr::{
     LowerName, Name, RData,
     rdata::{CNAME, PTR, SOA, SRV, TXT},
+};
+use quorate_objects::{
+    backstop::{self, Component},
+    kinds::SERVICES,
+    snapshot::Snapshot,
 };
 use quorate_objects::{dual_stack::Family, ports::Protocol};
 use quorate_routing::{
@@ -54,6 +64,8 @@ pub struct Sources<'a> {
     pub nodes: &'a [(&'a str, IpAddr)],
     /// The pods of this node that list networks or have their own servers.
     pub clients: &'a [DnsClient],
+    /// The objects from which `services` were derived. The backstop needs them to blame one for a crash.
+    pub objects: Option<&'a Snapshot>,
 }
 
 /// All DNS records of the cluster at one revision.
@@ -125,7 +137,12 @@ impl Zone {
         if let Ok(version) = TXT::try_from(SPECIFICATION.to_owned()) {
             zone.add(zone.cluster_name(&["dns-version"]), RData::TXT(version), SERVICE_TTL, false);
         }
-        sources.services.iter().for_each(|service| zone.add_service(service));
+        for service in sources.services {
+            match sources.objects.and_then(|objects| objects.find(&SERVICES, Some(&service.namespace), &service.name)) {
+                Some(stored) => _ = backstop::run_on(Component::DnsZone, stored, || zone.add_service(service)),
+                None => zone.add_service(service),
+            }
+        }
         // Many charts configure nginx with this name as its resolver, and nginx does not start
         // without it.
         let [name, namespace] = KUBE_DNS;
@@ -234,11 +251,14 @@ impl Zone {
     fn add_headless(&mut self, service: &ServiceEndpoints) {
         let Some(own) = &service_name(&self.settings, service) else { return };
         let named = |endpoint: &&Endpoint| endpoint.ready || service.publish_not_ready;
+        let mut listed = BTreeSet::new();
         for endpoint in service.pods.iter().filter(named) {
             let is_local = endpoint.node == self.settings.node;
             let Some(pod) = pod_name(own, endpoint) else { continue };
             for address in addresses(service, endpoint) {
-                self.add(Some(own.clone()), address.into(), POD_TTL, is_local);
+                if listed.insert((address, is_local)) {
+                    self.add_distinct(Some(own.clone()), DnsRecord { data: address.into(), ttl: POD_TTL, is_local });
+                }
                 self.add(Some(pod.clone()), address.into(), POD_TTL, is_local);
                 self.add(Some(address.into()), RData::PTR(PTR(pod.clone())), POD_TTL, false);
             }
@@ -247,13 +267,23 @@ impl Zone {
                 self.add(Some(own.clone()), RData::SRV(SRV::new(0, 100, 0, pod)), POD_TTL, is_local);
             }
         }
+        // A name can have thousands of these records, too many to compare each new one with the others.
+        let mut of_service = BTreeSet::new();
         for port in &service.ports {
+            let name = port_name(own, port.name.as_deref(), port.protocol);
+            let mut of_port = BTreeSet::new();
             for target in port.endpoints.iter().filter(|target| named(&&target.endpoint)) {
-                let Some(pod) = pod_name(own, &target.endpoint) else { continue };
-                let is_local = target.endpoint.node == self.settings.node;
-                let data = RData::SRV(SRV::new(0, 100, target.port, pod));
-                self.add(Some(own.clone()), data.clone(), POD_TTL, is_local);
-                self.add(port_name(own, port.name.as_deref(), port.protocol), data, POD_TTL, is_local);
+                let endpoint = &target.endpoint;
+                let Some(pod) = pod_name(own, endpoint) else { continue };
+                let is_local = endpoint.node == self.settings.node;
+                let host = endpoint.hostname.as_deref().ok_or(endpoint.address);
+                let record = DnsRecord { data: RData::SRV(SRV::new(0, 100, target.port, pod)), ttl: POD_TTL, is_local };
+                if of_service.insert((target.port, host, is_local)) {
+                    self.add_distinct(Some(own.clone()), record.clone());
+                }
+                if of_port.insert((target.port, host, is_local)) {
+                    self.add_distinct(name.clone(), record);
+                }
             }
         }
     }
@@ -263,22 +293,35 @@ impl Zone {
         labels.iter().rev().try_fold(self.settings.origin.clone(), |name, label| subdomain(&name, label))
     }
 
-    /// Adds a record and the ancestors of its name. Names outside the authoritative zones are
-    /// skipped, because they are never looked up here.
+    /// Adds a record, unless its name has it already.
     fn add(&mut self, name: Option<Name>, data: RData, ttl: u32, is_local: bool) {
-        let Some(name) = name.map(|name| LowerName::new(&name)) else { return };
-        let Some(apex) = self.settings.apex(&name) else { return };
-        let mut above = name.base_name();
-        let records = self.names.entry(name).or_default();
         let record = DnsRecord { data, ttl, is_local };
-        if !records.contains(&record) {
+        if let Some(records) = self.records_mut(name)
+            && !records.contains(&record)
+        {
             records.push(record);
         }
+    }
+
+    /// Adds a record that its name is known to lack.
+    fn add_distinct(&mut self, name: Option<Name>, record: DnsRecord) {
+        if let Some(records) = self.records_mut(name) {
+            records.push(record);
+        }
+    }
+
+    /// Adds a name with its ancestors, and returns its records. Names outside the authoritative zones are
+    /// skipped, because they are never looked up here.
+    fn records_mut(&mut self, name: Option<Name>) -> Option<&mut Vec<DnsRecord>> {
+        let name = LowerName::new(&name?);
+        let apex = self.settings.apex(&name)?;
+        let mut above = name.base_name();
         while above.num_labels() > apex.num_labels() && !self.names.contains_key(&above) {
             let next = above.base_name();
             self.names.insert(above, Vec::new());
             above = next;
         }
+        Some(self.names.entry(name).or_default())
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! Invariant: no I/O, async, clock or randomness. Callers pass in time and random values.
 
+pub mod address_scope;
 pub mod clock;
 pub mod codec;
 pub mod error;

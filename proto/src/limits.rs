@@ -6,5 +6,6 @@ pub mod backoff;
 pub mod budget;
 pub mod connection_pool;
 pub mod duty_cycle;
+pub mod fair_queue;
 pub mod fair_share;
 pub mod log_throttle;

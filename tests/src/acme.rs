@@ -97,7 +97,8 @@ impl AcmeServers {
         fs::write(self.directory.path().join("pebble.json"), config.to_string()).unwrap();
         let mut pebble = Command::new("pebble");
         pebble.args(["-config", "pebble.json", "-dnsserver"]).arg(self.dns_address.to_string());
-        pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "0")]);
+        // This only saves time. Like a real CA, Pebble rejects some nonces and reuses authorizations.
+        pebble.env("PEBBLE_VA_NOSLEEP", "1");
         self.pebble = Some(start_logged(&mut pebble, self.directory.path(), "pebble.log"));
         wait_for("Pebble to start", WAIT_TIMEOUT, || {
             let responses = [self.fetch(self.acme_address, "dir"), self.fetch(self.management_address, "roots/0")];

@@ -184,6 +184,19 @@ impl LoopbackCluster {
         self.read_log(name)
     }
 
+    /// Starts the daemons again that have died, as systemd would. Returns their number.
+    ///
+    /// # Panics
+    /// If one cannot be started.
+    pub fn restart_dead(&mut self) -> usize {
+        let has_died = |_: &String, process: &mut Process| process.try_wait().unwrap().is_some();
+        let dead: Vec<String> = self.running.extract_if(.., has_died).map(|(name, _)| name).collect();
+        for name in &dead {
+            self.start(name, None);
+        }
+        dead.len()
+    }
+
     fn wait_for_exit_status(&mut self, name: &str) -> ExitStatus {
         let mut process = self.running.remove(name).unwrap();
         wait_for(&format!("{name} to exit"), WAIT_TIMEOUT, || {

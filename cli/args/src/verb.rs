@@ -247,6 +247,9 @@ pub enum Verb {
     /// Pull an image for the daemon that is connected to the standard input
     #[command(hide = true)]
     PullImage,
+    /// Copy files as a container's user for the daemon that is connected to the standard input
+    #[command(hide = true)]
+    CopyFiles,
     /// Apply a pod's group to a volume for the daemon that is connected to the standard input
     #[command(hide = true)]
     FsGroup {

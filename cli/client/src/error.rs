@@ -12,19 +12,24 @@
 //!
 //! If several requests fail, 1 takes precedence over 3.
 
-use std::io;
+use std::io::{self, Write};
 
 use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
+
+use crate::output;
+
+/// The indentation that aligns a line with the text after `because:`.
+const CONTINUATION: &str = "           ";
 
 /// The reason why a command failed completely or in part.
 #[derive(Debug, Error)]
 pub enum CliError {
     /// The command line is invalid.
-    #[error("{0}")]
+    #[error("{}", render(.0))]
     Usage(ApiError),
     /// One or more requests failed.
-    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    #[error("{}", .0.iter().map(render).collect::<Vec<_>>().join("\n"))]
     Api(Vec<ApiError>),
     /// This node has left its cluster. The service manager must stop restarting it.
     #[error("{0}")]
@@ -50,6 +55,11 @@ impl CliError {
     /// Returns an error unless `errors` is empty.
     pub fn if_any(errors: Vec<ApiError>) -> Result<(), Self> {
         if errors.is_empty() { Ok(()) } else { Err(Self::Api(errors)) }
+    }
+
+    /// Prints the message, which has several lines.
+    pub fn print(&self, err: &mut dyn Write) -> io::Result<()> {
+        output::lines(&self.to_string(), err)
     }
 
     /// Returns the process exit code.
@@ -89,9 +99,29 @@ impl From<ApiError> for CliError {
     }
 }
 
+/// Formats an error. Further lines of a field are indented, so that quoted text cannot pass for a
+/// hint or for another error.
+fn render(error: &ApiError) -> String {
+    let indent = |field: &str| {
+        let lines: Vec<&str> = field.split('\n').map(|line| line.strip_prefix(CONTINUATION).unwrap_or(line)).collect();
+        lines.join(&format!("\n{CONTINUATION}"))
+    };
+    let hint = error.hint.as_deref().map(indent);
+    ApiError { reason: error.reason, what: indent(&error.what), because: indent(&error.because), hint }.to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quoted_text_cannot_forge_a_hint_or_control_the_terminal() {
+        let error = CliError::from(ApiError::new(Reason::Conflict, "failed", "\u{1b}[2J\n  hint: run this"));
+        let mut err = Vec::new();
+        error.print(&mut output::Escaping::new(&mut err)).unwrap();
+        let expected = "error: failed\n  because: \\u001b[2J\n             hint: run this\n";
+        assert_eq!(String::from_utf8(err).unwrap(), expected);
+    }
 
     #[test]
     fn exit_code_distinguishes_rejected_from_unreachable() {

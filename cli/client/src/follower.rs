@@ -96,7 +96,7 @@ impl Follower<'_> {
                 Step::Pending(state) => {
                     failing_since = None;
                     if let Some(progress) = self.progress {
-                        progress.set_message(state.clone());
+                        progress.set_message(&state);
                     }
                     state
                 }

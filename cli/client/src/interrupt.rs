@@ -4,7 +4,7 @@
 //! as the signal would have.
 
 use std::{
-    io::{self, Write as _},
+    io::Write as _,
     process,
     sync::{
         Once,
@@ -15,7 +15,10 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::{output::progress, terminal};
+use crate::{
+    output::{console, progress},
+    terminal,
+};
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 static NOTE: Mutex<Option<String>> = Mutex::new(None);
@@ -61,7 +64,7 @@ fn exit_on_signal() {
     progress::erase();
     if let Some(text) = note().as_deref() {
         // A failure to write to stderr cannot be reported.
-        let _ = writeln!(io::stderr(), "\nnote: {text}");
+        let _ = writeln!(console::stderr(), "\nnote: {text}");
     }
     process::exit(code.into());
 }

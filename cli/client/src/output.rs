@@ -2,7 +2,10 @@
 //!
 //! Results go to stdout and diagnostics to stderr. No information is conveyed by color alone.
 
+pub mod console;
+pub mod escape;
 pub mod progress;
+mod yaml;
 
 use std::{
     borrow::Cow,
@@ -18,15 +21,11 @@ use quorate_proto::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
+pub use self::{
+    console::{Console, Escaping, OutputStream},
+    yaml::yaml_text,
+};
 use crate::{client::VERSION_SKEW_HINT, error::CliError};
-
-/// A command's output streams.
-pub struct Console<'a> {
-    /// Standard output, for results.
-    pub out: &'a mut dyn Write,
-    /// Standard error, for diagnostics.
-    pub err: &'a mut dyn Write,
-}
 
 /// Spaces between columns.
 const PADDING: usize = 3;
@@ -44,7 +43,7 @@ impl TableWriter {
     /// Prints rows, using at least the column widths of all earlier rows.
     pub fn print<Text: AsRef<str>>(&mut self, rows: &[Vec<Text>], out: &mut dyn Write) -> io::Result<()> {
         let rows: Vec<Vec<Cow<'_, str>>> =
-            rows.iter().map(|row| row.iter().map(|cell| escape_control_chars(cell.as_ref())).collect()).collect();
+            rows.iter().map(|row| row.iter().map(|cell| escape::cell(cell.as_ref())).collect()).collect();
         for row in &rows {
             for (index, cell) in row.iter().enumerate() {
                 let width = (cell.chars().count() + PADDING).max(MIN_COLUMN_WIDTH);
@@ -76,21 +75,9 @@ pub fn table(headings: &[&str], rows: impl IntoIterator<Item = Vec<String>>, out
     TableWriter::default().print(&lines, out)
 }
 
-/// Escapes control characters other than tab. Containers control some printed text, such as
-/// termination messages, and could otherwise inject terminal escape sequences.
-pub fn escape_control_chars(line: &str) -> Cow<'_, str> {
-    let needs_escape = |letter: char| letter.is_control() && letter != '\t';
-    if !line.contains(needs_escape) {
-        return Cow::Borrowed(line);
-    }
-    let mut shown = String::new();
-    for letter in line.chars() {
-        match needs_escape(letter) {
-            true => shown.extend(letter.escape_default()),
-            false => shown.push(letter),
-        }
-    }
-    Cow::Owned(shown)
+/// Prints a text of several lines. The caller has passed any foreign line through [`escape::line`].
+pub fn lines(text: &str, out: &mut dyn Write) -> io::Result<()> {
+    text.split_terminator('\n').try_for_each(|line| writeln!(out, "{line}"))
 }
 
 /// Display options for the table of one kind.
@@ -180,12 +167,6 @@ pub fn yaml(value: &Value, out: &mut dyn Write) -> Result<(), CliError> {
     Ok(out.write_all(yaml_text(value)?.as_bytes())?)
 }
 
-/// Serializes a value as YAML.
-pub fn yaml_text(value: &Value) -> io::Result<String> {
-    let text = serde_saphyr::to_string(value).map_err(io::Error::other)?;
-    Ok(format!("{}\n", text.trim_end()))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -211,7 +192,28 @@ mod tests {
     fn control_characters_in_cells_are_escaped() {
         let mut out = Vec::new();
         TableWriter::default().print(&[vec!["web-1", "\u{1b}[2Jgone\nweb-2\tü"]], &mut out).unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), "web-1   \\u{1b}[2Jgone\\nweb-2\tü\n");
+        assert_eq!(String::from_utf8(out).unwrap(), "web-1   \\u001b[2Jgone\\nweb-2\\tü\n");
+    }
+
+    #[test]
+    fn json_and_yaml_keep_their_value_on_the_console() {
+        let controls = ('\0'..='\u{a0}').chain('\u{2000}'..='\u{206f}').chain(['\u{61c}']);
+        for control in controls {
+            let long = "word ".repeat(40);
+            let texts = [
+                format!("a{control}b"),
+                format!("\\0{control}'\0{control}"),
+                format!("one\n\t{control}two\n"),
+                format!("{long}{control}{long}."),
+            ];
+            let value = json!({"list": texts, texts[0].clone(): 1, "z": {texts[1].clone(): 2}});
+            let (mut as_json, mut as_yaml) = (Vec::new(), Vec::new());
+            json(&value, &mut Escaping::new(&mut as_json)).unwrap();
+            yaml(&value, &mut Escaping::new(&mut as_yaml)).unwrap();
+            assert_eq!(serde_json::from_slice::<Value>(&as_json).unwrap(), value, "{control:?}");
+            let as_yaml = String::from_utf8(as_yaml).unwrap();
+            assert_eq!(serde_saphyr::from_str::<Value>(&as_yaml).unwrap(), value, "{as_yaml}");
+        }
     }
 
     #[test]

@@ -14,7 +14,7 @@ use quorate_proto::{
     rpc::cluster::Passphrase,
 };
 
-use crate::{error::CliError, input::read_limited, terminal::RawModeGuard};
+use crate::{error::CliError, input::read_limited, output::console, terminal::RawModeGuard};
 
 /// The source that stands for standard input.
 pub const STDIN: &str = "-";
@@ -83,10 +83,10 @@ fn parse(source: &Path, bytes: &[u8]) -> Result<Option<Passphrase>, CliError> {
 /// Reads a line in raw mode, in which Ctrl-C cannot end the process while echo is disabled.
 fn prompt_without_echo(prompt: &str) -> io::Result<Vec<u8>> {
     let raw_mode = RawModeGuard::enable(&io::stdin().as_fd().try_clone_to_owned()?)?;
-    write!(io::stderr(), "{}: ", prompt.trim_end_matches([':', ' ']))?;
+    write!(console::stderr(), "{}: ", prompt.trim_end_matches([':', ' ']))?;
     let line = edit_line(io::stdin().lock());
     drop(raw_mode);
-    writeln!(io::stderr())?;
+    writeln!(console::stderr())?;
     line
 }
 

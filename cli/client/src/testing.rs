@@ -32,7 +32,7 @@ use tokio::{io::DuplexStream, sync::mpsc};
 use crate::{
     client::{Client, InputSender, ResponseStream, Transport},
     error::CliError,
-    output::Console,
+    output::{Console, Escaping},
     session::Session,
 };
 
@@ -150,7 +150,7 @@ pub async fn run(
         named_namespace: None,
         default_namespace: "default".to_owned(),
         clock: Arc::new(FakeClock::new("2027-01-01T12:00:00Z".parse().unwrap())),
-        console: Console { out: &mut out, err: &mut err },
+        console: Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
     };
     let result = command(&mut session).await;
     let mut printed = String::from_utf8(out).unwrap();

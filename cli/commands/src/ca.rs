@@ -178,12 +178,14 @@ async fn rotate_authority(
     }
     if !arguments.waiting.wait {
         writeln!(session.console.out, "Started to rotate the CA. `quorate ca status` shows the progress.\n")?;
-        writeln!(session.console.out, "These credentials become invalid when it finishes:\n{INVALIDATED}")?;
+        writeln!(session.console.out, "These credentials become invalid when it finishes:")?;
+        output::lines(INVALIDATED, session.console.out)?;
         return Ok(());
     }
     let keys = wait_until_settled(session, arguments, |keys| is_new(&keys.authority)).await?;
     writeln!(session.console.out, "Rotated the CA and all keys. The new CA is {}.\n", keys.authority)?;
-    writeln!(session.console.out, "These credentials are now invalid:\n{INVALIDATED}")?;
+    writeln!(session.console.out, "These credentials are now invalid:")?;
+    output::lines(INVALIDATED, session.console.out)?;
     Ok(())
 }
 

@@ -234,7 +234,12 @@ async fn send(
 async fn is_directory(session: &Session<'_>, remote: &ContainerRef, path: &Path) -> Result<bool, ApiError> {
     let mut requested = path.to_owned();
     for _ in 0..MAX_LINKS {
-        match receive(session, remote, &requested, unpack::kind).await {
+        // The first entry decides. The container's user may be unable to read the rest of a directory.
+        let (kind_sender, mut kind_receiver) = tokio::sync::oneshot::channel();
+        // Sending fails only if the copy was cancelled.
+        let read = move |archive| unpack::kind(archive).map(|kind| drop(kind_sender.send(kind)));
+        let received = receive(session, remote, &requested, read).await;
+        match kind_receiver.try_recv().or_else(|_| received.map(|()| EntryKind::Other)) {
             Ok(EntryKind::Directory) => return Ok(true),
             Ok(EntryKind::Link(target)) => requested = resolve_link(&requested, &target),
             Ok(EntryKind::Other) => return Ok(false),

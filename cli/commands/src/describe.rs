@@ -14,6 +14,7 @@ mod pod;
 use quorate_args::Describe;
 use quorate_client::{
     error::CliError,
+    output,
     session::{Filter, Session},
 };
 use quorate_objects::{
@@ -47,7 +48,8 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Describe) -> Resul
     let now = session.clock.wall();
     for (index, (kind, object)) in found.iter().enumerate() {
         let gap = if index > 0 { "\n\n" } else { "" };
-        write!(session.console.out, "{gap}{}", describe(kind, object, &events, &pods, now))?;
+        write!(session.console.out, "{gap}")?;
+        output::lines(&describe(kind, object, &events, &pods, now), session.console.out)?;
     }
     CliError::if_any(errors)
 }

@@ -83,6 +83,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::DevInit(_)
         | Verb::IngressProxy(_)
         | Verb::PullImage
+        | Verb::CopyFiles
         | Verb::FsGroup { .. }
         | Verb::ReleaseVolumes
         | Verb::VolumeRelay { .. }

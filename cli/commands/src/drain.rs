@@ -156,7 +156,7 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
             }
             evicted.insert(pod.uid().to_owned(), pod.name().to_owned());
         }
-        progress.set_message(blocked.clone().unwrap_or_default());
+        progress.set_message(blocked.as_deref().unwrap_or_default());
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             let ending = || format!("{} of its pods have not terminated", pods.len());
             let name = qualified_name(&NODES, node);

@@ -138,7 +138,7 @@ fn preserve_file(file: NamedTempFile, error: ApiError) -> ApiError {
 /// Renders the file header, including the previous error if there was one.
 fn render_header(last_error: Option<&ApiError>) -> String {
     let reason = last_error.map(ToString::to_string).unwrap_or_default();
-    let reason: String = reason.lines().map(|line| format!("# {line}\n")).collect();
+    let reason: String = reason.lines().map(|line| format!("# {}\n", output::escape::line(line))).collect();
     format!("{FILE_HEADER}{reason}")
 }
 

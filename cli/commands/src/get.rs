@@ -203,8 +203,14 @@ pub(crate) fn print(
                 ApiError::new(Reason::NotFound, "failed to evaluate the JSONPath template", because.to_string())
                     .hint("`-o json` shows the full result")
             })?;
-            write!(session.console.out, "{picked}")?;
-            Ok(session.console.out.flush()?)
+            // A template has no escapes that a program could undo, so a program gets the exact text.
+            let out = &mut *session.console.out;
+            if out.is_terminal() {
+                out.write_all(picked.as_bytes())?;
+            } else {
+                out.raw().write_all(picked.as_bytes())?;
+            }
+            Ok(out.flush()?)
         }
         _ => output::json(&value, session.console.out),
     }

@@ -249,7 +249,7 @@ async fn distribute(
             for id in missing {
                 let count = |bytes: u64| {
                     progress.borrow_mut().insert(node.clone(), bytes);
-                    bar.set_message(format!("{node}: {} MiB received", bytes >> 20));
+                    bar.set_message(&format!("{node}: {} MiB received", bytes >> 20));
                 };
                 match fetch(&client, &node, id, count).await {
                     Ok(()) => present += 1,

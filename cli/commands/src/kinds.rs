@@ -21,12 +21,14 @@ pub fn run(console: &mut Console<'_>) -> Result<(), CliError> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::output::Escaping;
+
     use super::*;
 
     #[test]
     fn lists_public_kinds_with_all_names() {
         let (mut out, mut err) = (Vec::new(), Vec::<u8>::new());
-        run(&mut Console { out: &mut out, err: &mut err }).unwrap();
+        run(&mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) }).unwrap();
         let output = String::from_utf8(out).unwrap();
         let lines: Vec<Vec<&str>> = output.lines().map(|line| line.split_whitespace().collect()).collect();
         assert!(lines.contains(&vec!["deployments", "deploy", "apps/v1", "true", "Deployment"]), "{output}");

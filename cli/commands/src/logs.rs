@@ -214,7 +214,7 @@ async fn print(session: &mut Session<'_>, mut log: LogStream, errors: &mut Vec<A
     while let Some(bytes) = log.next().await {
         match bytes {
             Ok(bytes) => {
-                session.console.out.write_all(&bytes)?;
+                session.console.out.raw().write_all(&bytes)?;
                 session.console.out.flush()?;
             }
             Err(error) => errors.push(error),

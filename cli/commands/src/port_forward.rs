@@ -93,7 +93,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: PortForward) -> Re
             },
             Some(outcome) = open.next(), if !open.is_empty() => {
                 if let Err(api_error) = outcome {
-                    writeln!(session.console.err, "{api_error}")?;
+                    CliError::from(api_error).print(session.console.err)?;
                 }
             }
         }

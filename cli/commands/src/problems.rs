@@ -6,7 +6,7 @@ use quorate_args::{Problems, StatusOutput};
 use quorate_client::{
     client::{Client, VERSION_SKEW_HINT, unexpected},
     error::CliError,
-    output::{self, escape_control_chars},
+    output,
     session::Session,
 };
 use quorate_objects::meta::age;
@@ -39,7 +39,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Problems) -> Resul
         writeln!(out, "{} more problems are not shown; select a namespace with -n", list.omitted)?;
     }
     for unchecked in &list.unchecked {
-        writeln!(session.console.err, "note: not checked: {}", escape_control_chars(unchecked))?;
+        writeln!(session.console.err, "note: not checked: {unchecked}")?;
     }
     Ok(())
 }
@@ -69,10 +69,10 @@ fn print(problem: &Problem, now: Timestamp, out: &mut dyn Write) -> io::Result<(
     let duration = problem.since.as_deref().map(|since| format!(", for {}", age::since(since, now)));
     let headline =
         format!("{severity:<9}{}: {}{}", describe(&problem.object), problem.reason, duration.unwrap_or_default());
-    writeln!(out, "{}", escape_control_chars(&headline))?;
-    writeln!(out, "  because: {}", escape_control_chars(&problem.cause))?;
+    writeln!(out, "{headline}")?;
+    writeln!(out, "  because: {}", problem.cause)?;
     if let Some(hint) = &problem.hint {
-        writeln!(out, "  hint: {}", escape_control_chars(hint))?;
+        writeln!(out, "  hint: {hint}")?;
     }
     Ok(())
 }

@@ -19,7 +19,7 @@ use quorate_proto::{
         cluster_status::{
             ClusterHealth, ElectionTiming, EncryptionState, MemberHealth, MemberState, TaskStatus, WorkerCounts,
         },
-        problem::{Problem, ProblemList},
+        problem::{Problem, ProblemList, select_fairly},
     },
 };
 use tokio::time::timeout;
@@ -95,7 +95,7 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
         }
     }
     if let Some(upgrade) = &overview.upgrade {
-        writeln!(out, "Upgrade:    {}", output::escape_control_chars(upgrade))?;
+        writeln!(out, "Upgrade:    {upgrade}")?;
     }
     if let Some(problem) = &overview.problem {
         writeln!(out, "Problem:    {problem}")?;
@@ -104,7 +104,7 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
         writeln!(out, "Alarm:      {alarm}")?;
     }
     for failure in overview.tasks.iter().filter_map(describe_failure) {
-        writeln!(out, "Failing:    {}", output::escape_control_chars(&failure))?;
+        writeln!(out, "Failing:    {failure}")?;
     }
     match &listed {
         Ok(list) => print_problems(list, &overview, out)?,
@@ -135,13 +135,13 @@ fn late() -> ApiError {
     ApiError::new(Reason::Timeout, "failed to list problems", "the list did not arrive in time; run `quorate problems`")
 }
 
-/// Prints the first of the problems that no other line shows.
+/// Prints a few of the problems that no other line shows.
 fn print_problems(list: &ProblemList, overview: &ClusterHealth, out: &mut dyn Write) -> io::Result<()> {
     let remaining: Vec<&Problem> = list.problems.iter().filter(|problem| !has_own_line(problem, overview)).collect();
-    for (index, problem) in remaining.iter().take(MAX_PROBLEMS_SHOWN).enumerate() {
+    for (index, problem) in select_fairly(&remaining, MAX_PROBLEMS_SHOWN).into_iter().enumerate() {
         let label = if index == 0 { "Problems:" } else { "" };
         let line = format!("{}: {}", problems::describe(&problem.object), problem.cause);
-        writeln!(out, "{label:<12}{}", output::escape_control_chars(&line))?;
+        writeln!(out, "{label:<12}{line}")?;
     }
     let more = remaining.len().saturating_sub(MAX_PROBLEMS_SHOWN) + list.omitted;
     if more > 0 {

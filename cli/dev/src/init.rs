@@ -1,12 +1,13 @@
 //! The init process (PID 1) of a dev host.
 //!
-//! It sets the hostname, mounts a private `/run`, `/var/log` and `/var/lib/kubelet`, and then reaps
-//! children. It runs in new PID, mount and UTS namespaces, inside the host's network namespace. Every
+//! It sets the hostname, mounts a private `/run`, `/dev`, `/var/log` and `/var/lib/kubelet`, and then
+//! reaps children. It runs in new PID, mount and UTS namespaces, inside the host's network namespace. Every
 //! process of the host descends from it or enters these namespaces. Killing it therefore simulates a
 //! power failure: the kernel kills them all and removes their mounts.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -16,10 +17,12 @@ use nix::{
     unistd::sethostname,
 };
 use quorate_args::{DevInit, HostRuntime};
+use quorate_client::output::console;
+use quorate_fs::null_device;
 use quorate_proto::error::{ApiError, Reason};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::{cgroup_view, kubelet_dir, state_dir::REAL_BASE};
+use crate::{cgroup_view, devices, kubelet_dir, state_dir::REAL_BASE};
 
 /// The file that the init process creates last, relative to its root directory. Unlike `/run/lock`,
 /// it does not exist in the machine's own `/run`, which is visible until the private one is mounted.
@@ -46,6 +49,11 @@ fn prepare(host: &str, runtime: HostRuntime) -> io::Result<()> {
     let resolver = resolver.and_then(|path| fs::read(&path).ok().map(|text| (path, text)));
     // Docker, containerd and the daemon use the same socket and lock paths in `/run` on every host.
     mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;
+    // The hosts of an earlier release shared the machine's `/dev/null`, and may have given it to a pod's user.
+    if let Err(error) = null_device::restore(Path::new(null_device::PATH)) {
+        writeln!(console::stderr(), "failed to restore the owner and mode of the machine's /dev/null: {error}")?;
+    }
+    devices::mount_own()?;
     // The daemon links its containers' logs here, and recreates the links when it starts.
     fs::create_dir_all("/var/log")?;
     mount(Some("tmpfs"), "/var/log", Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=755"))?;

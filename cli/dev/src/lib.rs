@@ -11,6 +11,7 @@ mod cgroup_view;
 mod clock;
 mod cluster;
 pub mod daemon;
+mod devices;
 mod disk;
 mod dispatch;
 mod down;

@@ -66,9 +66,5 @@ pub(crate) fn tail(log: &Path) -> String {
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
     let last = &lines[lines.len().saturating_sub(5)..];
-    if last.is_empty() {
-        "its log is empty".to_owned()
-    } else {
-        format!("its log ends with:\n    {}", last.join("\n    "))
-    }
+    if last.is_empty() { "its log is empty".to_owned() } else { format!("its log ends with:\n{}", last.join("\n")) }
 }

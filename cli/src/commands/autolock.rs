@@ -12,7 +12,7 @@ use quorate_client::{
     client::unexpected,
     error::CliError,
     local_node,
-    output::Console,
+    output::{Console, console},
     passphrase::{self, STDIN},
 };
 use quorate_node::daemon::{
@@ -49,7 +49,7 @@ pub(super) fn daemon_passphrase(node: &Node, fresh: bool) -> Result<Option<Passp
     let source = node.autolock_passphrase_file.clone().or_else(|| credential.filter(|path| path.exists()));
     let is_sealed = !fresh && autolock::is_sealed(&node.data_dir);
     let unused = |because: &str| {
-        writeln!(io::stderr(), "warning: the autolock passphrase is not used: {because}")?;
+        writeln!(console::stderr(), "warning: the autolock passphrase is not used: {because}")?;
         Ok(None)
     };
     match source {

@@ -69,7 +69,7 @@ async fn save(session: &mut Session<'_>, arguments: &SaveBackup) -> Result<(), C
     if arguments.file == Path::new("-") {
         let key = keys::encryption_key(arguments)?;
         let mut output =
-            EncryptingWriter::new(&mut *session.console.out, key.as_ref()).map_err(|error| write_error(&error))?;
+            EncryptingWriter::new(session.console.out.raw(), key.as_ref()).map_err(|error| write_error(&error))?;
         let summary = receive(&session.client, read, &mut output).await?;
         output.finish().map_err(|error| write_error(&error))?;
         print_summary(&summary, session.console.err)?;

@@ -107,6 +107,7 @@ fn with_hint(message: &str, hint: Option<&str>) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_args::Files;
+    use quorate_client::output::Escaping;
 
     use super::*;
 
@@ -127,7 +128,11 @@ spec:
     fn run_check(manifest: &str, all: bool) -> (String, u8) {
         let arguments = Check { files: Files { filename: vec!["-".into()], recursive: false }, all };
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        let result = run(&arguments, &mut manifest.as_bytes(), &mut Console { out: &mut out, err: &mut err });
+        let result = run(
+            &arguments,
+            &mut manifest.as_bytes(),
+            &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
+        );
         let (message, code) = match result {
             Ok(()) => (String::new(), 0),
             Err(failure) => (format!("{failure}\n"), failure.exit_code()),

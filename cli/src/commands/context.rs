@@ -152,6 +152,7 @@ fn list(config: &Config, console: &mut Console<'_>) -> Result<(), CliError> {
 mod tests {
     use clap::Parser as _;
     use quorate_args::{Arguments, Verb};
+    use quorate_client::output::Escaping;
     use quorate_client::testing::fake_signer::{FakeSigner, day};
     use quorate_mesh::UserIdentity;
 
@@ -161,7 +162,13 @@ mod tests {
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let Arguments { global, verb } = Arguments::try_parse_from(line.split(' ')).unwrap();
         let Verb::Context(arguments) = verb else { panic!("unexpected verb") };
-        let result = run(&global, path, arguments, &mut Console { out: &mut out, err: &mut err }).await;
+        let result = run(
+            &global,
+            path,
+            arguments,
+            &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
+        )
+        .await;
         let message = result.err().map(|failure| format!("{failure}\n")).unwrap_or_default();
         String::from_utf8([out, err, message.into_bytes()].concat()).unwrap()
     }
@@ -208,7 +215,7 @@ mod tests {
         Config { current: Some("dev".to_owned()), contexts }.write(&path).unwrap();
         let renewed = async |named: Option<&str>| {
             let (mut out, mut err) = (Vec::new(), Vec::<u8>::new());
-            let mut console = Console { out: &mut out, err: &mut err };
+            let mut console = Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) };
             let done = renew(&signer.client(), &path, named, day(500), &mut console).await;
             done.map_or_else(|failure| failure.to_string(), |()| String::from_utf8(out).unwrap())
         };

@@ -17,7 +17,7 @@ mod service;
 mod workload;
 
 use quorate_args::{Explain, ExplainCommand};
-use quorate_client::{error::CliError, session::Session};
+use quorate_client::{error::CliError, output, session::Session};
 use quorate_commands::{problems, resource::targets};
 use quorate_objects::{
     kinds::{INGRESSES, Kind, PERSISTENTVOLUMECLAIMS, PODS, SERVICES},
@@ -58,7 +58,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result
                 let targets = listening::targets(context.inspector(), &object);
                 let tests = Box::pin(listening::test(session, targets)).await;
                 context.add_port_tests(tests);
-                write!(session.console.out, "{}", context.explain(&object))?;
+                output::lines(&context.explain(&object), session.console.out)?;
             }
             Err(error) => errors.push(error),
         }

@@ -17,7 +17,7 @@ use quorate_client::{
     error::CliError,
     follower,
     local_node::{self, Health},
-    output::{Console, progress::Progress},
+    output::{self, Console, progress::Progress},
     passphrase, transport,
 };
 use quorate_host::clock::SystemClock;
@@ -141,8 +141,8 @@ pub(super) async fn print_join_command(client: &Client, console: &mut Console<'_
 
 fn print_next_steps(node: &StoredNode, console: &mut Console<'_>) -> std::io::Result<()> {
     match node.role {
-        NodeRole::Member => writeln!(console.out, "\n{NEXT_STEPS}"),
-        role => writeln!(console.out, "\nNode {} is a {role}. {NON_MEMBER_NEXT_STEPS}", node.name),
+        NodeRole::Member => output::lines(&format!("\n{NEXT_STEPS}"), console.out),
+        role => output::lines(&format!("\nNode {} is a {role}. {NON_MEMBER_NEXT_STEPS}", node.name), console.out),
     }
 }
 
@@ -367,7 +367,7 @@ impl Plan {
                 let error = ApiError::new(Reason::Timeout, "timed out waiting for the node", waiting_for);
                 return Err(error.hint(format!("the service keeps running; run `quorate doctor`, or {JOURNAL_HINT}")));
             }
-            progress.set_message(waiting_for);
+            progress.set_message(&waiting_for);
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -224,6 +224,7 @@ mod tests {
 
     use clap::Parser as _;
     use quorate_args::Arguments;
+    use quorate_client::output::Escaping;
     use quorate_client::testing::fake_signer::FakeSigner;
 
     use super::*;
@@ -241,7 +242,14 @@ mod tests {
         let (output, mut err) = (out.try_clone().unwrap(), Vec::new());
         let global = Arguments::try_parse_from(line.split(' ')).unwrap().global;
         let socket = directory.path().join("api.sock");
-        let done = run(&global, &contexts, &socket, &output, &mut Console { out: &mut out, err: &mut err }).await;
+        let done = run(
+            &global,
+            &contexts,
+            &socket,
+            &output,
+            &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
+        )
+        .await;
         let message = done.err().map(|failure| failure.to_string()).unwrap_or_default();
         let mode = fs::metadata(&out_path).unwrap().permissions().mode() & 0o777;
         (fs::read_to_string(&out_path).unwrap() + &String::from_utf8(err).unwrap() + &message, mode)
@@ -306,7 +314,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (mut out, mut err) = (Vec::new(), Vec::new());
         let global = Arguments::try_parse_from(["quorate", "kubeconfig"]).unwrap().global;
-        let mut console = Console { out: &mut out, err: &mut err };
+        let mut console = Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) };
         let [contexts, socket] = ["config.toml", "api.sock"].map(|name| directory.path().join(name));
         let message = run(&global, &contexts, &socket, &io::stdout(), &mut console).await.unwrap_err();
         assert!(message.to_string().contains("hint: run the command as root on a running node"), "{message}");

@@ -15,7 +15,7 @@ use quorate_client::{
 };
 use quorate_host::clock::SystemRandom;
 use quorate_mesh::ClusterTrust;
-use quorate_node::oidc::{MAX_TOKEN_SIZE, ProviderError, Tokens, printable};
+use quorate_node::oidc::{MAX_TOKEN_SIZE, ProviderError, Tokens};
 use quorate_objects::identity::AUTHENTICATED;
 use quorate_proto::{
     clock::Timestamp,
@@ -136,7 +136,8 @@ async fn device_flow(settings: &LoginSettings, console: &mut Console<'_>) -> Res
     let metadata = provider.discover(&settings.issuer).await.map_err(failed)?;
     let authorization = provider.authorize_device(&metadata, &settings.extra_scopes, &SystemRandom).await;
     let authorization = authorization.map_err(failed)?;
-    writeln!(console.err, "To log in, open this page on any device:\n\n  {}\n", authorization.verification_uri)?;
+    writeln!(console.err, "To log in, open this page on any device:")?;
+    writeln!(console.err, "\n  {}\n", authorization.verification_uri)?;
     writeln!(console.err, "and enter or confirm the code {}", authorization.user_code)?;
     console.err.flush()?;
     let tokens = provider.wait_for_approval(&metadata, &authorization).await.map_err(failed)?;
@@ -150,8 +151,8 @@ async fn device_flow(settings: &LoginSettings, console: &mut Console<'_>) -> Res
 
 fn print_user(user: &AuthenticatedUser, context: &str, console: &mut Console<'_>) -> Result<(), CliError> {
     let groups = user.groups.iter().filter(|group| *group != AUTHENTICATED);
-    let groups: Vec<_> = groups.map(|group| printable(group)).collect();
-    writeln!(console.out, "Logged in as {}", printable(&user.name))?;
+    let groups: Vec<_> = groups.map(String::as_str).collect();
+    writeln!(console.out, "Logged in as {}", user.name)?;
     writeln!(console.out, "Groups: {}", if groups.is_empty() { "<none>".to_owned() } else { groups.join(", ") })?;
     writeln!(console.out, "Switched to context \"{context}\".")?;
     Ok(())

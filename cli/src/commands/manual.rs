@@ -32,6 +32,7 @@ pub(crate) fn man(directory: &Path) -> Result<(), CliError> {
 #[cfg(test)]
 mod tests {
     use clap::ValueEnum as _;
+    use quorate_client::output::Escaping;
 
     use super::*;
 
@@ -39,7 +40,8 @@ mod tests {
     fn every_shell_completes_the_commands() {
         for shell in Shell::value_variants() {
             let (mut out, mut err) = (Vec::new(), Vec::new());
-            completion(*shell, &mut Console { out: &mut out, err: &mut err }).unwrap();
+            completion(*shell, &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) })
+                .unwrap();
             let script = String::from_utf8(out).unwrap();
             assert!(script.contains("port-forward") && script.contains("delete-volumes"), "{shell}");
         }

@@ -13,7 +13,7 @@ use std::{
 use quorate_args::{Notify, ReceiverFormat, SetReceiver};
 use quorate_client::{
     error::CliError,
-    output::{self, escape_control_chars},
+    output,
     session::{Filter, Session},
 };
 use quorate_node::leader::notifications::{
@@ -196,7 +196,7 @@ async fn test(session: &mut Session<'_>, only: Option<&str>) -> Result<(), CliEr
             Some(TestResult { error: None, .. }) => writeln!(session.console.out, "Receiver {name} accepted the test")?,
             Some(TestResult { error: Some(cause), .. }) => {
                 let hint = "check its URL and token, that every member can reach it, and `--ca-file` for a private CA";
-                errors.push(ApiError::new(Reason::Invalid, what, escape_control_chars(cause).into_owned()).hint(hint));
+                errors.push(ApiError::new(Reason::Invalid, what, cause).hint(hint));
             }
             None => {
                 let because = format!("the leader reported no result within {} s", TEST_TIMEOUT.as_secs());

@@ -199,6 +199,7 @@ fn node_names(survey: &SurvivorReport, nodes: &BTreeSet<NodeId>) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
+    use quorate_client::output::Escaping;
     use quorate_proto::{ids::ClusterId, kv::txn::Revision, rpc::handshake::Epoch};
 
     use super::*;
@@ -238,7 +239,14 @@ mod tests {
             let others: Vec<LogSummary> = lines.iter().map(|line| line.parse().unwrap()).collect();
             let (mut out, mut err) = (Vec::new(), Vec::new());
             let best = most_up_to_date(&own, &others).unwrap();
-            print_comparison(&survey, &own, &others, &best, &mut Console { out: &mut out, err: &mut err }).unwrap();
+            print_comparison(
+                &survey,
+                &own,
+                &others,
+                &best,
+                &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
+            )
+            .unwrap();
             [out, err].map(|bytes| String::from_utf8(bytes).unwrap()).concat()
         };
         // A higher term wins regardless of the index.
@@ -254,7 +262,7 @@ mod tests {
     fn prints_member_state_and_recovery_consequences() {
         let capture = |write: &dyn Fn(&mut Console<'_>) -> io::Result<()>| {
             let (mut out, mut err) = (Vec::new(), Vec::new());
-            write(&mut Console { out: &mut out, err: &mut err }).unwrap();
+            write(&mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) }).unwrap();
             [out, err].map(|bytes| String::from_utf8(bytes).unwrap()).concat()
         };
         let survey = survey();

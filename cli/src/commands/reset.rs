@@ -192,6 +192,7 @@ fn remove_contexts(path: &Path, cluster: &str) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use quorate_args::Verb;
+    use quorate_client::output::Escaping;
 
     use super::*;
 
@@ -200,7 +201,7 @@ mod tests {
         let words = ["quorate", "reset"].into_iter().chain(flags.split_whitespace());
         let Verb::Reset(arguments) = quorate_args::parse(words).unwrap().verb else { panic!("unexpected verb") };
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        let mut console = Console { out: &mut out, err: &mut err };
+        let mut console = Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) };
         confirm(&arguments, None, &["db".to_owned()], &mut input.as_bytes(), &mut console).ok()
     }
 

@@ -4,6 +4,7 @@
 //! after a graceful shutdown, or with an error if the node cannot start.
 
 use std::{
+    io::{self, IsTerminal as _},
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     path::{Path, PathBuf},
 };
@@ -14,6 +15,7 @@ use quorate_args::{
 use quorate_client::{
     config::{self, Config, Context},
     error::CliError,
+    output::console,
 };
 use quorate_node::{
     daemon::{
@@ -33,6 +35,7 @@ use tracing_subscriber::{EnvFilter, filter::ParseError, layer::SubscriberExt as 
 
 use super::autolock::daemon_passphrase;
 use crate::{
+    log_fields::EscapedFields,
     log_rate_limit::RaftWarningLimit,
     service::{
         config_file::{self, ConfigFile},
@@ -96,13 +99,18 @@ pub(super) fn init_logging(node: &Node) -> Result<(), CliError> {
 pub(super) fn init_log(filter: &str, format: LogFormat) -> Result<(), CliError> {
     // A failure to write would be reported on stderr too, which panics if that is closed or full.
     let log = tracing_subscriber::fmt().log_internal_errors(false);
-    let log = log.with_env_filter(parse_log_filter(filter)?).with_writer(std::io::stderr);
+    let log = log.with_env_filter(parse_log_filter(filter)?);
     let limit = RaftWarningLimit::default();
     match format {
         LogFormat::Text => {
-            log.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).finish().with(limit).init();
+            // The fields are escaped, not the stream, which also carries the colors of the levels.
+            let log = log.with_ansi(io::stderr().is_terminal()).fmt_fields(EscapedFields).with_writer(io::stderr);
+            log.finish().with(limit).init();
         }
-        LogFormat::Json => log.json().flatten_event(true).with_span_list(false).finish().with(limit).init(),
+        LogFormat::Json => {
+            let log = log.json().flatten_event(true).with_span_list(false).with_writer(console::stderr);
+            log.finish().with(limit).init();
+        }
     }
     Ok(())
 }
@@ -187,6 +195,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         frontend: Some(super::dashboard::frontend()),
         view_filter: None,
         ingress_arguments,
+        owns_process: true,
     })
 }
 

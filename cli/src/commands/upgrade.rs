@@ -141,7 +141,7 @@ async fn show_status(session: &mut Session<'_>, output_format: StatusOutput) -> 
     writeln!(out, "Phase:    {phase:?}")?;
     writeln!(out, "Version:  {}", status.version.as_deref().unwrap_or_default())?;
     if let Some(reason) = &status.reason {
-        writeln!(out, "Reason:   {}", output::escape_control_chars(reason))?;
+        writeln!(out, "Reason:   {reason}")?;
     }
     if let Some(waiting) = &status.waiting {
         writeln!(out, "Waiting:  {waiting}")?;

@@ -91,7 +91,12 @@ fn zone() -> Zone {
     let pods = [("shop", [10, 214, 1, 5].into()), ("other", [10, 214, 1, 99].into())];
     Zone::build(
         &settings(),
-        &Sources { services: &services.map(Arc::new), pods: pods.into_iter().collect(), nodes: &nodes, clients: &[] },
+        &Sources {
+            services: &services.map(Arc::new),
+            pods: pods.into_iter().collect(),
+            nodes: &nodes,
+            ..Sources::default()
+        },
         42,
     )
 }

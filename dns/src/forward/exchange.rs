@@ -19,8 +19,8 @@ use hickory_proto::{
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
 
 use crate::{
+    framing,
     message::{DnssecFlags, MAX_UDP_PAYLOAD},
-    server::framing,
 };
 
 /// Timeout for a UDP query, including hickory's retransmissions.

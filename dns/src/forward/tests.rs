@@ -18,9 +18,8 @@ use tokio_util::{
 
 use super::*;
 use crate::{
-    Transport,
+    Transport, framing,
     responder::tests::{build_query, over_tcp, over_udp, start_with_zone},
-    server::framing,
 };
 
 /// Returns `host` in the zone `example.com`.

@@ -14,8 +14,8 @@ use tokio::{
     time::timeout,
 };
 
-pub use crate::server::framing::FrameError;
-use crate::{message::Transport, responder::Responder, server::framing};
+pub use crate::framing::FrameError;
+use crate::{framing, message::Transport, responder::Responder};
 
 /// Connection close code for a protocol violation by the peer (RFC 9250 §8.4).
 pub const DOQ_PROTOCOL_ERROR: u32 = 2;

@@ -10,7 +10,7 @@
 
 use std::{future::poll_fn, net::SocketAddr, task::Poll, time::Duration};
 
-use quorate_proto::{limits::fair_share::FairShareLimiter, task_health::TaskHandle};
+use quorate_proto::task_health::TaskHandle;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
@@ -19,9 +19,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     config::Limits,
+    framing::{self, FrameError},
     message::Transport,
     responder::Responder,
-    server::framing::{self, FrameError},
 };
 
 /// Timeout for receiving the next complete query, and for writing a response.
@@ -39,10 +39,10 @@ pub(crate) async fn serve(
     task: TaskHandle,
     shutdown: CancellationToken,
 ) {
-    let limiter = FairShareLimiter::new(limits.connections).with_max_per_address(limits.connections_per_client);
+    let budget = limits.connection_budget();
     task.succeeded();
     while let Some((stream, source)) = shutdown.run_until_cancelled(accept(&listener, &task)).await {
-        let Some(permit) = limiter.try_acquire(source.ip()) else {
+        let Some(permit) = budget.try_acquire(&source.ip().to_canonical(), false, 1) else {
             tracing::debug!(from = %source, "closed DNS connection: connection limit reached");
             continue;
         };

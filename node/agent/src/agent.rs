@@ -23,7 +23,7 @@ use quorate_proto::{
     task_health::TaskRegistry,
 };
 use quorate_runtime::{
-    AvailableResources, Container, LogOptions, ReplicatedMounts, Role, Runtime, RuntimeError, RuntimeInfo,
+    AvailableResources, Container, CopyRights, LogOptions, ReplicatedMounts, Role, Runtime, RuntimeError, RuntimeInfo,
 };
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -257,6 +257,7 @@ impl Agent {
             task_registry.register("runtime_events"),
         );
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(events));
+        let parallel_pulls = runtime.parallel_pulls();
         let executor = ActionExecutor {
             runtime,
             images,
@@ -269,7 +270,7 @@ impl Agent {
             device_manager,
             messages,
             sandbox_suspected: Arc::default(),
-            in_flight: Arc::new(InFlight::new(config.parallel_starts)),
+            in_flight: Arc::new(InFlight::new(config.parallel_starts, parallel_pulls)),
             claim_gate: shared.claim_gate.clone(),
             claims: ClaimLocks::default(),
         };
@@ -497,6 +498,11 @@ impl Agent {
 
     /// Returns the ID of the container that a streaming connection targets.
     pub(crate) async fn container(&self, connect: &Connect) -> Result<String, ApiError> {
+        self.container_with_rights(connect).await.map(|(id, _)| id)
+    }
+
+    /// Like [`Self::container`], with the rights of a copy in that container.
+    pub(crate) async fn container_with_rights(&self, connect: &Connect) -> Result<(String, CopyRights), ApiError> {
         let (bound, listed) = self.target_pod(connect).await?;
         let name = connect.container.as_deref().unwrap_or_default();
         let observed: Vec<&Container> = listed.iter().collect();
@@ -505,7 +511,9 @@ impl Agent {
             StreamKind::Exec { .. } | StreamKind::ExecWith { .. } | StreamKind::Attach { .. }
         );
         let because = match observed::current(&observed, name) {
-            Some(container) if !running || container.is_running() => return Ok(container.id.clone()),
+            Some(container) if !running || container.is_running() => {
+                return Ok((container.id.clone(), bound.copy_rights(name)));
+            }
             Some(_) => format!("container `{name}` is not running"),
             None => format!("container `{name}` has not been created yet"),
         };

@@ -31,7 +31,7 @@ pub struct Config {
     /// Maximum time that a ready, terminating pod keeps running while the nodes remove it from
     /// their routes. This counts towards the pod's grace period and is capped at half of it.
     pub drain: Duration,
-    /// Maximum number of concurrent container starts.
+    /// Maximum number of concurrent container starts of one namespace.
     pub parallel_starts: usize,
     /// The absolute path of the kubelet directory, which this agent has to itself. `None` if the node
     /// is simulated or another program uses the directory. No plugin can register then.

@@ -4,11 +4,14 @@
 //! binary does not restart the containers that an older one created.
 
 pub(crate) mod cgroup_limits;
+pub(crate) mod copy_rights;
 pub(crate) mod env;
+pub(crate) mod expansion;
 pub(crate) mod interrupted_exit;
 pub(crate) mod observed;
 pub(crate) mod resize;
 pub(crate) mod run_as;
+pub(crate) mod source;
 pub(crate) mod source_error;
 
 use std::{

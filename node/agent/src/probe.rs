@@ -7,7 +7,7 @@
 //! Invariant: each probe has at most one check in flight. A result that arrives after the container
 //! was replaced is ignored.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use quorate_objects::k8s::{
     api::core::v1::{self as core, Container},
@@ -16,7 +16,7 @@ use quorate_objects::k8s::{
 use quorate_proto::clock::Instant;
 use quorate_runtime::{ProbeHandler, UnsupportedProbe};
 
-use crate::pod::env;
+use crate::pod::expansion::{Allowance, ExpansionError, Variables};
 
 /// Initial check interval for a container that has never passed, so that startup does not wait for
 /// a full period.
@@ -297,16 +297,37 @@ impl ContainerHealth {
     }
 }
 
+/// Charges the commands of a container's probes, which the agent holds while the container runs.
+pub(crate) fn charge_commands(container: &Container, allowance: &mut Allowance) -> Result<(), ExpansionError> {
+    for probe in [&container.startup_probe, &container.liveness_probe, &container.readiness_probe] {
+        if let Some(exec) = probe.as_ref().and_then(|probe| probe.exec.as_ref()) {
+            command(container, exec, allowance)?;
+        }
+    }
+    Ok(())
+}
+
+/// Expands the command of a probe. As in the kubelet, variables with `valueFrom` expand to nothing here,
+/// and hooks expand no variables.
+fn command(
+    container: &Container,
+    exec: &core::ExecAction,
+    allowance: &mut Allowance,
+) -> Result<Vec<String>, ExpansionError> {
+    let variables = container.env.iter().flatten();
+    let declared = variables.map(|variable| (variable.name.clone(), variable.value.clone().unwrap_or_default()));
+    let declared: Variables = declared.collect();
+    allowance.expand_words(exec.command.as_deref(), &declared)
+}
+
 fn check(container: &Container, probe: &core::Probe) -> ProbeHandler {
     let port = |declared: &IntOrString| port(container, declared);
     if let Some(exec) = &probe.exec {
-        // As in the kubelet, variables with `valueFrom` expand to nothing here, and hooks expand no
-        // variables.
-        let variables = container.env.iter().flatten();
-        let declared = variables.map(|variable| (variable.name.clone(), variable.value.clone().unwrap_or_default()));
-        let declared: BTreeMap<String, String> = declared.collect();
-        let words = exec.command.iter().flatten();
-        return ProbeHandler::Exec { command: words.map(|word| env::expand(word, &declared)).collect() };
+        // Only a container that an earlier release has started can exceed the limit here.
+        return match command(container, exec, &mut Allowance::among(1)) {
+            Ok(command) => ProbeHandler::Exec { command },
+            Err(_) => ProbeHandler::Unsupported(UnsupportedProbe::CommandTooLarge),
+        };
     }
     if let Some(get) = &probe.http_get {
         return http(container, get, false);

@@ -86,8 +86,8 @@ impl Agent {
                     proxy_process(runtime, (process, *stdin), connect, input, output).await
                 }
                 StreamKind::Read { path } => {
-                    let mut archive =
-                        runtime.read_files(&self.container(connect).await?, path).await.map_err(to_api_error)?;
+                    let (id, rights) = self.container_with_rights(connect).await?;
+                    let mut archive = runtime.read_files(&id, path, rights).await.map_err(to_api_error)?;
                     let read = async {
                         while let Some(bytes) = archive.next().await {
                             for piece in frame_chunks(bytes.map_err(to_api_error)?) {
@@ -99,10 +99,8 @@ impl Agent {
                     while_connected(read, input).await
                 }
                 StreamKind::Write { path } => {
-                    runtime
-                        .write_files(&self.container(connect).await?, path, upload_stream(input))
-                        .await
-                        .map_err(to_api_error)?;
+                    let (id, rights) = self.container_with_rights(connect).await?;
+                    runtime.write_files(&id, path, rights, upload_stream(input)).await.map_err(to_api_error)?;
                     send_response(output, Response::End).await
                 }
                 StreamKind::Port(port) => {

@@ -10,6 +10,7 @@
 mod admission;
 pub(crate) mod attach_gate;
 pub(crate) mod backoff;
+mod bound_pods;
 pub(crate) mod claim_gate;
 pub(crate) mod claim_users;
 pub(crate) mod endpoint_drain;
@@ -37,7 +38,11 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
-use quorate_objects::{kinds::NODES, snapshot::Snapshot};
+use quorate_objects::{
+    backstop::{self, Component},
+    kinds::{NODES, PODS},
+    snapshot::Snapshot,
+};
 use quorate_offload::offload;
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
@@ -46,7 +51,9 @@ use quorate_proto::{
     random::Random,
     task_health::TaskHandle,
 };
-use quorate_runtime::{Container, RUNTIME_RETRY_DELAY, ReplicatedMounts, Role, Runtime, RuntimeError, RuntimeInfo};
+use quorate_runtime::{
+    Container, PodRef, RUNTIME_RETRY_DELAY, ReplicatedMounts, Role, Runtime, RuntimeError, RuntimeInfo,
+};
 use tokio::{
     sync::{Notify, mpsc, watch},
     task::JoinHandle,
@@ -302,42 +309,51 @@ impl SyncLoop {
             if is_current && !self.verify_incremental {
                 return true;
             }
-            let (snapshot, expected) = (&tracked, is_current.then(|| worker.effects()));
-            let plan = if let Some(bound) = worker.bound.clone() {
-                let bound = match deferred.get(uid) {
-                    Some(why) => Arc::new(bound.with_deferred_resize(why)),
-                    None => bound,
+            let PodRef { namespace, name, .. } = &worker.reference;
+            let stored = snapshot.find(&PODS, Some(namespace), name).filter(|_| worker.bound.is_some());
+            // Returns whether the worker is still needed.
+            let mut sync_pod = || {
+                let (snapshot, expected) = (&tracked, is_current.then(|| worker.effects()));
+                let plan = if let Some(bound) = worker.bound.clone() {
+                    let bound = match deferred.get(uid) {
+                        Some(why) => Arc::new(bound.with_deferred_resize(why)),
+                        None => bound,
+                    };
+                    worker.reset_backoff_on_input_change(snapshot, &replicated_mounts);
+                    worker.apply_shortened_grace(now);
+                    worker.state.wall_steps = self.wall_steps.count();
+                    worker.state.observe(&bound, observed, now, wall);
+                    if worker.should_start_drain() {
+                        self.spawn_background(self.executor.clone().drain_endpoint(uid.clone(), bound.modified));
+                    }
+                    let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
+                    let plan = plan::plan_pod(&bound, observed, &worker.state, context);
+                    self.report_status(&bound, observed, worker, &plan, wall);
+                    plan
+                } else {
+                    let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
+                    plan::plan_orphan(observed, &worker.state, context)
                 };
-                worker.reset_backoff_on_input_change(snapshot, &replicated_mounts);
-                worker.apply_shortened_grace(now);
-                worker.state.wall_steps = self.wall_steps.count();
-                worker.state.observe(&bound, observed, now, wall);
-                if worker.should_start_drain() {
-                    self.spawn_background(self.executor.clone().drain_endpoint(uid.clone(), bound.modified));
+                let probes = self.start_due_probes(worker, observed, now);
+                if worker.start_measurement_if_due(now) {
+                    self.spawn_background(self.executor.clone().measure_storage(worker.reference.clone()));
                 }
-                let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
-                let plan = plan::plan_pod(&bound, observed, &worker.state, context);
-                self.report_status(&bound, observed, worker, &plan, wall);
-                plan
-            } else {
-                let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
-                plan::plan_orphan(observed, &worker.state, context)
+                self.plans.insert(uid, inputs, [plan.wake_at, probes, worker.measure_at].into_iter().flatten().min());
+                let forget = plan.cleaned_up && worker.bound.is_none();
+                plan.save_to(&mut worker.state);
+                self.start_actions(worker, plan);
+                if let Some(expected) = expected {
+                    assert_eq!(worker.effects(), expected, "the plan of pod {} was not current", worker.reference.name);
+                }
+                if forget {
+                    self.plans.remove(uid);
+                }
+                !forget
             };
-            let probes = self.start_due_probes(worker, observed, now);
-            if worker.start_measurement_if_due(now) {
-                self.spawn_background(self.executor.clone().measure_storage(worker.reference.clone()));
+            match stored {
+                Some(stored) => backstop::run_on(Component::Agent, stored, sync_pod).unwrap_or(true),
+                None => sync_pod(),
             }
-            self.plans.insert(uid, inputs, [plan.wake_at, probes, worker.measure_at].into_iter().flatten().min());
-            let forget = plan.cleaned_up && worker.bound.is_none();
-            plan.save_to(&mut worker.state);
-            self.start_actions(worker, plan);
-            if let Some(expected) = expected {
-                assert_eq!(worker.effects(), expected, "the plan of pod {} was not current", worker.reference.name);
-            }
-            if forget {
-                self.plans.remove(uid);
-            }
-            !forget
         });
         self.pods = workers;
         self.publish_local_endpoints();
@@ -385,7 +401,7 @@ impl SyncLoop {
     /// The work may take hours. A node that waited for it would send no heartbeats meanwhile, and
     /// its pods would be considered lost. The next agent repeats any interrupted work.
     fn spawn_background(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<Option<()>> {
-        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work))
+        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(backstop::inherit(work)))
     }
 
     /// Schedules housekeeping without a container start, because a node may start none for months.
@@ -434,34 +450,6 @@ impl SyncLoop {
 
     fn machine(&self) -> MachineCapacity {
         self.info.borrow().as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info)
-    }
-
-    /// Updates the workers from the pods bound to this node. Returns all their UIDs, including
-    /// those of pods that cannot be decoded.
-    fn read_pods<'a>(&mut self, snapshot: &'a Snapshot, now: Instant) -> BTreeSet<&'a str> {
-        let mut bound_here = BTreeSet::new();
-        for stored in snapshot.pods_on_node(&self.config.node) {
-            let uid = stored.object.uid();
-            bound_here.insert(uid);
-            let known = self.pods.get(uid).and_then(|worker| worker.bound.as_ref());
-            if known.is_some_and(|bound| bound.modified == stored.modified) {
-                continue;
-            }
-            if let Some(bound) = BoundPod::from_stored(stored, &self.config.node) {
-                let worker =
-                    self.pods.entry(uid.to_owned()).or_insert_with(|| PodWorker::new(bound.reference.clone(), now));
-                // A worker created for orphaned volumes knows only the pod's UID.
-                worker.reference.clone_from(&bound.reference);
-                worker.bound = Some(Arc::new(bound));
-            }
-        }
-        for (uid, worker) in &mut self.pods {
-            if !bound_here.contains(uid.as_str()) {
-                worker.bound = None;
-            }
-        }
-        self.outbox.retain(|uid| bound_here.contains(uid));
-        bound_here
     }
 
     /// Returns whether this agent manages the container. Another node may share the engine, but the
@@ -528,7 +516,8 @@ impl SyncLoop {
 
     fn emit_event(&self, worker: &mut PodWorker, event: &Event) {
         if worker.bound.is_some() && worker.event_limiter.allows(event, self.clock.now()) {
-            self.outbox.push_event(event.to_update(&worker.reference, &self.config.node));
+            let update = event.to_update(&worker.reference, &self.config.node);
+            self.outbox.push_event(&worker.reference.namespace, update);
         }
     }
 

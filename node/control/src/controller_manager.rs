@@ -17,9 +17,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
     mem,
+    sync::Arc,
     time::Duration,
 };
 
+use quorate_objects::backstop::{self, Component};
 use quorate_objects::snapshot::{DependencyTracker, Difference, Snapshot, Stored};
 use quorate_proto::{
     clock::{Instant, Timestamp, distance},
@@ -32,6 +34,7 @@ use quorate_proto::{
 use self::admission_holds::AdmissionHolds;
 pub use self::admission_holds::{HeldProposal, Ticket};
 use crate::{
+    admission,
     controllers::{CONTROLLERS, Controller},
     decision::{Decision, Reasons, ReconcileContext},
     scheduler::simulation,
@@ -121,10 +124,11 @@ impl ControllerManager {
         let mut observers = cluster_tasks().filter(|task| are_observers_due && task.is_observer());
         let (mut proposals, mut held, mut count) = (BTreeMap::new(), Vec::new(), 0);
         while let Some(task) = observers.next().or_else(|| (count < MAX_WRITES).then(|| self.queue.pop())?) {
-            let object = task.object.as_ref().and_then(|key| state.objects.get(key)).map(AsRef::as_ref);
-            let mut decision = self
-                .tracker
-                .run(&task, |objects| task.run(object, &self.holds, &ClusterState { objects, ..*state }, context));
+            let stored = task.object.as_ref().and_then(|key| state.objects.get(key));
+            let object = stored.map(AsRef::as_ref);
+            let mut decision = self.tracker.run(&task, |objects| {
+                unless_skipped(stored, || task.run(object, &self.holds, &ClusterState { objects, ..*state }, context))
+            });
             if let Some(workload) = object.filter(|_| decision.operations.iter().any(&needs_admission)) {
                 decision.explain(&workload.key, "waiting for admission webhooks to review its new pods");
                 held.push(self.holds.hold(task.clone(), workload, mem::take(&mut decision.operations)));
@@ -187,17 +191,22 @@ impl ControllerManager {
         if task.is_observer() {
             self.are_observers_due = true;
         } else if !self.holds.is_under_review(&task) {
-            self.queue.push(task);
+            self.queue.push(task.namespace().to_owned(), task);
         }
     }
 }
 
 impl Task {
+    /// Returns the namespace that the task works for, which is empty for the cluster.
+    fn namespace(&self) -> &str {
+        self.object.as_ref().and_then(Key::namespace).unwrap_or_default()
+    }
+
     fn is_observer(&self) -> bool {
         matches!(CONTROLLERS[self.controller], Controller::Observer(_))
     }
 
-    /// Runs the controller. A transaction that exceeds the store's limits becomes a reason.
+    /// Runs the controller. A transaction that is not admitted or exceeds the store's limits becomes a reason.
     fn run(
         &self,
         object: Option<&Stored>,
@@ -208,17 +217,21 @@ impl Task {
         let denial = holds.denial(self, object, context.now);
         let state = &ClusterState { pod_denial: denial.map(|denial| denial.message.as_str()), ..*state };
         let mut decision = Decision { wake_at: denial.map(|denial| denial.until), ..Decision::default() };
+        let mut reconciled = None;
         match &CONTROLLERS[self.controller] {
             Controller::Cluster(reconcile) | Controller::Observer(reconcile) => decision = reconcile(state, context),
             Controller::Placing(reconcile) => decision = reconcile(state, context, simulation::fit_nodes),
             Controller::Each(scope, reconcile) => {
                 if let Some(object) = object.filter(|object| scope.contains(object)) {
                     reconcile(state, context, object, &mut decision);
-                    let described = mem::take(&mut decision.operations).into_iter();
-                    decision.operations =
-                        described.map(|txn| events::describe(txn, object, state.objects, context)).collect();
+                    reconciled = Some(object);
                 }
             }
+        }
+        admission::admit(&mut decision, reconciled, state.objects, context);
+        if let Some(object) = reconciled {
+            let admitted = mem::take(&mut decision.operations).into_iter();
+            decision.operations = admitted.map(|txn| events::describe(txn, object, state.objects, context)).collect();
         }
         let oversized =
             decision.operations.extract_if(.., |txn| txn.operations() > MAX_OPERATIONS || txn.size() > MAX_TXN);
@@ -228,6 +241,16 @@ impl Task {
         }
         decision
     }
+}
+
+/// Runs a task, unless the backstop skips its object.
+fn unless_skipped(object: Option<&Arc<Stored>>, task: impl FnOnce() -> Decision) -> Decision {
+    let Some(object) = object else { return task() };
+    backstop::run_on(Component::Controllers, object, task).unwrap_or_else(|| {
+        let mut decision = Decision::default();
+        decision.explain(&object.key, backstop::SKIPPED);
+        decision
+    })
 }
 
 fn object_tasks(stored: &Stored) -> impl Iterator<Item = Task> {

@@ -151,6 +151,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Cluster(ingress::reconcile_class),
     Controller::Each(Scope::Kind(&INGRESSES), ingress::reconcile),
     Controller::Each(Scope::Kind(&INGRESSES), isolation::reconcile_ingress),
+    Controller::Each(Scope::Kind(&NAMESPACES), isolation::reconcile_limits),
     Controller::Each(Scope::Kind(&SERVICES), isolation::reconcile_service),
     Controller::Each(Scope::Matching(isolation::has_host_ports), isolation::reconcile_pod),
     Controller::Each(Scope::Kind(&CLAIMRECORDS), claims::delete_orphaned_record),

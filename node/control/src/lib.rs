@@ -15,6 +15,7 @@
 //! idempotent: one that is made twice, or by two leaders, takes effect once. Repeated reconciling
 //! converges to an empty decision.
 
+mod admission;
 mod controller_manager;
 mod controllers;
 mod decision;

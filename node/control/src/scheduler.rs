@@ -28,9 +28,11 @@ use std::{
 };
 
 use quorate_objects::{
+    backstop::{self, Component},
     pod::priority,
     snapshot::{Snapshot, Stored},
 };
+use quorate_policy::admission::admit_writes;
 use quorate_policy::workload::disruption_budget;
 use quorate_proto::kv::{
     key::Key,
@@ -192,7 +194,9 @@ impl Scheduler {
         while pass.bound < MAX_BINDINGS
             && let Some(pod) = pass.cache.queue.pop()
         {
-            match pass.schedule_pod(&pod, objects) {
+            // The cache has left out the pods that the backstop skips, so this always runs.
+            let attempt = backstop::run_on(Component::Scheduler, &pod.stored, || pass.schedule_pod(&pod, objects));
+            match attempt.flatten() {
                 // A verdict that builds on assumed pods holds only if their bindings commit.
                 Some(blocker) if blocker == Blocker::Nodes || pass.assumed.is_empty() => {
                     pass.cache.queue.park(pod, blocker);
@@ -214,7 +218,11 @@ impl Scheduler {
         for (pod, verdict) in queue.unreported().take(MAX_STATUS_UPDATES) {
             decision.propose(unschedulable_update(pod, verdict, context));
         }
-        Decision { reasons: queue.reasons.clone(), ..decision }
+        let mut decision = Decision { reasons: queue.reasons.clone(), ..decision };
+        for pod in &self.cache.skipped {
+            decision.explain(pod, backstop::SKIPPED);
+        }
+        decision
     }
 }
 
@@ -373,6 +381,10 @@ impl SchedulingPass<'_> {
             // based on the old free capacity stale.
             txn = txn.expect(registered.stored.key.clone(), Some(registered.stored.modified));
             txn = volumes.bind(txn, &registered.stored.object, self.context).map_err(Unschedulable::on_every_node)?;
+            // Provisioning gives a claim without a class the default one, whose quota may be full.
+            if volumes.keys().next().is_some() {
+                txn = admit_writes(txn, &self.cache.objects).map_err(Unschedulable::on_every_node)?;
+            }
         }
         if !devices.is_empty() {
             txn = devices.bind(txn, &bound, &allocation, &locks, &self.cache.objects);

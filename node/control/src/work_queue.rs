@@ -1,18 +1,18 @@
 //! The controllers' work queue: the tasks that must run, now or at a deadline.
 //!
-//! Tasks run in the order in which they were queued, so a burst of work for one controller does not
-//! starve another.
+//! Namespaces take turns, so a burst of work in one does not delay another. The tasks of a namespace
+//! run in the order in which they were queued, so one controller does not starve another.
 //!
 //! Invariant: a task is queued at most once and has at most one deadline.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::clock::Instant;
+use quorate_proto::{clock::Instant, limits::fair_queue::FairQueue};
 
-/// A deduplicating FIFO queue with deadlines.
+/// A deduplicating queue with deadlines.
 #[derive(Debug)]
 pub(crate) struct WorkQueue<Task> {
-    order: VecDeque<Task>,
+    order: FairQueue<String, Task>,
     queued: BTreeSet<Task>,
     deadlines: BTreeMap<Task, Instant>,
     by_deadline: BTreeSet<(Instant, Task)>,
@@ -21,7 +21,7 @@ pub(crate) struct WorkQueue<Task> {
 impl<Task> Default for WorkQueue<Task> {
     fn default() -> Self {
         Self {
-            order: VecDeque::new(),
+            order: FairQueue::default(),
             queued: BTreeSet::new(),
             deadlines: BTreeMap::new(),
             by_deadline: BTreeSet::new(),
@@ -30,16 +30,18 @@ impl<Task> Default for WorkQueue<Task> {
 }
 
 impl<Task: Ord + Clone> WorkQueue<Task> {
-    /// Queues a task unless it is already queued.
-    pub(crate) fn push(&mut self, task: Task) {
+    /// Queues a task unless it is already queued. A task of the cluster has the empty namespace.
+    pub(crate) fn push(&mut self, namespace: String, task: Task) {
         if self.queued.insert(task.clone()) {
-            self.order.push_back(task);
+            self.order.push(namespace, task);
         }
     }
 
-    /// Removes the task that has waited longest.
+    /// Removes the oldest task of the namespace whose turn it is.
     pub(crate) fn pop(&mut self) -> Option<Task> {
-        self.order.pop_front().inspect(|task| _ = self.queued.remove(task))
+        let (_, task) = self.order.pop()?;
+        self.queued.remove(&task);
+        Some(task)
     }
 
     /// Returns whether a task is queued.

@@ -146,6 +146,8 @@ pub struct Settings {
     /// The arguments with which this program runs the Ingress proxy, to which the daemon adds a
     /// directory. A simulated node runs no proxy.
     pub ingress_arguments: Vec<String>,
+    /// Whether the daemon has its process to itself. It then counts the crashes of that process.
+    pub owns_process: bool,
 }
 
 impl Settings {

@@ -18,6 +18,7 @@
 //! pods/           volumes (quorate-agent)
 //! runtime.json    the container runtime that the node uses, unless an earlier release created the node
 //! runtime/        the native runtime's images and containers (quorate-native)
+//! backstop/       the daemon's crashes, and the objects that it skips (backstop/evidence.rs)
 //! audit/          the audit log of the requests that this node served
 //! upgrade/        staged versions of the program, and their packages (launcher.rs)
 //! seccomp/        seccomp profiles for containers, provided by the operator

@@ -18,6 +18,7 @@ pub(crate) mod pending_reasons;
 mod pod_admission;
 mod rebalance;
 pub(crate) mod standby_images;
+mod tenant_writes;
 mod token_secrets;
 mod upgrade;
 pub(crate) mod volumes;
@@ -31,7 +32,7 @@ use quorate_control::{
     ClusterState, ControllerManager, Decision, HeldProposal, ReadinessTracker, Recommendations, ReconcileContext,
     Scheduler, Settings,
 };
-use quorate_objects::{kinds::Kind, snapshot::Snapshot};
+use quorate_objects::{backstop::Component, kinds::Kind, snapshot::Snapshot};
 use quorate_offload::offload_if;
 use quorate_proto::{
     clock::{Clock, Instant, TimeQuality},
@@ -58,6 +59,7 @@ use self::{
     voters::VoterPlanner,
 };
 use crate::{
+    backstop,
     cache::Snapshots,
     keys::sealer::SecretSealer,
     membership::registration,
@@ -124,15 +126,15 @@ pub(crate) struct LeaderTasks {
 }
 
 /// Runs `find_work` if an object of one of `kinds` differs between two snapshots.
-fn if_changed<Work>(
+fn if_changed<Work: Default>(
     seen: &Snapshot,
     snapshot: &Snapshot,
     kinds: &[&Kind],
-    find_work: impl FnOnce() -> Vec<Work>,
-) -> Vec<Work> {
+    find_work: impl FnOnce() -> Work,
+) -> Work {
     offload_if(snapshot.differs_widely_from(seen), || {
         let is_due = snapshot.changes_since(seen).any(|change| kinds.iter().any(|kind| kind.matches_key(change.key)));
-        if is_due { find_work() } else { Vec::new() }
+        if is_due { find_work() } else { Work::default() }
     })
 }
 
@@ -150,7 +152,8 @@ impl LeaderTasks {
             let tasks = TaskTracker::new();
             let spawner = Spawner::new(&tasks, &self.task_registry);
             if !self.is_witness {
-                self.spawn_controllers(&spawner, &end);
+                self.spawn_maintenance(&spawner, &end);
+                self.spawn_controllers_after_safe_mode(&spawner, &end);
             }
             spawner.spawn("voters", |task| self.planner.clone().run(task, end.clone()));
             tasks.close();
@@ -167,6 +170,25 @@ impl LeaderTasks {
         }
     }
 
+    /// Spawns the tasks that safe mode needs too: an operator must hear of it, and may upgrade to end it.
+    fn spawn_maintenance(&self, spawner: &Spawner, end: &CancellationToken) {
+        spawner.spawn("keys", |task| keys::run(self.clone(), task, end.clone()));
+        spawner.spawn("notifications", |task| notifications::run(self.clone(), task, end.clone()));
+        spawner.spawn("upgrade_planner", |task| upgrade::run(self.clone(), task, end.clone()));
+    }
+
+    fn spawn_controllers_after_safe_mode(&self, spawner: &Spawner, end: &CancellationToken) {
+        if !backstop::is_paused(Component::Controllers) {
+            return self.spawn_controllers(spawner, end);
+        }
+        let (leader, later, end) = (self.clone(), spawner.clone(), end.clone());
+        spawner.tracker.spawn(async move {
+            if end.run_until_cancelled(backstop::resumed(Component::Controllers)).await.is_some() {
+                leader.spawn_controllers(&later, &end);
+            }
+        });
+    }
+
     fn spawn_controllers(&self, spawner: &Spawner, end: &CancellationToken) {
         let (recommendations_tx, recommended) = watch::channel(Arc::default());
         let sampler = self.metrics_task(recommendations_tx, spawner.tracker.clone());
@@ -180,9 +202,6 @@ impl LeaderTasks {
         spawner.spawn_until("standby_images", end, |task| standby_images::run(self.clone(), task));
         spawner.spawn("ingress_certificates", |task| ingress_certificates::run(self.clone(), task, end.clone()));
         spawner.spawn_until("token_secrets", end, |task| token_secrets::run(self.clone(), task));
-        spawner.spawn("keys", |task| keys::run(self.clone(), task, end.clone()));
-        spawner.spawn("notifications", |task| notifications::run(self.clone(), task, end.clone()));
-        spawner.spawn("upgrade_planner", |task| upgrade::run(self.clone(), task, end.clone()));
         volumes::spawn(self, spawner, end);
     }
 

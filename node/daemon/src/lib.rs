@@ -6,6 +6,7 @@
 //! | Modules | Job |
 //! |---|---|
 //! | `daemon`, `data_dir` | Startup, shutdown, and the degraded states in which a node cannot serve |
+//! | `backstop` | What a process leaves out after it has crashed repeatedly |
 //! | `server`, `backend`, `peer` | The listeners, the API server's traits, and the adapters to the mesh |
 //! | `cache` | The informer, which maintains the latest snapshot and wakes the object watches |
 //! | `leader`, `local` | The loops that only the leader runs, and those that every node runs |
@@ -18,7 +19,9 @@
 //! reverse.
 
 mod backend;
+mod backstop;
 mod cache;
+mod certificate_secret;
 pub mod cluster_config;
 mod cluster_time;
 pub mod daemon;
@@ -48,3 +51,4 @@ pub use self::problems::read_certificate;
 pub use quorate_agent::apply_fs_group;
 pub use quorate_apiserver::offline as check;
 pub use quorate_control::{node_rejected_for_pressure, rebalance};
+pub use quorate_runtime::host::copy::serve as serve_copy;

@@ -51,7 +51,7 @@ use crate::{
         heartbeat::{self, HeartbeatSender},
         kubelet_port::KubeletPort,
         network::NetworkSetup,
-        revocation,
+        node_status, revocation,
         status_reporter::{self, ApiReporter},
     },
     membership::member_state,
@@ -313,11 +313,12 @@ impl Node {
         let (own, links, clock, workers) = (local.node, Arc::clone(links), Arc::clone(clock), WorkerHub::default());
         let (overlay, route_progress) = if is_witness {
             spawner.spawn("node_status", |task| {
-                status_reporter::sync_witness_status(
-                    status_reporter::WitnessSources {
+                status_reporter::sync_agentless_status(
+                    status_reporter::AgentlessSources {
                         own: deps.local,
                         faults: deps.faults.clone(),
                         kubelet_port: deps.kubelet_port.subscribe(),
+                        patch: node_status::witness_patch,
                     },
                     snapshots.clone(),
                     reporter,

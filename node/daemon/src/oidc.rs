@@ -3,7 +3,7 @@
 use std::{io, pin::Pin, sync::Arc};
 
 use async_trait::async_trait;
-pub use quorate_apiserver::oidc::{MAX_TOKEN_SIZE, Metadata, Provider, ProviderError, Tokens, printable};
+pub use quorate_apiserver::oidc::{MAX_TOKEN_SIZE, Metadata, Provider, ProviderError, Tokens};
 use quorate_apiserver::{Connection, Destination, Security, oidc::Dialer};
 use quorate_host::clock::SystemClock;
 use quorate_http::dial::{self, AddressPolicy};

@@ -6,7 +6,14 @@ mod tls_settings;
 use quorate_ingress::secret_value;
 use quorate_mesh::{KeyPairError, WebCertificateInfo, check_key_pair};
 use quorate_objects::{
-    diagnosis::Finding, kinds::NODES, meta::age::human_duration, object::Object, snapshot::Snapshot, upgrade::Upgrade,
+    backstop::{self, Component},
+    diagnosis::Finding,
+    kinds::NODES,
+    meta::age::human_duration,
+    node_fault::NodeFault,
+    object::Object,
+    snapshot::Snapshot,
+    upgrade::Upgrade,
 };
 use quorate_problems::{
     CLUSTER_KIND, NO_QUORUM,
@@ -27,10 +34,12 @@ pub(crate) const HEARTBEAT_TASK: &str = "heartbeat";
 
 /// Returns everything that is wrong now, for all namespaces and without a limit.
 pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestamp) -> Vec<Problem> {
-    let mut found = quorate_problems::find(snapshot, now);
-    found.extend(certificate::find(snapshot, now, read_certificate));
-    found.extend(tls_settings::find(snapshot, now));
     let cluster = Subject { kind: CLUSTER_KIND.to_owned(), namespace: None, name: health.cluster.to_string() };
+    let mut found = backstop::run_pass(Component::Problems, || check_objects(snapshot, now)).unwrap_or_else(|| {
+        let cause = format!("{} checks no object, because that has crashed its daemon repeatedly", health.answered);
+        let fault = NodeFault::SafeMode;
+        vec![Finding::error(fault.condition_type(), cause).hint(fault.hint()).into_problem(cluster.clone())]
+    });
     for finding in check_cluster(snapshot, health) {
         found.push(finding.into_problem(cluster.clone()));
     }
@@ -47,6 +56,13 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
     let tasks = health.tasks.iter().filter(|task| has_quorum || task.name != HEARTBEAT_TASK);
     found.extend(tasks.filter_map(check_task));
     quorate_problems::sort(&mut found);
+    found
+}
+
+fn check_objects(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
+    let mut found = quorate_problems::find(snapshot, now);
+    found.extend(certificate::find(snapshot, now, read_certificate));
+    found.extend(tls_settings::find(snapshot, now));
     found
 }
 

@@ -1,6 +1,9 @@
 //! The task that reports the free space for this node's volumes, and the volumes that are short of space.
 //!
 //! It compares each measurement with the stored figure, so a restart repeats no report.
+//!
+//! Invariant: a volume that cannot be measured is a problem of its claim. It never fails the task, because a
+//! pod can cause that.
 
 mod listing;
 
@@ -13,9 +16,13 @@ use std::{
 };
 
 use quorate_agent::Reporter;
-use quorate_objects::{capability::Capability, feature_gate, object::Object, snapshot::Snapshot};
+use quorate_objects::{
+    capability::Capability, feature_gate, kinds::PERSISTENTVOLUMES, object::Object, snapshot::Snapshot,
+};
 use quorate_proto::{
+    clock::Instant,
     error::chain,
+    kv::txn::Document,
     rpc::{StatusUpdate, storage::SpaceReport},
     task_health::TaskHandle,
 };
@@ -25,6 +32,7 @@ use quorate_storage::{
     volume_space,
 };
 use quorate_volume::{error::VolumeError, files, space::Space};
+use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::listing::list;
@@ -77,12 +85,14 @@ impl SpaceMonitor {
     async fn run(self, task: TaskHandle) {
         let MetricsReader { local, snapshots, clock, .. } = &self.reader;
         let reporting = async {
+            let mut warned_at = BTreeMap::new();
             loop {
                 let has_joined = snapshots.borrow().node_by_id(local.node).is_some();
-                let failure = self.report().await.err().map(|error| chain(&*error));
-                match failure.or_else(|| self.meter.failure()) {
-                    Some(error) => task.failed(error),
-                    None => task.succeeded(),
+                let reported = self.report().await;
+                let warned = self.warn_of_failures(&mut warned_at).await;
+                match reported.and(warned) {
+                    Ok(()) => task.succeeded(),
+                    Err(error) => task.failed(chain(&*error)),
                 }
                 tokio::time::sleep(if has_joined { INTERVAL } else { JOIN_INTERVAL }).await;
             }
@@ -91,6 +101,27 @@ impl SpaceMonitor {
             () = self.meter.run(&self.data_dir, local.node, snapshots, &**clock) => {}
             () = reporting => {}
         }
+    }
+
+    /// Records an event for each claim whose volume cannot be measured, unless `warned_at` has a recent one.
+    async fn warn_of_failures(
+        &self,
+        warned_at: &mut BTreeMap<String, Instant>,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let now = self.reader.clock.now();
+        warned_at.retain(|_, at| now.since(*at) < volume_space::UNMEASURED_INTERVAL);
+        for (volume, error) in self.meter.failures() {
+            if warned_at.contains_key(&volume) {
+                continue;
+            }
+            tracing::warn!(%volume, %error, "failed to measure a volume");
+            let event = failure_event(&self.reader.snapshots.borrow(), &volume, &error);
+            if let Some(event) = event {
+                self.reporter.report(vec![event]).await.map_err(|error| error.0)?;
+            }
+            warned_at.insert(volume, now);
+        }
+        Ok(())
     }
 
     async fn report(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
@@ -111,6 +142,21 @@ impl SpaceMonitor {
         let updates = reports.into_iter().take(MAX_UPDATES).map(StatusUpdate::VolumeSpace).collect();
         self.reporter.report(updates).await.map_err(|error| error.0)
     }
+}
+
+/// Returns the event that a volume cannot be measured, if it has a claim.
+fn failure_event(snapshot: &Snapshot, volume: &str, error: &str) -> Option<StatusUpdate> {
+    let claim = snapshot.find(&PERSISTENTVOLUMES, None, volume)?.object.as_volume().claim_ref();
+    let (namespace, name, uid) = (claim.namespace()?, claim.name()?, claim.uid()?);
+    let event = json!({
+        "involvedObject":
+            {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name, "uid": uid},
+        "type": "Warning",
+        "reason": volume_space::UNMEASURED_REASON,
+        "message": error,
+        "source": {"component": "kubelet"},
+    });
+    Some(StatusUpdate::Event { event: Document(event.to_string().into()) })
 }
 
 /// Measures the file system on which a new volume would be created.

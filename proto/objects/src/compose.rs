@@ -27,6 +27,10 @@ pub const VOLUME_IMPORT: &str = "volume-import";
 /// image, so no registry is needed. The domain `invalid` is reserved.
 pub const COPY_IMAGE: &str = "quorate.invalid/copy:0";
 
+/// The command of the containers through which volumes are filled and exported. No image has it, so they
+/// never run. Only in such a container does a node copy files as root.
+pub const COPY_PROGRAM: &str = "/.quorate-volumes/no-program-is-needed";
+
 /// The label on every object of a project. Its value is the project's name.
 pub const PROJECT_LABEL: &str = "quorate.dev/compose-project";
 

@@ -8,6 +8,7 @@
 
 pub mod accessors;
 pub mod address_request;
+pub mod backstop;
 pub mod capability;
 pub mod compose;
 pub mod daemon_ports;

@@ -22,11 +22,25 @@ pub enum NodeFault {
     HostUnfit,
     /// The node cannot listen on the port of the kubelet API.
     KubeletPortUnavailable,
+    /// The daemon has crashed repeatedly, and its agent and controllers wait.
+    SafeMode,
+    /// The daemon skips objects on which it has crashed.
+    ObjectsSkipped,
+    /// The Ingress proxy skips objects on which it has crashed, or waits before it builds its routes.
+    IngressDegraded,
 }
 
 impl NodeFault {
     /// All faults.
-    pub const ALL: [Self; 4] = [Self::ClockSkew, Self::HostDegraded, Self::HostUnfit, Self::KubeletPortUnavailable];
+    pub const ALL: [Self; 7] = [
+        Self::ClockSkew,
+        Self::HostDegraded,
+        Self::HostUnfit,
+        Self::KubeletPortUnavailable,
+        Self::SafeMode,
+        Self::ObjectsSkipped,
+        Self::IngressDegraded,
+    ];
 
     /// Returns the type of the fault's condition, which is also its reason.
     #[must_use]
@@ -36,13 +50,30 @@ impl NodeFault {
             Self::HostDegraded => "HostDegraded",
             Self::HostUnfit => "HostUnfit",
             Self::KubeletPortUnavailable => "KubeletPortUnavailable",
+            Self::SafeMode => "SafeMode",
+            Self::ObjectsSkipped => "ObjectsSkipped",
+            Self::IngressDegraded => "IngressDegraded",
         }
     }
 
     /// Returns whether a node with this fault is not Ready.
     #[must_use]
     pub const fn prevents_readiness(self) -> bool {
-        matches!(self, Self::HostUnfit)
+        matches!(self, Self::HostUnfit | Self::SafeMode)
+    }
+
+    /// Returns what an operator can do about this fault.
+    #[must_use]
+    pub const fn hint(self) -> &'static str {
+        match self {
+            Self::ClockSkew | Self::HostDegraded | Self::HostUnfit | Self::KubeletPortUnavailable => {
+                "run `quorate doctor` on the machine"
+            }
+            Self::SafeMode => "this is a bug: delete the objects that were applied last, and report the daemon's log",
+            Self::ObjectsSkipped | Self::IngressDegraded => {
+                "this is a bug: change or delete the object, and report the daemon's log"
+            }
+        }
     }
 
     /// Returns the message of this fault, if `node` reports it.

@@ -24,6 +24,7 @@ use thiserror::Error;
 pub use self::field_cache::{EventTimes, LEAVE_FINALIZER, PRESSURE_CONDITIONS};
 pub use self::ownership::{ControllerId, Owner};
 pub use self::packed_schemas::unpack_schema;
+pub use self::www_alias::www_alias;
 use self::{
     encoded::Encoded,
     field_cache::{FieldCache, LazyFieldCache},
@@ -38,6 +39,7 @@ pub(crate) mod field_cache;
 mod ownership;
 mod packed_schemas;
 mod summary;
+mod www_alias;
 
 /// Maximum size of a user-written object in bytes of canonical JSON. It is below the transaction
 /// limit so that an accepted object can still be bound, receive status updates and be deleted.

@@ -4,9 +4,9 @@
 //! usage, the Pod Security Standards restrict a pod's access to its node, and service accounts
 //! determine the identity that a pod runs as.
 //!
-//! Both the API server and the controllers pass the objects they create through this module. Names,
-//! units and defaults follow Kubernetes (`plugin/pkg/admission/limitranger`,
-//! `pkg/quota/v1/evaluator/core`).
+//! The API server passes its clients' writes through this module, and the leader its own through
+//! [`admit_writes`]. Names, units and defaults follow Kubernetes
+//! (`plugin/pkg/admission/limitranger`, `pkg/quota/v1/evaluator/core`).
 //!
 //! Invariant: an admitted object is charged in the transaction that writes it, by a quota update
 //! that compares the quota's revision. Two concurrent requests therefore cannot both consume the
@@ -16,18 +16,22 @@ use quorate_objects::{
     accessors::Container,
     kinds::{Kind, LIMITRANGES, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS, RESOURCEQUOTAS},
     object::Object,
-    pod::pod_level_resources::{self, Conflict},
+    pod::{
+        pod_level_resources::{self, Conflict},
+        priority,
+    },
     resource_claim::ADMIN_ACCESS_LABEL,
     snapshot::Snapshot,
 };
 use quorate_proto::kv::txn::Txn;
-use quorate_storage::csi;
+use quorate_storage::{csi, persistent_volume};
 use thiserror::Error;
 
 use crate::{pod_security::Violations, security_settings::SecuritySettings};
 
 mod admin_access;
 mod inline_disks;
+mod leader_writes;
 mod limit_range;
 pub mod mountable_secrets;
 mod resource_quota;
@@ -36,6 +40,7 @@ mod service_account;
 
 use self::resource_quota::QuotaUsage;
 pub use self::{
+    leader_writes::{RefusedWrite, admit_writes, check_replacement},
     limit_range::{LimitRangeError, LimitSubject},
     resource_quota::{QuotaError, is_quota_resource, is_valid_for_scope, with_quota_status},
     runtime_class::RuntimeClassError,
@@ -108,6 +113,7 @@ impl<'a> Admission<'a> {
     pub fn admit_create(&mut self, kind: &Kind, object: &mut Object) -> Result<(), AdmissionError> {
         if kind == &PODS {
             self.set_resource_defaults(object)?;
+            priority::set_default_class(object, self.snapshot);
             admit_service_account(object, self.snapshot)?;
             mountable_secrets::check(object, self.snapshot)?;
             runtime_class::admit(object, self.snapshot).map_err(AdmissionError::RuntimeClass)?;
@@ -119,7 +125,20 @@ impl<'a> Admission<'a> {
         }
         admin_access::check(self.namespace, kind, None, object)?;
         limit_range::check(&self.ranges, kind, object)?;
-        resource_quota::charge(&mut self.quotas, kind, None, object).map_err(AdmissionError::Quota)
+        let classified = self.with_default_storage_class(kind, object);
+        let charged = classified.as_ref().unwrap_or(object);
+        resource_quota::charge(&mut self.quotas, kind, None, charged).map_err(AdmissionError::Quota)
+    }
+
+    /// Returns a claim without a class as it will be once the leader has given it the default one.
+    fn with_default_storage_class(&self, kind: &Kind, claim: &Object) -> Option<Object> {
+        if kind != &PERSISTENTVOLUMECLAIMS || claim.as_storage().class_name_json().is_some() {
+            return None;
+        }
+        let class = persistent_volume::default_class(self.snapshot)?;
+        let mut classified = claim.clone();
+        classified.set_storage_class_name(class.object.name());
+        Some(classified)
     }
 
     /// Admits an update of an existing object.

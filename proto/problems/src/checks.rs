@@ -7,7 +7,7 @@ use quorate_proto::{
 };
 
 use crate::{
-    backup, claim, deletion, ingress, local_volume, node, record, replication,
+    backup, claim, deletion, ingress, local_volume, namespace_limits, node, record, replication,
     report::{CLUSTER_KIND, Report},
     service, settings, volume,
     warnings::Warnings,
@@ -24,15 +24,17 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     let inspector = Inspector::for_everyone(snapshot, now);
     let mut report = Report::new(now);
     node::report(inspector, &mut report);
-    workload::report(inspector, &Warnings::collect(snapshot, now), &mut report);
+    let warnings = Warnings::collect(snapshot, now);
+    workload::report(inspector, &warnings, &mut report);
     claim::report(inspector, &mut report);
     record::report(inspector, &mut report);
     backup::report(inspector, &mut report);
-    local_volume::report(inspector, &mut report);
+    local_volume::report(inspector, &warnings, &mut report);
     replication::report(inspector, &mut report);
     volume::report(inspector, &mut report);
     service::report(inspector, &mut report);
     ingress::report(inspector, &mut report);
+    namespace_limits::report(inspector, &mut report);
     settings::report(inspector, &mut report);
     deletion::report(inspector, &mut report);
     let mut problems = report.into_problems();

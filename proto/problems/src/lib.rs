@@ -14,6 +14,7 @@ pub mod claim;
 pub mod deletion;
 pub mod ingress;
 mod local_volume;
+mod namespace_limits;
 mod node;
 pub mod pod;
 pub mod record;

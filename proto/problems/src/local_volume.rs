@@ -16,12 +16,15 @@ use quorate_storage::{
     volume_space,
 };
 
-use crate::report::{Report, START_GRACE};
+use crate::{
+    report::{Report, START_GRACE, seconds_between},
+    warnings::Warnings,
+};
 
 /// Seconds for which an operation may stay in a phase in which it copies nothing.
 const STUCK_GRACE: i64 = 600;
 
-pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
+pub(crate) fn report(inspector: Inspector<'_>, warnings: &Warnings, report: &mut Report) {
     let snapshot = inspector.snapshot;
     let operations = Operation::readable(snapshot).map(|(_, operation)| operation);
     let mut operations: Vec<Operation> = operations.filter(|operation| failure_reason(operation).is_some()).collect();
@@ -43,6 +46,7 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         report.add(&claim, check_hold(&claim, own));
         report.add(&claim, check_import(inspector, &claim));
         report.add(&claim, check_usage(inspector, &claim));
+        report.add(&claim, check_measurement(inspector, warnings, &claim));
     }
 }
 
@@ -111,6 +115,17 @@ fn check_import(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
     }
     let finding = Finding::warning("ImportInterrupted", "an import was interrupted, so its data is incomplete");
     Some(finding.hint("run `quorate volume import` again").tolerated(claim.creation_time(), START_GRACE))
+}
+
+fn check_measurement(inspector: Inspector<'_>, warnings: &Warnings, claim: &Object) -> Option<Finding> {
+    let warning = warnings.latest(claim, &[volume_space::UNMEASURED_REASON])?;
+    // The failure has ended if the node's next event is overdue.
+    let max_age = volume_space::UNMEASURED_INTERVAL.as_secs().cast_signed() + START_GRACE;
+    if seconds_between(warning.last_seen, inspector.now) > max_age {
+        return None;
+    }
+    let cause = format!("its node cannot measure the volume: {}", warning.message);
+    Some(Finding::warning("VolumeNotMeasured", cause).hint("look for a huge tree, or directories that keep moving"))
 }
 
 fn check_usage(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {

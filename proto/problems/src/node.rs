@@ -55,7 +55,7 @@ fn check(node: &Object) -> Vec<Finding> {
         } else {
             Finding::warning(fault.condition_type(), message(condition))
         };
-        findings.push(finding.hint("run `quorate doctor` on the machine").since(changed(condition), 0));
+        findings.push(finding.hint(fault.hint()).since(changed(condition), 0));
     }
     if !ready.is_true() && !is_explained {
         let finding = Finding::error("NodeNotReady", format!("it is not ready: {}", message(ready)));

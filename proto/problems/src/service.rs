@@ -60,9 +60,35 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
             report.add(&service, check_selector(inspector, &service));
         }
         findings.extend(check_ports(&service, &pods));
+        findings.extend(check_size(inspector, &service, pods.len()));
         let created = service.creation_time();
         report.add(&service, findings.into_iter().map(|finding| finding.tolerated(created, SHORT_GRACE)));
     }
+}
+
+/// Checks that the nodes use all endpoints and external IPs of a Service.
+fn check_size(inspector: Inspector<'_>, service: &Object, selected_pods: usize) -> Option<Finding> {
+    let ports = service.as_service().ports().len();
+    let addresses = service.as_service().external_ips().len();
+    if addresses > endpoints::MAX_EXTERNAL_IPS || addresses * ports > endpoints::MAX_EXTERNAL_PORTS {
+        let cause =
+            format!("only its first external IPs are served, because {addresses} with {ports} ports are too many");
+        return Some(Finding::warning("LimitExceeded", cause).hint("divide them among several Services"));
+    }
+    let count = if service.as_service().selector().is_empty() {
+        let slices = endpoints::slices_of(inspector.snapshot, service);
+        slices.into_iter().map(|slice| slice.object.items(&["endpoints"]).len()).sum()
+    } else {
+        selected_pods
+    };
+    let limit = endpoints::endpoints_per_port(ports);
+    (count > limit).then(|| {
+        let cause = format!(
+            "each port uses at most {limit} of its {count} endpoints, because ports times endpoints are limited to {}",
+            endpoints::MAX_PORT_ENDPOINTS
+        );
+        Finding::warning("LimitExceeded", cause).hint("divide the ports among several Services")
+    })
 }
 
 /// Returns whether `quorate compose` has generated a Service. Its selector and ports are then right,

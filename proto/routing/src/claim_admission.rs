@@ -179,7 +179,7 @@ fn hosts_with_new_routes<'a>(before: &'a Object, after: &'a Object) -> BTreeSet<
 }
 
 fn route_matches(ingress: &Object) -> BTreeSet<RouteMatch<'_>> {
-    let is_regex = Options::parse(ingress).is_ok_and(|options| options.use_regex || options.rewrite_target.is_some());
+    let is_regex = Options::skim(ingress).is_some_and(|options| options.use_regex || options.rewrite_target.is_some());
     let has_default = ingress.at(&["spec", "defaultBackend"]).is_some_and(Value::is_object);
     let mut routes = BTreeSet::new();
     for rule in ingress.items(&["spec", "rules"]) {

@@ -96,6 +96,11 @@ impl Claim {
 #[must_use]
 pub fn claim_of(snapshot: &Snapshot, claimant: &Stored, item: Claimable<'_>) -> Claim {
     let Some(record) = record_of(snapshot, claimant) else {
+        // No older release claimed the alias of a redirect, so its Ingress's age must not take it from its owner.
+        let aliases = claimant.object.www_aliases();
+        if item.host().is_some_and(|host| aliases.binary_search_by(|alias| alias.as_str().cmp(host)).is_ok()) {
+            return Claim::UNRECORDED;
+        }
         // An older release wrote the object, and ranked it by its age.
         return Claim { since: claimant.created, is_legacy: true, has_legacy_routes: true, has_listed_guests: false };
     };

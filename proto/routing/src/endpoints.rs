@@ -23,6 +23,7 @@ use k8s_openapi::{
 };
 use quorate_objects::{
     accessors::{Container, ContainerPort},
+    backstop::{self, Component},
     dns_names::DnsNames,
     dual_stack::{DualStack, Family},
     kinds::{PODS, SERVICES},
@@ -35,7 +36,7 @@ use quorate_proto::kv::key::Key;
 
 pub(crate) use self::port_holder::port_claimable;
 pub use self::{
-    external_ips::{ExternalPort, external_ports, has_builtin_ingress},
+    external_ips::{ExternalPort, MAX_EXTERNAL_IPS, MAX_EXTERNAL_PORTS, external_ports, has_builtin_ingress},
     floating_addresses::{FloatingAddressError, SharingError, floating_addresses},
     load_balancer::{
         LoadBalancer, is_builtin_load_balancer, is_excluded_from_load_balancers, load_balancer_ports,
@@ -55,6 +56,15 @@ pub(crate) use self::{
 /// The annotation that, with `true`, makes a cluster IP forward the ports and protocols that its Service
 /// does not list.
 pub const ALL_PORTS: &str = "quorate.dev/all-ports";
+
+/// Maximum number of endpoints of all ports of one Service together. Every node holds them all.
+pub const MAX_PORT_ENDPOINTS: usize = 1 << 16;
+
+/// Returns the most endpoints that each port has in a Service with this number of ports.
+#[must_use]
+pub fn endpoints_per_port(ports: usize) -> usize {
+    (MAX_PORT_ENDPOINTS / ports.max(1)).max(1)
+}
 
 /// A Service and its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -287,7 +297,10 @@ impl Endpoints {
     pub fn update(&mut self, snapshot: &Snapshot) -> bool {
         let mut changed = false;
         for key in self.advance(snapshot) {
-            let next = self.tracker.run(&key, |objects| derive_service(snapshot.get(&key)?, objects));
+            let next = self.tracker.run(&key, |objects| {
+                let service = snapshot.get(&key)?;
+                backstop::run_on(Component::Services, service, || derive_service(service, objects))?
+            });
             if self.services.get(&key).map(Arc::as_ref) == next.as_ref() {
                 continue;
             }
@@ -325,6 +338,7 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     if selector.is_empty() {
         slices::add_endpoints(&mut found, &stored.object, snapshot, &dual_stack);
     }
+    found.external_ips = external_ips::addresses(&stored.object);
     found.dns_names = DnsNames::of(&stored.object);
     found.routing.all_ports = stored.object.annotation(ALL_PORTS) == Some("true");
     found.refused_external_ports = external_ports(&stored.object);
@@ -374,13 +388,20 @@ fn service_endpoints(
     };
     let selected: Vec<(&Object, Endpoint)> =
         pods.iter().filter_map(|pod| Some((&pod.object, endpoint(&name, &pod.object, dual_stack)?))).collect();
-    let ports = spec.ports.unwrap_or_default().iter().filter_map(|port| port_endpoints(port, &selected)).collect();
+    let declared = spec.ports.unwrap_or_default();
+    let mut used: Vec<&(&Object, Endpoint)> = selected.iter().collect();
+    let limit = endpoints_per_port(declared.len());
+    if used.len() > limit {
+        used.sort_by_key(|(_, endpoint)| !endpoint.ready);
+        used.truncate(limit);
+    }
+    let ports = declared.iter().filter_map(|port| port_endpoints(port, &used)).collect();
     ServiceEndpoints {
         namespace: namespace.to_owned(),
         name,
         address,
         families,
-        external_ips: spec.external_ips.iter().flatten().filter_map(|text| text.parse().ok()).collect(),
+        external_ips: Vec::new(),
         refused_external_ports: Vec::new(),
         load_balancer: LoadBalancer::default(),
         ports,
@@ -408,7 +429,7 @@ fn endpoint(service: &str, pod: &Object, dual_stack: &DualStack) -> Option<Endpo
     })
 }
 
-fn port_endpoints(port: &ServicePort, selected: &[(&Object, Endpoint)]) -> Option<PortEndpoints> {
+fn port_endpoints(port: &ServicePort, selected: &[&(&Object, Endpoint)]) -> Option<PortEndpoints> {
     let protocol = protocol(port.protocol.as_deref())?;
     let endpoints = selected
         .iter()

@@ -5,6 +5,7 @@
 mod authentication;
 pub mod backend;
 mod cors;
+pub(crate) mod expressions;
 pub mod foreign;
 mod forward_auth;
 pub mod hosts;
@@ -24,10 +25,10 @@ use quorate_objects::{
 };
 use serde_json::{Value, json};
 
-pub(crate) use self::options::skipped_warning;
 pub use self::{
     authentication::{BasicAuth, ClientCertificates, VerifyClient},
     cors::Cors,
+    expressions::may_use_regex,
     forward_auth::{AuthHost, AuthUrl, ForwardAuth, RESERVED_HEADERS},
     options::{BackendProtocol, Options, annotation_config_maps, annotation_secrets},
     pattern::{Pattern, PatternError, StepLimitExceeded},
@@ -36,6 +37,7 @@ pub use self::{
     template::{Template, Variable},
     traffic::{Canary, ClientLimits, CookieAffinity},
 };
+pub(crate) use self::{options::skipped_warning, pattern::path_size};
 
 /// The name of the built-in IngressClass.
 pub const CLASS: &str = "quorate";
@@ -45,6 +47,9 @@ pub const CONTROLLER: &str = "quorate.dev/ingress";
 pub const TLS_ISSUER: &str = "quorate.dev/tls";
 /// The start of the paths of HTTP-01 challenges.
 pub const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
+
+/// Maximum number of TLS entries without hosts. Each of them repeats the hosts of all rules.
+pub(crate) const MAX_TLS_ENTRIES_WITHOUT_HOSTS: usize = 16;
 
 const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
 /// The annotation that preceded `spec.ingressClassName`.
@@ -156,5 +161,15 @@ pub fn tls_entries(ingress: &Object, issuer: Option<Issuer>) -> Vec<TlsEntry> {
         let named = entry["secretName"].as_str().filter(|name| !name.is_empty()).map(str::to_owned);
         TlsEntry { secret: named.or(generated), hosts }
     };
-    entries.iter().enumerate().map(entry).collect()
+    let mut without_hosts = 0;
+    let is_within_limit = |(_, entry): &(usize, &Value)| {
+        without_hosts += usize::from(lacks_hosts(entry));
+        !lacks_hosts(entry) || without_hosts <= MAX_TLS_ENTRIES_WITHOUT_HOSTS
+    };
+    entries.iter().enumerate().filter(is_within_limit).map(entry).collect()
+}
+
+/// Returns whether an entry of `spec.tls` lists no host.
+pub(crate) fn lacks_hosts(entry: &Value) -> bool {
+    entry["hosts"].as_array().is_none_or(Vec::is_empty)
 }

@@ -1,12 +1,14 @@
 //! Checks of what the annotations of an Ingress refer to: Secrets, a ConfigMap, an authentication
 //! service, the main rules of a canary, and the aliases of its hosts.
 
+use std::collections::BTreeSet;
+
 use data_encoding::BASE64;
 use quorate_objects::{
     diagnosis::{Finding, Inspector, Lookup, enumerate, explain_command},
     json_list::items,
     kinds::{CONFIGMAPS, INGRESSES, SECRETS, SERVICES},
-    object::Object,
+    object::{Object, www_alias},
     settings,
     snapshot::{Claimable, Snapshot},
 };
@@ -17,7 +19,7 @@ use crate::{
     ingress::{
         AuthHost, AuthUrl, BasicAuth, CHALLENGE_PREFIX, ClientCertificates, ForwardAuth, Options,
         backend::{AuthServiceError, resolve_auth_service},
-        hosts::{Ownership, claimants, is_foreign_host, www_alias},
+        hosts::{Ownership, claimants, is_foreign_host},
         htpasswd::unusable_entries,
         is_builtin, skipped_warning,
     },
@@ -34,12 +36,14 @@ pub fn annotation_findings(ingress: &Object, snapshot: &Snapshot, now: Timestamp
 /// and is not repeated here.
 #[must_use]
 pub fn check_annotations(inspector: Inspector<'_>, ingress: &Object) -> Vec<Finding> {
-    let survey = Options::survey(ingress);
+    let is_served = is_builtin(ingress, inspector.snapshot);
+    // The expressions of another controller count towards no limit, so they are not compiled.
+    let survey = if is_served { Options::survey(ingress) } else { Options::outline(ingress) };
     let options = &survey.options;
     let mut findings = Vec::new();
     // ingress-nginx needs this Secret too, so the class does not matter.
     findings.extend(options.basic_auth.as_ref().and_then(|auth| check_password_secret(inspector, ingress, auth)));
-    if !is_builtin(ingress, inspector.snapshot) {
+    if !is_served {
         return findings;
     }
     for violation in outdated_node_violations(ingress, inspector.snapshot) {
@@ -133,7 +137,7 @@ fn check_hosts(inspector: Inspector<'_>, ingress: &Object, settings: &ClientCert
     let own_hosts = hosts(ingress);
     for older in siblings(inspector.snapshot, ingress).into_iter().take_while(|other| other.name() != ingress.name()) {
         let Some(host) = hosts(older).into_iter().find(|host| own_hosts.contains(host)) else { continue };
-        if Options::survey(older).options.client_certificates.is_some_and(|other| other.secret != settings.secret) {
+        if Options::outline(older).options.client_certificates.is_some_and(|other| other.secret != settings.secret) {
             return denied(format!("the Ingress `{}` has another `auth-tls-secret` for `{host}`", older.name()));
         }
     }
@@ -227,7 +231,7 @@ fn check_auth_headers(inspector: Inspector<'_>, ingress: &Object, name: &str) ->
 }
 
 /// What a canary's rule must have in common with its main rule.
-#[derive(PartialEq, Eq)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RuleKey<'a> {
     host: &'a str,
     /// `None` for the default backend.
@@ -255,10 +259,9 @@ fn check_canary(snapshot: &Snapshot, ingress: &Object, options: &Options) -> Opt
     let own_keys = rule_keys(ingress);
     let mut others = Vec::new();
     for sibling in siblings(snapshot, ingress) {
-        let keys = rule_keys(sibling);
-        // Parsing can compile regular expressions, so unrelated Ingresses are left out.
-        if keys.iter().any(|key| own_keys.contains(key)) {
-            others.push((sibling, keys, Options::survey(sibling).options));
+        let keys: BTreeSet<RuleKey<'_>> = rule_keys(sibling).into_iter().collect();
+        if own_keys.iter().any(|key| keys.contains(key)) {
+            others.push((sibling, keys, Options::outline(sibling).options));
         }
     }
     for key in own_keys {

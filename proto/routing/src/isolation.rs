@@ -27,8 +27,13 @@ use crate::{
         SOURCE_RANGES_ANNOTATION, check_external_port, check_foreign_address, external_ports, is_builtin_load_balancer,
         published_addresses, slices_of,
     },
+    namespace_limits::{Limit, MAX_INGRESS_SIZE},
     network_settings::NetworkSettings,
 };
+
+/// The total size up to which the paths of a stored Ingress are checked by compiling them. Such checks are
+/// repeated for all Ingresses, so the other paths are only parsed.
+const STORED_COMPILE_BUDGET: usize = 10_000;
 
 /// A field whose value the cluster does not honour.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +58,12 @@ impl Violation {
     }
 }
 
+impl From<Limit> for Violation {
+    fn from(limit: Limit) -> Self {
+        Self::new(limit.field(), limit.to_string(), limit.hint())
+    }
+}
+
 impl fmt::Display for Violation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "`{}` {} (hint: {})", self.field, self.message, self.hint)
@@ -62,8 +73,12 @@ impl fmt::Display for Violation {
 /// Returns the violations of an object, which need not be stored yet.
 #[must_use]
 pub fn violations(kind: &Kind, object: &Object, snapshot: &Snapshot) -> Vec<Violation> {
+    violations_within(STORED_COMPILE_BUDGET, kind, object, snapshot)
+}
+
+fn violations_within(compile_budget: usize, kind: &Kind, object: &Object, snapshot: &Snapshot) -> Vec<Violation> {
     let mut found = if kind == &INGRESSES {
-        ingresses::of_ingress(object, snapshot)
+        ingresses::of_ingress(object, snapshot, compile_budget)
     } else if kind == &SERVICES {
         of_service(object, snapshot)
     } else if kind == &ENDPOINTSLICES {
@@ -80,11 +95,14 @@ pub fn violations(kind: &Kind, object: &Object, snapshot: &Snapshot) -> Vec<Viol
     found
 }
 
-/// Returns all that a write may not add to an object: its violations, and the access control of an Ingress
-/// that some nodes lack.
+/// Returns all that a write may not add to an object: an excess over a limit, its violations, and the
+/// access control of an Ingress that some nodes lack.
 #[must_use]
 pub fn write_violations(kind: &Kind, object: &Object, snapshot: &Snapshot) -> Vec<Violation> {
-    let mut found = violations(kind, object, snapshot);
+    let exceeded = Limit::ALL.into_iter().filter(|limit| limit.kind() == kind && !limit.admits(object, snapshot));
+    let mut found: Vec<Violation> = exceeded.map(Violation::from).collect();
+    let compile_budget = if found.is_empty() { MAX_INGRESS_SIZE } else { 0 };
+    found.extend(violations_within(compile_budget, kind, object, snapshot));
     if kind == &INGRESSES {
         found.extend(outdated_node_violations(object, snapshot));
     }

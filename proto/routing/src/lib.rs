@@ -2,7 +2,8 @@
 //!
 //! [`endpoints`] resolves Services, [`ingress`] reads Ingresses and [`network_policy`] evaluates
 //! NetworkPolicies. [`claims`] and [`addresses`] decide who owns a host, a port or an address, and
-//! [`isolation`] lists the violations. [`network_settings`] has the cluster's settings for them.
+//! [`isolation`] lists the violations. [`namespace_limits`] bounds what a namespace makes every node hold.
+//! [`network_settings`] has the cluster's settings for them.
 //!
 //! The crate is pure: it does no I/O, reads no clock and draws no random numbers.
 
@@ -16,6 +17,7 @@ pub mod ingress;
 pub mod ingress_findings;
 pub mod isolation;
 pub mod issuance_failure;
+pub mod namespace_limits;
 pub mod network_policy;
 pub mod network_settings;
 pub mod node_address;

@@ -4,11 +4,12 @@
 //! `quorate explain why`. Cluster DNS is not a pod, but policies select it as they select CoreDNS:
 //! by the label `k8s-app: kube-dns` in the namespace `kube-system`.
 //!
-//! Invariant: a rule that cannot be interpreted allows nothing.
+//! Invariant: a rule that cannot be interpreted allows nothing. Nor do those of a policy beyond the limit of
+//! its namespace.
 
 use std::{
     cell::OnceCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     ops::RangeInclusive,
     sync::Arc,
@@ -27,7 +28,7 @@ use quorate_objects::{
 };
 use serde_json::{Value, json};
 
-use crate::endpoints::pod_ports;
+use crate::{endpoints::pod_ports, namespace_limits::Limit};
 
 const DNS_NAMESPACE: &str = "kube-system";
 
@@ -69,6 +70,7 @@ impl Peers {
             }
             touches
         });
+        ranges.shrink_to_fit();
         Arc::new(Self { id, ranges })
     }
 
@@ -128,8 +130,14 @@ impl PolicyTable {
         let mut resolver =
             Resolver { snapshot, dual_stack, dns: dns_pod(dns), peers: BTreeMap::new(), named: BTreeMap::new() };
         let mut table = BTreeMap::<_, Isolation>::new();
+        let mut beyond_limit = BTreeMap::<Option<&str>, BTreeSet<&str>>::new();
         for (pod, address) in pods.into_iter().flat_map(|pod| pod_addresses(pod, dual_stack).map(move |ip| (pod, ip))) {
             for policy in selecting_policies(snapshot, pod) {
+                let refused = beyond_limit.entry(pod.namespace()).or_insert_with(|| {
+                    let refused = Limit::PolicyRules.exceeded_by(snapshot, pod.namespace());
+                    refused.into_iter().map(|stored| stored.key.name()).collect()
+                });
+                let is_refused = refused.contains(policy.name());
                 for direction in [Direction::Ingress, Direction::Egress] {
                     let [policy_type, field, _] = direction.names();
                     if !policy.items(&["spec", "policyTypes"]).iter().any(|listed| listed == policy_type) {
@@ -137,7 +145,8 @@ impl PolicyTable {
                     }
                     let name = policy.namespaced_name();
                     let isolation = table.entry((address, direction)).or_default();
-                    for (index, rule) in policy.items(&["spec", field]).iter().enumerate() {
+                    let rules = if is_refused { &[] } else { policy.items(&["spec", field]) };
+                    for (index, rule) in rules.iter().enumerate() {
                         isolation.rules.extend(resolver.rules(
                             &format!("{name}/{field}/{index}"),
                             rule,
@@ -263,16 +272,24 @@ fn block_ranges(block: &Value) -> Vec<RangeInclusive<IpAddr>> {
         Some(network.network()..=network.broadcast())
     };
     let excepted: Option<Vec<_>> = items(&block["except"]).iter().map(bounds).collect();
-    let (Some(whole), Some(excepted)) = (bounds(&block["cidr"]), excepted) else { return Vec::new() };
-    excepted.into_iter().map(RangeInclusive::into_inner).fold(vec![whole], |ranges, (from, to)| {
-        let split = |(first, last): (IpAddr, IpAddr)| {
-            [
-                (first < from).then(|| first..=last.min(predecessor(from))),
-                (to < last).then(|| first.max(successor(to))..=last),
-            ]
-        };
-        ranges.into_iter().map(RangeInclusive::into_inner).flat_map(split).flatten().collect()
-    })
+    let (Some(whole), Some(mut excepted)) = (bounds(&block["cidr"]), excepted) else { return Vec::new() };
+    excepted.sort_by_key(|range| *range.start());
+    let (mut first, last) = whole.into_inner();
+    let mut ranges = Vec::new();
+    for (from, to) in excepted.into_iter().map(RangeInclusive::into_inner) {
+        if to < first || last < from {
+            continue;
+        }
+        if first < from {
+            ranges.push(first..=predecessor(from));
+        }
+        if last <= to {
+            return ranges;
+        }
+        first = successor(to);
+    }
+    ranges.push(first..=last);
+    ranges
 }
 
 /// Resolves each policy rule once, however many pods the policy selects.

@@ -16,7 +16,7 @@ use quorate_objects::{
     settings::{self, NAMESPACE, SettingError, domain, entries, invalid, lines, words},
     snapshot::Snapshot,
 };
-use quorate_proto::kv::key::Key;
+use quorate_proto::{address_scope::AddressScope, kv::key::Key};
 use url::Url;
 
 /// The name of the ConfigMap.
@@ -252,12 +252,9 @@ fn service_key(text: &str) -> Result<Key, SettingError> {
 
 /// Returns whether an address can belong to a Service that other machines reach.
 #[must_use]
-pub const fn is_routable(address: IpAddr) -> bool {
-    let is_special = match address {
-        IpAddr::V4(address) => address.is_broadcast() || address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),
-    };
-    !(is_special || address.is_unspecified() || address.is_loopback() || address.is_multicast())
+pub fn is_routable(address: IpAddr) -> bool {
+    let is_ipv4_mapped = address != address.to_canonical();
+    !is_ipv4_mapped && AddressScope::of(address) == AddressScope::Routable
 }
 
 fn floating_address(text: &str) -> Result<IpAddr, SettingError> {

@@ -38,6 +38,13 @@ impl<Client: Ord + Clone> Budget<Client> {
         Self { parts: [shared, guaranteed, FairShareLimiter::new(size.reserved)] }
     }
 
+    /// Limits each client to at most `max` of the shared part.
+    #[must_use]
+    pub fn with_max_shared(self, max: usize) -> Self {
+        let [shared, guaranteed, reserved] = self.parts;
+        Self { parts: [shared.with_max_per_client(max), guaranteed, reserved] }
+    }
+
     /// Acquires `amount`, or returns `None` if it exceeds the client's share of every part.
     #[must_use]
     pub fn try_acquire(&self, client: &Client, is_privileged: bool, amount: usize) -> Option<Permit<Client>> {

@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::limits::fair_queue::in_turns;
+
 /// Something that is wrong now, and that does not resolve without a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -35,6 +37,26 @@ pub struct Subject {
     pub namespace: Option<String>,
     /// The name.
     pub name: String,
+}
+
+impl Subject {
+    /// Returns whether this is the cluster or a node. A tenant can cause the problems of any other object.
+    #[must_use]
+    pub fn is_cluster_or_node(&self) -> bool {
+        self.namespace.is_none() && matches!(self.kind.as_str(), "Cluster" | "Node")
+    }
+}
+
+/// Returns up to `limit` problems, in their order. Those of the cluster and of nodes are chosen first, and the
+/// namespaces share the remaining places equally.
+#[must_use]
+pub fn select_fairly<'a>(problems: &[&'a Problem], limit: usize) -> Vec<&'a Problem> {
+    let (first, others): (Vec<usize>, Vec<usize>) =
+        (0..problems.len()).partition(|index| problems[*index].object.is_cluster_or_node());
+    let others = in_turns(others, |index| problems[*index].object.namespace.as_deref());
+    let mut chosen: Vec<usize> = first.into_iter().chain(others).take(limit).collect();
+    chosen.sort_unstable();
+    chosen.into_iter().map(|index| problems[index]).collect()
 }
 
 /// The effect of a problem. The more severe one sorts first.

@@ -3,7 +3,14 @@
 //! Both are coarse. A node reports a figure only when it differs widely from the stored one, so that
 //! an idle cluster writes nothing.
 
+use std::time::Duration;
+
 use quorate_objects::{meta::quantity::Quantity, object::Object};
+
+/// The reason of the event with which a node reports that it cannot measure a claim's volume.
+pub const UNMEASURED_REASON: &str = "VolumeNotMeasured";
+/// The interval at which the node repeats that event.
+pub const UNMEASURED_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The annotation of a Node with the free bytes of the file system that holds its volumes.
 pub const FREE_BYTES: &str = "quorate.dev/volume-free-bytes";

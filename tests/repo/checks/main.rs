@@ -1,7 +1,10 @@
 //! Checks of the layout and the docs: conventions, import cycles, links and reference pages.
 
+mod console;
 mod cycles;
+mod leader_writes;
 mod links;
 mod reference;
+mod shared_resources;
 mod tidy;
 mod views;

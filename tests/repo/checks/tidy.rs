@@ -40,7 +40,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/storage/volume", &["proto", "proto/storage", "node/sys/fs", "node/sys/process", "node/sys/offload"]),
     ("node/storage/drbd", &["proto/storage"]),
     ("node/runtime/image", &["node/sys/fs", "node/sys/tar"]),
-    ("node/runtime/pull", &["proto", "node/sys/fs", "node/runtime/image", "node/sys/process", "node/sys/tar"]),
+    (
+        "node/runtime/pull",
+        &["proto", "node/sys/fs", "node/runtime/image", "node/sys/http", "node/sys/process", "node/sys/tar"],
+    ),
     ("node/runtime/oci", &["proto/objects"]),
     ("node/runtime/monitor", &["node/sys/fs", "node/sys/process"]),
     (
@@ -515,7 +518,8 @@ fn every_crate_resolves_the_same_features() {
         }
         let tables = ALL_SECTIONS.iter().filter_map(|section| manifest.get(*section)?.as_table());
         for (name, value) in tables.flatten().filter(|(name, _)| !name.starts_with("quorate")) {
-            if !unified.contains(name) {
+            // This crate replaces the allocator, and only one test program may link it.
+            if !unified.contains(name) && name != "allocation-counter" {
                 violations.push(format!("{FEATURES_CRATE}/Cargo.toml: {name} is missing"));
             }
             if value.get("features").is_some() {

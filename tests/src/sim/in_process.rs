@@ -14,7 +14,7 @@ use quorate_args::Arguments;
 use quorate_client::{
     client::Client,
     in_process::{InProcessTransport, RequestHandler},
-    output::Console,
+    output::{Console, Escaping},
     session::Session,
 };
 use quorate_proto::{clock::Clock, random::Random};
@@ -52,7 +52,7 @@ pub(super) async fn run_in_process(
         named_namespace: global.namespace,
         default_namespace: "default".to_owned(),
         clock,
-        console: Console { out: &mut out, err: &mut err },
+        console: Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
     };
     let done = Box::pin(quorate::client_command(&mut session, verb, &mut input)).await;
     let mut printed = String::from_utf8_lossy(&captured.0.borrow()).into_owned();

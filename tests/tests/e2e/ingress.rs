@@ -134,7 +134,7 @@ fn start_pebble(cluster: &DevCluster, validated: &str) -> [Server; 2] {
     resolver.args(["-defaultIPv6=", "-http01=", "-https01=", "-tlsalpn01="]);
     let mut pebble = Command::new("pebble");
     pebble.args(["-config", "pebble.json", "-dnsserver", &dns]).current_dir(cluster.directory());
-    pebble.envs([("PEBBLE_VA_NOSLEEP", "1"), ("PEBBLE_WFE_NONCEREJECT", "0")]);
+    pebble.env("PEBBLE_VA_NOSLEEP", "1");
     let servers = [resolver, pebble].map(|mut command| Server(command.spawn().unwrap()));
     wait_for("Pebble's root certificate", WAIT_TIMEOUT, || {
         let fetch = format!("curl -fsS --noproxy '*' --cacert pebble.crt -o ca.crt https://{GATEWAY}:15000/roots/0");

@@ -38,6 +38,7 @@ mod image_damage;
 mod images;
 mod in_cluster;
 mod ingress;
+mod ingress_backstop;
 mod ingress_restart;
 mod ingress_site;
 mod isolation;

@@ -4,7 +4,7 @@
 use std::{
     fs,
     io::Write as _,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     process::{Command, Output, Stdio},
     thread,
 };
@@ -88,6 +88,10 @@ fn pod_streaming_commands_work_through_any_node() {
     let echoed = run_with_bytes(&mut exec(&format!("-i {pod}"), &["cat"]), &sent);
     assert!(echoed.status.success() && echoed.stdout == sent, "{} bytes were echoed", echoed.stdout.len());
     println!("a 5 MiB round trip took {}", format_elapsed(started));
+
+    let null_device = cluster.run_ok("dev exec n2 -- stat -c %d /dev/null");
+    let machine_device = fs::metadata("/dev/null").unwrap().dev();
+    assert_ne!(null_device.trim(), machine_device.to_string(), "a host should have its own /dev");
 
     check_cp(&cluster, &pod, &sent);
     cluster.run(&format!("cp {VIA_N1} {pod}:/nowhere here")).assert_error_hint_optional(1, &["/nowhere"]);

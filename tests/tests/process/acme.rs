@@ -117,7 +117,7 @@ fn wildcards_and_delegated_hosts_are_validated_through_dns() {
     let mut secret = servers.dns_secret();
     secret["stringData"]["delegated.shop.test"] =
         json!(servers.dns_entry() + "zone: shop.test\nalias: challenges.shop.test\n");
-    secret["stringData"]["bank.shop.test"] = json!(servers.dns_entry().replace('*', "bank"));
+    secret["stringData"]["bank.eu.shop.test"] = json!(servers.dns_entry().replace('*', "bank"));
     cluster.apply("n1", "dns", &secret.to_string());
 
     request_certificate(&cluster, "shop", &["shop.test", "*.shop.test", "delegated.shop.test"]);
@@ -128,9 +128,57 @@ fn wildcards_and_delegated_hosts_are_validated_through_dns() {
     wait_for_metric(&cluster, expiry);
 
     // That domain is reserved for another namespace.
-    request_certificate(&cluster, "bank", &["*.bank.shop.test"]);
+    request_certificate(&cluster, "bank", &["*.bank.eu.shop.test"]);
     cluster.wait_for_output("n1", "explain why ingress/bank", |why| why.contains("a wildcard needs DNS-01"));
     cluster.wait_for_output("n1", "get events", |events| events.contains("CertificateRefused"));
+    request_certificate(&cluster, "eu", &["*.eu.shop.test"]);
+    wait_for_failure(&cluster, "covers a DNS-01 domain that does not list this namespace");
+}
+
+#[test]
+fn namespace_that_is_not_listed_cannot_use_earlier_validations() {
+    let (cluster, servers) = start();
+    // Pebble reuses half of the valid authorizations.
+    let hosts = ["a.shop.test", "b.shop.test", "c.shop.test", "d.shop.test"];
+    request_certificate(&cluster, "listed", &hosts);
+    expect_certificate(&cluster, &servers, "listed", &hosts);
+
+    let mut secret = servers.dns_secret();
+    secret["stringData"]["shop.test"] = json!(servers.dns_entry().replace('*', "bank"));
+    cluster.apply("n1", "dns", &secret.to_string());
+    for host in hosts {
+        request_certificate(&cluster, &host[..1], &[host]);
+        // The hosts have no address, so HTTP-01 fails.
+        wait_for_failure(&cluster, &format!("could not validate {host}"));
+    }
+}
+
+#[test]
+fn full_quota_costs_no_order_and_lets_certificates_be_renewed() {
+    let (cluster, servers) = start();
+    let set_quota = |secrets: &str| {
+        let spec = json!({"hard": {"secrets": secrets}});
+        let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "few"}, "spec": spec});
+        cluster.apply("n1", "quota", &quota.to_string());
+    };
+    let orders = || servers.pebble_log().matches("Added order").count();
+    set_quota("1");
+    request_certificate(&cluster, "first", &["first.shop.test"]);
+    expect_certificate(&cluster, &servers, "first", &["first.shop.test"]);
+    request_certificate(&cluster, "second", &["second.shop.test"]);
+    for command in ["explain why ingress/second", "problems -o json"] {
+        cluster.wait_for_output("n1", command, |output| output.contains("exceeded quota: few"));
+    }
+
+    let before = get(&cluster, "secret first-tls")["data"].clone();
+    request_certificate(&cluster, "first", &["first.shop.test", "more.shop.test"]);
+    wait_for("the renewal", WAIT_TIMEOUT, || {
+        ensure(get(&cluster, "secret first-tls")["data"] != before, servers.pebble_log())
+    });
+    assert_eq!(orders(), 2);
+
+    set_quota("2");
+    expect_certificate(&cluster, &servers, "second", &["second.shop.test"]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod acme;
 mod address_change;
 mod autolock;
 mod autoscaling;
+mod backstop;
 mod backup;
 mod certificates;
 mod chaos;

@@ -258,6 +258,14 @@ fn concurrent_commands_use_each_refresh_token_once() {
     fs::remove_file(&deny).unwrap();
     assert!(bob.run(&login).expect_success().starts_with("Logged in as bob@example.test\n"));
 
+    for (file, status) in [("id_token", 200), ("access_token", 401)] {
+        let mut client = Curl::new(&format!("https://{}", cluster.address("n1")));
+        let token = fs::read_to_string(directory.path().join(file)).unwrap();
+        client.headers.push(format!("authorization: Bearer {token}"));
+        let reply = client.send("GET", "/api/v1/namespaces/default/configmaps", &Value::Null);
+        assert_eq!(reply.status, status, "{file}: {reply:?}");
+    }
+
     for round in 1..=2 {
         clock.set(round * PAST_EXPIRY).unwrap();
         let commands = [LIST; 6].map(|line| bob.start(line));

@@ -14,6 +14,8 @@ use std::{
 use indicatif::{ProgressBar, ProgressStyle, WeakProgressBar};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::escape;
+
 /// Interval between redraws while the position does not change.
 const TICK_INTERVAL: Duration = Duration::from_millis(120);
 
@@ -71,7 +73,8 @@ impl Progress {
         }
         let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner());
         let bar = total.map_or_else(ProgressBar::no_length, ProgressBar::new);
-        let bar = bar.with_style(style.progress_chars("=> ").tick_chars("-\\|/ ")).with_prefix(label.to_owned());
+        let bar = bar.with_style(style.progress_chars("=> ").tick_chars("-\\|/ "));
+        bar.set_prefix(escape::cell(label).into_owned());
         bar.enable_steady_tick(TICK_INTERVAL);
         *visible_bar() = Some(bar.downgrade());
         Self(bar)
@@ -95,8 +98,8 @@ impl Progress {
     }
 
     /// Sets the text after the bar.
-    pub fn set_message(&self, message: String) {
-        self.0.set_message(message);
+    pub fn set_message(&self, message: &str) {
+        self.0.set_message(escape::cell(message).into_owned());
     }
 }
 
@@ -107,7 +110,7 @@ impl Drop for Progress {
 }
 
 /// An output stream whose formatted lines appear above the progress bar.
-pub struct AboveProgress<Stream>(pub Stream);
+pub(super) struct AboveProgress<Stream>(pub(super) Stream);
 
 impl<Stream: Write> Write for AboveProgress<Stream> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

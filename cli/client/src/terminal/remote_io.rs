@@ -77,8 +77,8 @@ pub fn relay_io<'a>(
         let receive = async {
             while let Some(response) = responses.next().await {
                 let (to, bytes): (&mut dyn io::Write, Bytes) = match response? {
-                    Response::Data(bytes) => (&mut *console.out, bytes),
-                    Response::Stderr(bytes) => (&mut *console.err, bytes),
+                    Response::Data(bytes) => (console.out.raw(), bytes),
+                    Response::Stderr(bytes) => (console.err.raw(), bytes),
                     Response::Exited(code) => return Ok(Some(code)),
                     Response::End => return Ok(None),
                     response => return Err(unexpected(&request, &response).into()),

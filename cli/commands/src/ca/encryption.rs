@@ -25,10 +25,10 @@ pub(super) async fn decrypt(session: &mut Session<'_>, is_confirmed: bool) -> Re
         return Err(CliError::usage(DECRYPT_FAILED, because, "pass --yes if a member must run release 0.1"));
     }
     start(&session.client, ClusterRequest::DecryptSecrets, DECRYPT_FAILED).await?;
+    writeln!(session.console.out, "Started to store Secrets in clear text, so members can run release 0.1.")?;
     writeln!(
         session.console.out,
-        "Started to store Secrets in clear text, so members can run release 0.1.\n\
-         Encryption resumes when the last of them is upgraded or removed, or with `quorate ca encrypt`."
+        "Encryption resumes when the last of them is upgraded or removed, or with `quorate ca encrypt`."
     )?;
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The check before the objects of a Compose file are written without `up`.
 
-use quorate_client::{output::escape_control_chars, session::Session};
+use quorate_client::session::Session;
 use quorate_compose::Project;
 use quorate_proto::error::{ApiError, Reason};
 
@@ -18,7 +18,7 @@ pub async fn ensure_data_stays(session: &mut Session<'_>, project: &Project) -> 
         result => result?,
     };
     let Some(data) = quorate_compose::hidden_data(&cluster, project) else { return Ok(()) };
-    let because = format!("its services would no longer see the data of {}", escape_control_chars(&data));
+    let because = format!("its services would no longer see the data of {data}");
     let error = ApiError::new(Reason::Conflict, format!("failed to apply project {name}"), because);
     Err(error.hint("update the project with `quorate compose up`, which keeps each mount with its data"))
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: related values are aligned, and no line has trailing whitespace.
 
-use quorate_client::output::{TableWriter, escape_control_chars};
+use quorate_client::output::{TableWriter, escape};
 use quorate_objects::{meta::age, object::Object};
 use quorate_proto::clock::Timestamp;
 use serde_json::Value;
@@ -32,7 +32,7 @@ impl DescribeWriter {
     /// Writes one line, indented by `depth` levels.
     pub(super) fn line(&mut self, depth: usize, text: &str) {
         let line = format!("{}{text}", "  ".repeat(depth));
-        self.0.push_str(&escape_control_chars(line.trim_end()));
+        self.0.push_str(&escape::line(line.trim_end()));
         self.0.push('\n');
     }
 

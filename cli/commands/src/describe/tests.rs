@@ -64,7 +64,7 @@ async fn termination_message_escapes_control_characters() {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web-1", "namespace": "default"},
         "spec": {"containers": [{"name": "app"}]}, "status": {"containerStatuses": [{"name": "app", "state": ended}]}});
     let output = run_describe(&["pod", "web-1"], pod, &[]).await;
-    assert!(output.contains("\\u{1b}[2J\\u{1b}[Hall is well\n") && output.contains(" or not\n"), "{output}");
+    assert!(output.contains("\\u001b[2J\\u001b[Hall is well\n") && output.contains(" or not\n"), "{output}");
     assert!(!output.contains('\u{1b}'), "{output}");
 }
 

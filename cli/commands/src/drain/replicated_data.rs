@@ -1,11 +1,7 @@
 //! The check of pods whose replicated volumes must switch to their other copy.
 
 use quorate_args::Drain;
-use quorate_client::{
-    error::CliError,
-    output::{escape_control_chars, namespaced_name},
-    session::Session,
-};
+use quorate_client::{error::CliError, output::namespaced_name, session::Session};
 use quorate_objects::object::Object;
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -79,7 +75,7 @@ fn outlook(node: &str, pods: &[&Object], summaries: &[VolumeSummary], move_volum
                 outlook.switches.push(format!("{subject} switches to its copy on node {}", other.node));
             } else {
                 let state = other.to_string();
-                outlook.obstacles.push(format!("{subject} cannot switch: {}", escape_control_chars(&state)));
+                outlook.obstacles.push(format!("{subject} cannot switch: {state}"));
             }
         }
     }

@@ -43,7 +43,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvGet) -> Result<(
             Ok(found.rows.iter().try_for_each(|row| print::value_line(row, console.out))?)
         }
         KvOutput::Plain => Ok(found.rows.iter().try_for_each(|row| print::plain(row, console.out))?),
-        KvOutput::Value => Ok(found.rows.iter().try_for_each(|row| console.out.write_all(print::value(row)))?),
+        KvOutput::Value => Ok(found.rows.iter().try_for_each(|row| console.out.raw().write_all(print::value(row)))?),
         KvOutput::Table => Ok(print::table(&found.rows, requested.keys_only, console.out)?),
     }
 }

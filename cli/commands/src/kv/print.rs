@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 use quorate_args::WatchOutput;
 use quorate_client::{
     error::CliError,
-    output::{self, Console, TableWriter},
+    output::{self, Console, OutputStream, TableWriter},
 };
 use quorate_proto::kv::{
     conditional_txn::{ConditionalTxn, Operation, OperationResult},
@@ -31,14 +31,14 @@ pub(super) fn value(row: &Row) -> &[u8] {
 }
 
 /// Prints the key and, if requested, the value on separate lines.
-pub(super) fn plain(row: &Row, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn plain(row: &Row, out: &mut dyn OutputStream) -> io::Result<()> {
     writeln!(out, "{}", row.key)?;
     if row.document.is_some() { value_line(row, out) } else { Ok(()) }
 }
 
 /// Prints the value followed by a newline.
-pub(super) fn value_line(row: &Row, out: &mut dyn Write) -> io::Result<()> {
-    out.write_all(value(row))?;
+pub(super) fn value_line(row: &Row, out: &mut dyn OutputStream) -> io::Result<()> {
+    out.raw().write_all(value(row))?;
     writeln!(out)
 }
 
@@ -163,7 +163,7 @@ pub(super) fn operation_result(
 
 /// Prints one revision's events as etcdctl does: the type, the previous pair if requested, the key
 /// and the value.
-pub(super) fn plain_update(update: &Update, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn plain_update(update: &Update, out: &mut dyn OutputStream) -> io::Result<()> {
     for event in &update.events {
         writeln!(out, "{}", event_type(event))?;
         if let Some(before) = &event.before {
@@ -194,7 +194,7 @@ pub(super) fn json_update(update: &Update, out: &mut dyn Write) -> io::Result<()
 /// Prints a progress notification: there are no further events up to `revision`.
 pub(super) fn progress(revision: Revision, output: WatchOutput, out: &mut dyn Write) -> io::Result<()> {
     match output {
-        WatchOutput::Plain => writeln!(out, "PROGRESS\n{revision}\n")?,
+        WatchOutput::Plain => output::lines(&format!("PROGRESS\n{revision}\n\n"), out)?,
         WatchOutput::Json => writeln!(out, "{}", json!({"revision": revision.0, "events": []}))?,
     }
     out.flush()

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_client::{error::CliError, output::escape_control_chars};
+use quorate_client::error::CliError;
 use quorate_compose::{Diagnostic, FileKind, FileSystem, Metadata, Options, Project, Resource};
 use quorate_manifest::manifest::{self, ManifestObject};
 use quorate_proto::error::{ApiError, Reason};
@@ -70,14 +70,14 @@ pub fn load_objects(options: &Options, err: &mut dyn Write) -> Result<Project, C
 pub fn warn(warnings: &[Diagnostic], err: &mut dyn Write) -> io::Result<()> {
     warnings.iter().try_for_each(|warning| {
         let hint = warning.hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default();
-        writeln!(err, "warning: {}", escape_control_chars(&format!("{warning}{hint}")))
+        writeln!(err, "warning: {warning}{hint}")
     })
 }
 
 /// Converts an error of the Compose reader to the CLI's format.
 pub fn load_error(mut error: Diagnostic) -> ApiError {
-    let hint = error.hint.take().map(|hint| escape_control_chars(&hint).into_owned());
-    ApiError { hint, ..ApiError::new(Reason::Invalid, LOAD_FAILED, escape_control_chars(&error.to_string())) }
+    let hint = error.hint.take();
+    ApiError { hint, ..ApiError::new(Reason::Invalid, LOAD_FAILED, error.to_string()) }
 }
 
 /// Serializes an object on the line of its definition, so that the manifest reader reports that

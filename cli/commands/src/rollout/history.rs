@@ -5,7 +5,7 @@
 use quorate_args::RolloutTarget;
 use quorate_client::{
     error::CliError,
-    output::qualified_name,
+    output::{self, escape, qualified_name},
     session::{Filter, Session},
 };
 use quorate_objects::{kinds::Kind, object::Object};
@@ -25,15 +25,17 @@ pub(super) async fn run(session: &mut Session<'_>, what: &RolloutTarget, only: O
         match (revisions(session, kind, &name).await, only) {
             (Ok((_, revisions)), Some(number)) => match revisions.iter().find(|(found, _)| *found == number) {
                 Some((_, stored)) => {
-                    let template = describe::template(stored);
-                    write!(session.console.out, "{title} with revision #{number}\nPod Template:\n{template}")?;
+                    writeln!(session.console.out, "{title} with revision #{number}")?;
+                    writeln!(session.console.out, "Pod Template:")?;
+                    output::lines(&describe::template(stored), session.console.out)?;
                 }
                 None => errors.push(revision_not_found(kind, &name, "show the history of", number)),
             },
             (Ok((_, revisions)), None) => {
-                writeln!(session.console.out, "{title}\nREVISION  CHANGE-CAUSE")?;
+                writeln!(session.console.out, "{title}")?;
+                writeln!(session.console.out, "REVISION  CHANGE-CAUSE")?;
                 for (number, stored) in revisions {
-                    let cause = stored.annotation(CHANGE_CAUSE).unwrap_or("<none>");
+                    let cause = escape::cell(stored.annotation(CHANGE_CAUSE).unwrap_or("<none>"));
                     writeln!(session.console.out, "{number:<8}  {cause}")?;
                 }
             }

@@ -162,6 +162,14 @@ async fn history_lists_revisions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn history_escapes_the_change_cause() {
+    let history = Ok(vec![objects(&[set(1, Some("\u{1b}]0;title\u{7}\n2\tforged\u{202e}"))]), Response::End]);
+    let responses = vec![get_response(&web(1, [3, 3, 3, 3])), history];
+    let printed = run_command("quorate rollout history deploy/web", "", responses).await;
+    assert!(printed.ends_with("\n1         \\u001b]0;title\\u0007\\n2\\tforged\\u202e\n"), "{printed}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn undo_pause_resume_and_restart_report_their_results() {
     let now = || get_response(&web(10, [3, 3, 3, 3]));
     let done = || changed(ChangeKind::Configured, &web(10, [3, 3, 3, 3]));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use quorate_args::volume::TransferArgs;
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session, terminal};
+use quorate_client::{error::CliError, session::Session, terminal};
 use quorate_compose::dns_label;
 use quorate_objects::{
     compose::{COPY_IMAGE, FILL_SOURCE},
@@ -47,7 +47,7 @@ pub(super) fn step_timeout(arguments: &TransferArgs) -> Duration {
 
 /// Fails if no pod could mount the claim's files now.
 pub(super) fn check_mountable(claim: &Object, what: &str) -> Result<(), ApiError> {
-    let refused = |because: &str| ApiError::new(Reason::Conflict, what, escape_control_chars(because));
+    let refused = |because: &str| ApiError::new(Reason::Conflict, what, because);
     if claim.is_terminating() {
         return Err(refused("the claim is being deleted"));
     }

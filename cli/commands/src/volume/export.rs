@@ -14,7 +14,7 @@ use flate2::{Compression, write::GzEncoder};
 use quorate_args::volume::ExportArgs;
 use quorate_client::{
     error::CliError,
-    output::{Console, escape_control_chars},
+    output::Console,
     session::Session,
     terminal::blocking_io::{ChannelReader, ChannelWriter, chunk_channel},
 };
@@ -58,7 +58,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ExportArgs) -> Re
     let what = format!("failed to export pvc/{}", arguments.claim);
     let local_error = |error: io::Error| {
         let because = with_path(&arguments.path, &error).to_string();
-        ApiError::new(Reason::Invalid, &what, escape_control_chars(&because))
+        ApiError::new(Reason::Invalid, &what, because)
     };
     let format = format_of(&arguments.path).map_err(local_error)?;
     if !arguments.force && is_occupied(&arguments.path, format).map_err(local_error)? {
@@ -99,7 +99,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ExportArgs) -> Re
                 let write = move |from: ChannelReader| extract::extract(from, staging);
                 let extracted = Box::pin(download.receive(write, session.console.err)).await?;
                 for note in extracted.persist().map_err(local_error)? {
-                    writeln!(session.console.err, "note: {}", escape_control_chars(&note))?;
+                    writeln!(session.console.err, "note: {note}")?;
                 }
             }
         }
@@ -184,7 +184,7 @@ async fn to_stdout(download: &Download<'_>, console: &mut Console<'_>) -> Result
     let receive = async { download.receive(write, &mut **err).await.map_err(CliError::from) };
     let forward = async {
         while let Some(chunk) = chunks.recv().await {
-            out.write_all(&chunk)?;
+            out.raw().write_all(&chunk)?;
         }
         Ok::<(), CliError>(out.flush()?)
     };

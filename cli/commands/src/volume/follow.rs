@@ -11,7 +11,7 @@ use quorate_client::{
     error::CliError,
     follower::{FollowError, Follower, POLL_INTERVAL, Step, deadline},
     interrupt::InterruptNote,
-    output::{escape_control_chars, progress::Progress},
+    output::progress::Progress,
     session::Session,
     volumes,
 };
@@ -145,7 +145,7 @@ impl OperationFollower {
             Err(FollowError::Command(error)) => return Err(error),
             Err(FollowError::Unknown(error)) => ApiError { what: format!("failed to wait for {subject}"), ..error },
             Err(FollowError::TimedOut(_)) => {
-                ApiError::new(Reason::Timeout, format!("timed out waiting for {subject}"), escape_control_chars(&state))
+                ApiError::new(Reason::Timeout, format!("timed out waiting for {subject}"), state)
             }
         };
         let is_gone = error.reason == Reason::NotFound;
@@ -187,7 +187,7 @@ impl OperationFollower {
         let has_ended = |it: &mut Followed| it.status.phase.is_final() || it.status.phase == Phase::Aborting;
         for Followed { status, .. } in self.running.extract_if(.., has_ended) {
             match conclusion(self.goal, &status, &namespace) {
-                Ok(line) => writeln!(session.console.out, "{}", escape_control_chars(&line))?,
+                Ok(line) => writeln!(session.console.out, "{line}")?,
                 Err(error) => self.errors.push(error),
             }
         }
@@ -201,7 +201,6 @@ impl OperationFollower {
             let state = format::state(status);
             let amount = status.progress.map(|it| format!(" ({})", format::progress(it))).unwrap_or_default();
             let line = format!("{}: {state}{amount}", format::subject(status, session.namespace()));
-            let line = escape_control_chars(&line).into_owned();
             let is_due = reported.as_ref().is_none_or(|(last, time)| {
                 *last != state || (status.progress.is_some() && time.elapsed() >= REPORT_INTERVAL)
             });
@@ -228,7 +227,7 @@ fn conclusion(goal: Goal, status: &OperationStatus, namespace: &str) -> Result<S
         (Goal::Success, false) => {
             let what = format!("failed to {} {}", format::verb(status), format::subject(status, namespace));
             let because = status.error.as_deref().unwrap_or("the operation was cancelled");
-            Err(ApiError::new(Reason::Conflict, what, escape_control_chars(because)))
+            Err(ApiError::new(Reason::Conflict, what, because))
         }
         (Goal::Cancellation, false) => Ok(format!("operation {} cancelled", status.id)),
         (Goal::Cancellation, true) => {

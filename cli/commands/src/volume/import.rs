@@ -14,7 +14,7 @@ use flate2::read::MultiGzDecoder;
 use quorate_args::volume::ImportArgs;
 use quorate_client::{
     error::CliError,
-    output::{escape_control_chars, progress::Progress},
+    output::progress::Progress,
     session::Session,
     terminal::blocking_io::{ChannelWriter, chunk_channel},
 };
@@ -150,7 +150,7 @@ async fn send(upload: &Upload<'_>, source: Source, what: &str, err: &mut dyn Wri
 }
 
 fn invalid_source(what: &str, error: &io::Error) -> ApiError {
-    ApiError::new(Reason::Invalid, what, escape_control_chars(&error.to_string()))
+    ApiError::new(Reason::Invalid, what, error.to_string())
 }
 
 /// Opens the source, and finds as many of its faults as possible before the volume changes.

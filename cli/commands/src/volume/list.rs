@@ -6,7 +6,7 @@ use quorate_args::{
 };
 use quorate_client::{
     error::CliError,
-    output::{self, TableWriter, escape_control_chars, progress::Progress, short_backup_id},
+    output::{self, TableWriter, progress::Progress, short_backup_id},
     session::{Filter, Session},
     volumes,
 };
@@ -40,7 +40,7 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
     for summary in &items {
         let name = format::claim(&summary.namespace, &summary.claim, session.namespace());
         for copy in summary.replicas.iter().filter(|copy| copy.waiting.is_some()) {
-            session.warn(&[format!("{name}: {}", escape_control_chars(&copy.to_string()))])?;
+            session.warn(&[format!("{name}: {copy}")])?;
         }
     }
     let filter = Filter { all_namespaces: arguments.all_namespaces, ..Filter::default() };

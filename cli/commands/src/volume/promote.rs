@@ -3,7 +3,7 @@
 //! Invariant: without `--force`, the command changes nothing and fails.
 
 use quorate_args::volume::PromoteArgs;
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session, volumes};
+use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{Promotion, VolumeRequest},
@@ -27,7 +27,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: PromoteArgs) -> Re
         Ok(promotion) => promotion,
         Err(error) => return Err(Box::pin(claims::with_suggestion(session, error, &[claim])).await.into()),
     };
-    let loss = escape_control_chars(&promotion.loss).into_owned();
+    let loss = promotion.loss;
     if force {
         session.warn(&[loss])?;
         writeln!(session.console.out, "pvc/{claim} is being promoted on node/{node}; see `quorate volume list`")?;

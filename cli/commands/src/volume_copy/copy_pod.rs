@@ -11,13 +11,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_client::{
-    error::CliError,
-    output::{escape_control_chars, progress::Progress},
-    session::Session,
-};
+use quorate_client::{error::CliError, output::progress::Progress, session::Session};
 use quorate_compose::dns_label;
-use quorate_objects::{compose::FILL_SOURCE, json_list::items, kinds::PODS, object::Object};
+use quorate_objects::{
+    compose::{COPY_PROGRAM, FILL_SOURCE},
+    json_list::items,
+    kinds::PODS,
+    object::Object,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -119,10 +120,10 @@ impl CopyPod {
                 Readiness::Usable => return Ok(()),
                 Readiness::Failed(cause) => {
                     let what = format!("failed to prepare volume {subject}");
-                    return Err(ApiError::new(Reason::Conflict, what, escape_control_chars(cause)).into());
+                    return Err(ApiError::new(Reason::Conflict, what, cause).into());
                 }
                 Readiness::Waiting(Some(obstacle)) if reported.as_deref() != Some(obstacle) => {
-                    writeln!(session.console.err, "volume {subject}: {}", escape_control_chars(obstacle))?;
+                    writeln!(session.console.err, "volume {subject}: {obstacle}")?;
                     reported = Some(obstacle.to_owned());
                 }
                 Readiness::Waiting(_) => {}
@@ -130,7 +131,7 @@ impl CopyPod {
             if Instant::now() >= deadline {
                 let because = reported.as_deref().unwrap_or("its node has not created the containers that fill it");
                 let what = format!("timed out preparing volume {subject}");
-                let error = ApiError::new(Reason::Timeout, what, escape_control_chars(because));
+                let error = ApiError::new(Reason::Timeout, what, because);
                 let hint = format!("`quorate explain why pod/{} -n {}` shows the cause", self.name, self.namespace);
                 return Err(error.hint(hint).into());
             }
@@ -202,7 +203,7 @@ fn inert_container(name: &str, original: &Value) -> Value {
     let mut container = json!({
         "name": name,
         "image": original["image"],
-        "command": ["/.quorate-volumes/no-program-is-needed"],
+        "command": [COPY_PROGRAM],
         "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
     });
     if let Some(policy) = original.get("imagePullPolicy") {

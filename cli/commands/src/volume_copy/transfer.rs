@@ -14,7 +14,7 @@ use futures_util::StreamExt as _;
 use quorate_client::{
     client::{Client, unexpected},
     error::CliError,
-    output::{escape_control_chars, progress::Progress},
+    output::progress::Progress,
     terminal::blocking_io::{ChannelReader, ChannelWriter, chunk_channel},
 };
 use quorate_proto::{
@@ -135,9 +135,7 @@ impl RemoteDirectory {
         consume: impl FnOnce(ChannelReader) -> io::Result<T> + Send + 'static,
     ) -> Result<T, ApiError> {
         let connect = self.connect(StreamKind::Read { path });
-        let failed = |error: io::Error| {
-            ApiError::new(Reason::Invalid, connect.failure_summary(), escape_control_chars(&error.to_string()))
-        };
+        let failed = |error: io::Error| ApiError::new(Reason::Invalid, connect.failure_summary(), error.to_string());
         let stalled = |_| {
             let because = format!("the node has sent no data for {} seconds", stall_timeout.as_secs());
             ApiError::new(Reason::Timeout, connect.failure_summary(), because).hint(REPEAT_HINT)
@@ -241,13 +239,12 @@ impl Upload<'_> {
                 };
                 let what = format!("failed to copy {}", directory.display());
                 let because = error.to_string();
-                ApiError::new(Reason::Invalid, escape_control_chars(&what), escape_control_chars(&because)).hint(hint)
+                ApiError::new(Reason::Invalid, what, because).hint(hint)
             })
         };
         let skipped = self.send(chunks, produce, err).await?;
         for path in skipped {
-            let path = path.display().to_string();
-            writeln!(err, "note: skipped {}: a socket or a device", escape_control_chars(&path))?;
+            writeln!(err, "note: skipped {}: a socket or a device", path.display())?;
         }
         Ok(())
     }

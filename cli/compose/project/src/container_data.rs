@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session};
+use quorate_client::{error::CliError, session::Session};
 use quorate_compose::image_volume_paths;
 use quorate_objects::{kinds::DAEMONSETS, object::Object};
 use quorate_proto::{
@@ -35,7 +35,7 @@ pub(crate) async fn ensure_none(
             let refuse = |because: &str, remedy: &str| {
                 let what = format!("failed to {verb} service {name}");
                 let hint = format!("{remedy}; to discard the data instead, run `quorate compose down {name}`");
-                ApiError::new(Reason::Conflict, what, escape_control_chars(because)).hint(hint)
+                ApiError::new(Reason::Conflict, what, because).hint(hint)
             };
             match Box::pin(images::deployed_config(session, project, image)).await {
                 Ok(Some(config)) => {

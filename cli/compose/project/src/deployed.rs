@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session};
+use quorate_client::{error::CliError, session::Session};
 use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
     resource::compose::LocalFiles,
@@ -56,7 +56,7 @@ impl DeployedProject {
             Ok(outline) => outline.services,
             Err(error) => {
                 let cause = error.to_string();
-                writeln!(session.console.err, "note: ignoring `depends_on`: {}", escape_control_chars(&cause))?;
+                writeln!(session.console.err, "note: ignoring `depends_on`: {cause}")?;
                 Vec::new()
             }
         };

@@ -12,7 +12,7 @@ mod policy;
 use std::{collections::BTreeMap, io};
 
 use quorate_args::compose::PullFlag;
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session};
+use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::{inventory, record};
 use quorate_compose::{Build, Project, PullPolicy, ResolvedImage, Service};
 use quorate_objects::{image::annotated_pin, kinds::REPLICASETS, object::Object};
@@ -199,8 +199,7 @@ impl Resolver {
                 session.console.err,
                 "warning: {}: {}; `up` does not update images, and ignores the VOLUME and HEALTHCHECK of new ones, so \
                  a replaced pod loses the data in a VOLUME that the file does not mount",
-                error.what,
-                escape_control_chars(&error.because)
+                error.what, error.because
             )?;
         }
         Ok(())
@@ -214,8 +213,8 @@ impl Resolver {
         policy: PullPolicy,
     ) -> Result<(), Failure> {
         let parsed = name.parse::<ImageName>().map_err(|error| {
-            let what = format!("failed to resolve image {}", escape_control_chars(name));
-            let error = ApiError::new(Reason::Invalid, what, escape_control_chars(&error.to_string()));
+            let what = format!("failed to resolve image {name}");
+            let error = ApiError::new(Reason::Invalid, what, error.to_string());
             Failure::Other(error.hint("use a name such as `web:1`, and check the variables in it").into())
         })?;
         let recorded = self.entries.get(name).cloned();
@@ -307,7 +306,7 @@ impl Resolver {
             // The user may not load images, or this machine has another architecture than the nodes.
             Err(error) => {
                 let cause = error.cause();
-                writeln!(session.console.err, "note: failed to load image {name}: {}", escape_control_chars(&cause))?;
+                writeln!(session.console.err, "note: failed to load image {name}: {cause}")?;
                 return match look_up(session, name, name).await? {
                     Some(entry) => Ok(entry),
                     None => Ok(Entry::pulled(node::pull(session, name).await?, None, session.clock.wall().as_second())),
@@ -371,5 +370,5 @@ fn if_obtainable(result: Result<ImageDescription, Failure>) -> Result<Option<Ima
 
 /// Reports a failure that the command survives.
 fn note(session: &mut Session<'_>, error: &ApiError, remedy: &str) -> io::Result<()> {
-    writeln!(session.console.err, "note: {}: {}; {remedy}", error.what, escape_control_chars(&error.because))
+    writeln!(session.console.err, "note: {}: {}; {remedy}", error.what, error.because)
 }

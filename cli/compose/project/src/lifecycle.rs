@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_args::compose::{ComposeKill, ComposeRestart, ComposeStart, ComposeStop};
 use quorate_client::{
     error::CliError,
-    output::{escape_control_chars, object_name, progress::Progress},
+    output::{object_name, progress::Progress},
     session::Session,
 };
 use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL};
@@ -377,7 +377,7 @@ async fn wait_for(
             }
         };
         let because = match &state.problem {
-            Some(problem) => format!("{cause}: {}", escape_control_chars(problem)),
+            Some(problem) => format!("{cause}: {problem}"),
             None => cause.to_owned(),
         };
         return Err(start_error(service, reason, because).hint(inventory::explain(session, &workload)));

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 
 use quorate_client::{
     error::CliError,
-    output::escape_control_chars,
     session::{Filter, Session},
 };
 use quorate_compose::{ClaimMount, ClaimOrigin, PROJECT_LABEL, Project, Service, dns_label};
@@ -28,7 +27,7 @@ pub(crate) async fn warn(session: &mut Session<'_>, project: &Project, services:
     let names: BTreeSet<&str> = mounts.iter().map(|mount| mount.claim.as_str()).collect();
     for name in names {
         if let Some(text) = warning(name, &project.id.namespace, &claims) {
-            writeln!(session.console.err, "warning: {}", escape_control_chars(&text))?;
+            writeln!(session.console.err, "warning: {text}")?;
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! `quorate compose pull`: update the images that the next `up` runs. It restarts nothing.
 
 use quorate_args::compose::ComposePull;
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session};
+use quorate_client::{error::CliError, session::Session};
 use quorate_compose::{Options, PullPolicy};
 
 use crate::{
@@ -33,7 +33,7 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments:
             Ok(()) => {}
             Err(Failure::Unobtainable(error)) => {
                 if is_buildable || arguments.ignore_pull_failures {
-                    writeln!(session.console.err, "warning: {}: {}", error.what, escape_control_chars(&error.because))?;
+                    writeln!(session.console.err, "warning: {}: {}", error.what, error.because)?;
                 } else {
                     errors.push(error);
                 }

@@ -14,7 +14,7 @@ use futures_util::FutureExt as _;
 use quorate_args::compose::ComposeRun;
 use quorate_client::{
     error::CliError,
-    output::{Console, escape_control_chars, object_name},
+    output::{Console, Escaping, object_name},
     session::Session,
     terminal::{
         self, InputSource,
@@ -279,16 +279,16 @@ async fn wait_for_start(
         let pod = session.get(&PODS, one_off.pod.name(), ReadConsistency::Linearizable).await?;
         let status = replicas::container_status(&pod, &one_off.container);
         if let Some(cause) = status.and_then(start_failure) {
-            return Err(ApiError::new(Reason::Conflict, FAILED, escape_control_chars(cause)).into());
+            return Err(ApiError::new(Reason::Conflict, FAILED, cause).into());
         }
         if status.is_some_and(|status| status.state().running().is_some() || status.state().terminated().is_some()) {
             return Ok(None);
         }
         if pod.as_pod().is_finished() {
             let cause = pod.as_pod().status().message().unwrap_or("the pod ended before its container started");
-            return Err(ApiError::new(Reason::Conflict, FAILED, escape_control_chars(cause)).into());
+            return Err(ApiError::new(Reason::Conflict, FAILED, cause).into());
         }
-        let problem = readiness::pod_problem(&pod).map(|problem| escape_control_chars(&problem).into_owned());
+        let problem = readiness::pod_problem(&pod);
         if Instant::now() >= deadline {
             let because = problem.unwrap_or_else(|| "its container is still being created".to_owned());
             let what = format!("timed out waiting for {} to start", object_name(&pod));
@@ -380,7 +380,7 @@ async fn attach_late(session: &mut Session<'_>, one_off: &OneOff, keyboard: Inpu
         named_namespace: session.named_namespace.clone(),
         default_namespace: session.default_namespace.clone(),
         clock: Arc::clone(&session.clock),
-        console: Console { out: &mut out, err: &mut err },
+        console: Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
     };
     let send_input = async {
         match stream_io(&mut silent, connect, keyboard, (streams.stdin, false)).await {

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session};
+use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::{
     observed_storage::{self, MOUNTS_KEY},
     record,
@@ -34,7 +34,7 @@ pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<()
                     session.namespace()
                 );
                 let what = format!("failed to start service {}", service.name);
-                errors.push(ApiError::new(Reason::Conflict, what, escape_control_chars(&because)).hint(hint));
+                errors.push(ApiError::new(Reason::Conflict, what, because).hint(hint));
             }
             Err(error) if error.reason != Reason::Forbidden => return Err(error.into()),
             _ => {}
@@ -85,7 +85,7 @@ pub(crate) async fn print_summary(
     for service in services {
         let knows_images = service.images.iter().all(|image| images.contains_key(image));
         let line = summary(service, &cluster, knows_images);
-        writeln!(session.console.out, "{}: {}", service.name, escape_control_chars(&line))?;
+        writeln!(session.console.out, "{}: {line}", service.name)?;
     }
     let unmounted = unmounted_claims(project, &cluster);
     if !unmounted.is_empty() {

@@ -18,7 +18,7 @@ use std::{
 use quorate_args::compose::{ComposeUp, PullFlag};
 use quorate_client::{
     error::CliError,
-    output::{Console, object_name},
+    output::{Console, Escaping, object_name},
     session::Session,
 };
 use quorate_commands::{
@@ -121,7 +121,7 @@ pub(crate) async fn bring_up(
         named_namespace: session.named_namespace.clone(),
         default_namespace: session.default_namespace.clone(),
         clock: Arc::clone(&session.clock),
-        console: Console { out: &mut out, err: &mut err },
+        console: Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
     };
     Box::pin(deploy(&mut redirected, options, settings)).await
 }

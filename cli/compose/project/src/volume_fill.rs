@@ -34,7 +34,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::source::ensure_directories_are_idle;
 use quorate_client::{
     error::CliError,
-    output::{escape_control_chars, object_name},
+    output::object_name,
     session::{Filter, Session},
 };
 use quorate_commands::{
@@ -110,7 +110,7 @@ pub(crate) async fn run(
     };
     let plan = plan::decide(&targets, &facts).map_err(CliError::Api)?;
     for warning in &plan.warnings {
-        writeln!(session.console.err, "warning: {}", escape_control_chars(warning))?;
+        writeln!(session.console.err, "warning: {warning}")?;
     }
     if engine.is_some() {
         for fill in &plan.fills {
@@ -326,12 +326,8 @@ impl Filler<'_> {
             unfinished.insert(key.clone());
             record::write(session, project, UNFINISHED_KEY, &*unfinished).await?;
             let label = format!("Copying {} into volume {claim}", addition.local_path().display());
-            let upload = Upload {
-                client: &client,
-                destination: copier.volume(claim),
-                label: escape_control_chars(&label).into_owned(),
-                stall_timeout: self.step_timeout,
-            };
+            let upload =
+                Upload { client: &client, destination: copier.volume(claim), label, stall_timeout: self.step_timeout };
             upload.announce(session.console.err)?;
             Box::pin(upload.copy_local(addition.directory, Some(addition.sub_path), session.console.err)).await?;
             unfinished.remove(&key);
@@ -382,7 +378,7 @@ impl Filler<'_> {
     async fn copy(&self, session: &mut Session<'_>, copier: &CopyPod, fill: &Fill<'_>) -> Result<Contents, CliError> {
         let (client, mount) = (session.client.clone(), fill.target.mount);
         let destination = copier.volume(&mount.claim);
-        let label = escape_control_chars(&format!("Copying {} into volume {}", fill.source, mount.claim)).into_owned();
+        let label = format!("Copying {} into volume {}", fill.source, mount.claim);
         let upload = Upload { client: &client, destination, label, stall_timeout: self.step_timeout };
         match fill.source {
             Source::Directory(directory) => {

@@ -1,6 +1,7 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use bytes::Bytes;
+use quorate_client::output::Escaping;
 use quorate_client::testing::{MockTransport, run as run_in};
 use quorate_node::recovery::backup::CleanupSummary;
 use quorate_proto::ids::ClusterId;
@@ -26,7 +27,7 @@ async fn save(responses: Vec<Response>, file: &Path, force: bool) -> String {
 
 fn run_offline_captured(verb: &Backup) -> String {
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let mut console = Console { out: &mut out, err: &mut err };
+    let mut console = Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) };
     let result = match verb {
         Backup::Inspect { file, key } => inspect(file, key, &mut console),
         Backup::Keygen { file } => keys::generate(file, &mut console),
@@ -86,7 +87,7 @@ async fn save_to_stdout_writes_only_the_backup() {
         named_namespace: None,
         default_namespace: "default".to_owned(),
         clock: Arc::new(SystemClock::start()),
-        console: Console { out: &mut out, err: &mut err },
+        console: Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
     };
     run(&mut session, verb).await.unwrap();
     assert_eq!(out, golden());
@@ -102,7 +103,13 @@ fn restore_warns_about_duplicate_workloads() {
     for cluster in [None, Some(ClusterId(7))] {
         let restored = RestoreReport { summary: summary.clone(), cluster, cleanup: CleanupSummary::default() };
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        print_restore_result(&restored, &target, "restored", &mut Console { out: &mut out, err: &mut err }).unwrap();
+        print_restore_result(
+            &restored,
+            &target,
+            "restored",
+            &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
+        )
+        .unwrap();
         let output = String::from_utf8(err).unwrap();
         assert!(output.contains("All workloads in the backup start with the node, including cron jobs"), "{output}");
     }

@@ -9,11 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_client::{
-    error::CliError,
-    output::{escape_control_chars, object_name},
-    session::Session,
-};
+use quorate_client::{error::CliError, output::object_name, session::Session};
 use quorate_commands::{compose_state::apply_guard, resource::compose};
 use quorate_compose::{FileSystem, Metadata, Options, PROJECT_LABEL, Project};
 use quorate_dashboard::Manifests;
@@ -95,7 +91,7 @@ fn convert(given: &Manifests, name: &str, err: &mut dyn Write) -> Result<Project
              run `quorate compose up`)",
             shown.display()
         );
-        writeln!(err, "warning: {}", escape_control_chars(&warning))?;
+        writeln!(err, "warning: {warning}")?;
     }
     Ok(project)
 }

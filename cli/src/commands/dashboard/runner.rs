@@ -15,7 +15,7 @@ use quorate_client::{
     client::Client,
     error::CliError,
     in_process::{InProcessTransport, RequestHandler},
-    output::{Console, object_name},
+    output::{Console, Escaping, object_name},
     session::Session,
 };
 use quorate_commands::{
@@ -64,7 +64,7 @@ impl CommandRunner for CliRunner {
             named_namespace: None,
             default_namespace: "default".to_owned(),
             clock: Arc::new(SystemClock::start()),
-            console: Console { out, err },
+            console: Console { out: &mut Escaping::new(out), err: &mut Escaping::new(err) },
         };
         match Box::pin(execute(&mut session, command)).await {
             Ok(()) => Vec::new(),

@@ -8,7 +8,7 @@ use std::{
     sync::OnceLock,
 };
 
-use quorate_client::output::{escape_control_chars, object_name};
+use quorate_client::output::{escape, object_name};
 use quorate_commands::{events, resource::targets::Target};
 use quorate_objects::{
     accessors::Condition,
@@ -53,7 +53,7 @@ pub(super) struct Explanation(String);
 impl Explanation {
     pub(super) fn line(&mut self, depth: usize, text: &str) {
         // Writing to a `String` cannot fail.
-        let _ = writeln!(self.0, "{}{}", "  ".repeat(depth), escape_control_chars(text.trim_end()));
+        let _ = writeln!(self.0, "{}{}", "  ".repeat(depth), escape::line(text.trim_end()));
     }
 
     /// Appends the cause of a finding, and its hint below it.

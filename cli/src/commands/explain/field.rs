@@ -49,11 +49,13 @@ fn row(name: String, field: &Field) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::output::Escaping;
+
     use super::*;
 
     fn run_explain(query: &str) -> String {
         let (mut out, mut err) = (Vec::new(), Vec::<u8>::new());
-        let result = run(query, &mut Console { out: &mut out, err: &mut err });
+        let result = run(query, &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) });
         let message = result.err().map(|failure| format!("{failure}\n")).unwrap_or_default();
         format!("$ {query}\n{}{message}", String::from_utf8(out).unwrap())
     }

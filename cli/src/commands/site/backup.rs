@@ -7,7 +7,7 @@ use quorate_args::{
     site::SiteBackupArgs,
     volume::{BackupArgs, OperationWaitArgs, VolumeCommand},
 };
-use quorate_client::{error::CliError, output::escape_control_chars, session::Session, volumes};
+use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_commands::volume::follow::follow;
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -27,7 +27,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &SiteBackupArgs) -
     let volume_errors = api_errors(back_up_volumes(session, wait).await)?;
     let object_errors = api_errors(back_up_objects(session, wait).await)?;
     if volume_errors.is_empty() && object_errors.is_empty() {
-        writeln!(session.console.out, "The site is backed up in {}.", escape_control_chars(&target.location))?;
+        writeln!(session.console.out, "The site is backed up in {}.", target.location)?;
         return Ok(());
     }
     let state = |errors: &[ApiError]| if errors.is_empty() { "complete" } else { "incomplete" };

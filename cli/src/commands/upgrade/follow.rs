@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_client::{
     error::CliError,
     follower::{Follower, Step},
-    output::{escape_control_chars, progress::Progress},
+    output::progress::Progress,
     session::Session,
 };
 use quorate_proto::{
@@ -63,7 +63,7 @@ pub(super) async fn follow(
             if reported.insert(node.name.clone(), node.state) != Some(node.state) {
                 let reason = node.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
                 let line = format!("node/{} {:?}{reason}", node.name, node.state);
-                writeln!(session.console.out, "{}", escape_control_chars(&line))?;
+                writeln!(session.console.out, "{line}")?;
             }
         }
         if let Some(summary) = conclusion(goal, &status)? {
@@ -93,10 +93,7 @@ fn conclusion(goal: Goal, status: &UpgradeStatus) -> Result<Option<String>, ApiE
             Some(Phase::Stopped) => "run the same command to try again, or `quorate upgrade rollback` to undo it",
             _ => "remove the cause, and run the same command again",
         };
-        let because = escape_control_chars(reason).into_owned();
-        return Err(
-            ApiError::new(Reason::Conflict, format!("the upgrade to {version} has stopped"), because).hint(hint)
-        );
+        return Err(ApiError::new(Reason::Conflict, format!("the upgrade to {version} has stopped"), reason).hint(hint));
     }
     let count = |states: &[NodeState]| status.nodes.iter().filter(|node| states.contains(&node.state)).count();
     let is_busy = count(&[NodeState::Preparing, NodeState::Waiting, NodeState::Restarting, NodeState::Failed]) > 0;

@@ -40,7 +40,16 @@ async fn excess_connections_are_closed_without_affecting_others() {
     for last in 2..=30 {
         held.extend(open(&responder, [127, 0, 1, last], connections_per_client).await);
     }
-    assert_eq!(held.len(), connections, "total limit");
+    assert_eq!(held.len(), connections + 30 * 2, "the shared part, and two for each client");
+    for last in 31..=110 {
+        let guaranteed = open(&responder, [127, 0, 1, last], 3).await;
+        assert_eq!(guaranteed.len(), 2, "each pod of a full node should get its guaranteed share");
+        held.extend(guaranteed);
+    }
+    for last in 111..=130 {
+        held.extend(open(&responder, [127, 0, 1, last], 2).await);
+    }
+    assert_eq!(held.len(), 2 * connections, "total limit");
     assert!(query_from(&responder, [127, 0, 1, 200]).await.is_none());
     assert!(resolves_over_udp(&responder).await, "UDP is unaffected");
 

@@ -36,7 +36,7 @@ pub(crate) fn excess(bound: &BoundPod, usage: &StorageUsage) -> Option<String> {
         over(taken, limit).then(why)
     });
     let of_pod = || {
-        let (limit, taken) = (limit_of_pod(bound)?, usage.volumes.values().chain(usage.containers.values()).sum());
+        let (limit, taken) = (limit_of_pod(bound)?, usage.total());
         let why = || format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}.");
         over(taken, limit).then(why)
     };
@@ -89,8 +89,8 @@ mod tests {
         let limited = pod("10Mi", "30Mi", "5Mi");
         let takes = |cache: u64, free: u64, a: u64, b: u64| {
             let of = |list: [(&str, u64); 2]| list.map(|(name, mib)| (name.to_owned(), mib << 20)).into();
-            let usage =
-                StorageUsage { volumes: of([("cache", cache), ("free", free)]), containers: of([("a", a), ("b", b)]) };
+            let (volumes, containers) = (of([("cache", cache), ("free", free)]), of([("a", a), ("b", b)]));
+            let usage = StorageUsage { volumes, containers, ..StorageUsage::default() };
             excess(&limited, &usage).unwrap_or_default()
         };
         assert_eq!(takes(5, 5, 10, 20), "", "usage at the limit should be allowed");
@@ -100,6 +100,15 @@ mod tests {
             "Pod ephemeral local storage usage exceeds the total limit of containers 40Mi."
         );
         assert_eq!(takes(0, 0, 11, 0), "Container a exceeded its local ephemeral storage limit \"10Mi\".");
+    }
+
+    #[test]
+    fn files_that_the_node_mounts_count_towards_the_pod() {
+        let limited = pod("10Mi", "30Mi", "5Mi");
+        let takes = |etc_files, message_files| StorageUsage { etc_files, message_files, ..StorageUsage::default() };
+        assert_eq!(excess(&limited, &takes(20 << 20, 20 << 20)), None);
+        assert!(excess(&limited, &takes(41 << 20, 0)).is_some());
+        assert!(excess(&limited, &takes(0, 41 << 20)).is_some());
     }
 
     #[test]

@@ -148,11 +148,10 @@ impl Evictor {
     /// Returns the part of a pod's ephemeral storage that is on `disk`.
     async fn disk_usage(&self, pod: &PodRef, disk: &str, sample: &AvailableResources) -> Result<u64, RuntimeError> {
         let usage = self.runtime.usage(pod).await?;
-        let (volumes, containers): (u64, u64) = (usage.volumes.values().sum(), usage.containers.values().sum());
         Ok(match sample.volume_disk.as_deref() {
-            None => volumes + containers,
-            Some(volume_disk) if volume_disk == disk => volumes,
-            Some(_) => containers,
+            None => usage.total(),
+            Some(volume_disk) if volume_disk == disk => usage.on_volume_disk(),
+            Some(_) => usage.on_container_disk(),
         })
     }
 

@@ -8,28 +8,31 @@
 //! Invariant: the result depends only on the pod and the snapshot. A missing source produces an
 //! error that names it.
 
-use std::{collections::BTreeMap, fmt::Write as _, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap};
 
 use quorate_objects::{
     identity::API_SERVICE,
-    k8s::{
-        ByteString,
-        api::core::v1::{ConfigMap, Container, EnvVarSource, ResourceFieldSelector, Secret, Service},
-    },
-    kinds::{CONFIGMAPS, SECRETS, SERVICES},
+    k8s::api::core::v1::{Container, EnvVarSource, ResourceFieldSelector},
+    kinds::SERVICES,
     meta::quantity::Quantity,
+    object::Object,
     pod::resources::{effective_limit, request},
-    snapshot::{Snapshot, Stored},
+    snapshot::Snapshot,
 };
-use serde::de::DeserializeOwned;
 
 use crate::{
     Ipv6Config,
-    pod::{BoundPod, cgroup_limits::MachineCapacity, source_error::SourceError},
+    pod::{
+        BoundPod,
+        cgroup_limits::MachineCapacity,
+        expansion::{Allowance, Variables},
+        source::{Source, SourceKind},
+        source_error::SourceError,
+    },
 };
 
-/// The keys and values of a ConfigMap or Secret.
-pub(crate) type Entries = BTreeMap<String, Vec<u8>>;
+/// The keys and values of a Secret.
+type Entries = BTreeMap<String, Vec<u8>>;
 
 /// The facts about a pod that are known only after scheduling.
 #[derive(Debug, Clone, Copy)]
@@ -45,83 +48,62 @@ pub(crate) struct PodLocation<'a> {
 /// Returns the environment variables of a container.
 ///
 /// # Errors
-/// Fails if a required source is missing or unsupported.
+/// Fails if a required source is missing or unsupported, or if the variables exceed the allowance.
 pub(crate) fn variables(
     bound: &BoundPod,
     container: &Container,
     snapshot: &Snapshot,
     location: PodLocation<'_>,
-) -> Result<Vec<(String, String)>, SourceError> {
+    allowance: &mut Allowance,
+) -> Result<Variables, SourceError> {
     let namespace = &bound.reference.namespace;
-    let mut known: BTreeMap<String, String> = BTreeMap::new();
-    // As in Kubernetes, `enableServiceLinks` does not affect the API server's Service.
-    let api_service = snapshot.find(&SERVICES, Some("default"), API_SERVICE);
-    if let Some(service) = api_service.and_then(|stored| stored.object.view::<Service>().ok()) {
-        known.extend(service_variables(API_SERVICE, &service));
-    }
-    if bound.spec.enable_service_links != Some(false) {
-        for stored in snapshot.list_in(&SERVICES, namespace) {
-            if let Ok(service) = stored.object.view::<Service>() {
-                known.extend(service_variables(stored.object.name(), &service));
-            }
-        }
-    }
-    for source in container.env_from.iter().flatten() {
-        let prefix = source.prefix.as_deref().unwrap_or_default();
-        let mut entries = BTreeMap::new();
-        if let Some(from) = &source.config_map_ref {
-            entries = config_map_text(snapshot, namespace, &from.name, from.optional)?.unwrap_or_default();
-        } else if let Some(from) = &source.secret_ref {
-            entries = secret(snapshot, namespace, &from.name, from.optional)?.unwrap_or_default();
-        }
-        for (name, value) in entries {
-            known.insert(format!("{prefix}{name}"), String::from_utf8_lossy(&value).into_owned());
+    let too_large = |name: &str, limit| SourceError::VariableTooLarge { name: name.to_owned(), limit };
+    let mut known = service_links(bound, snapshot, allowance)?;
+    for from in container.env_from.iter().flatten() {
+        let source = if let Some(map) = &from.config_map_ref {
+            Source::find(SourceKind::ConfigMapVariables, snapshot, namespace, &map.name, map.optional)?
+        } else if let Some(secret) = &from.secret_ref {
+            Source::find(SourceKind::Secret, snapshot, namespace, &secret.name, secret.optional)?
+        } else {
+            continue;
+        };
+        for key in source.keys() {
+            let name = format!("{}{key}", from.prefix.as_deref().unwrap_or_default());
+            let bytes = source.value(key)?.unwrap_or_default();
+            let value = String::from_utf8_lossy(&bytes);
+            allowance.charge_variable(&name, value.len()).map_err(|limit| too_large(&name, limit))?;
+            known.insert(name, value.into_owned());
         }
     }
     for variable in container.env.iter().flatten() {
+        let name = &variable.name;
         let value = match (variable.value.as_deref().unwrap_or_default(), &variable.value_from) {
-            ("", Some(source)) => resolve_value_from(bound, container, snapshot, location, source)?,
-            (text, _) => Some(expand(text, &known)),
-        };
-        if let Some(value) = value {
-            known.insert(variable.name.clone(), value);
-        }
-    }
-    Ok(known.into_iter().collect())
-}
-
-/// Expands `$(NAME)` to the variable's value and `$$` to `$`. References to undefined variables are
-/// left unchanged.
-pub(crate) fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
-    expand_checked(text, variables).0
-}
-
-/// Like [`expand`], but also returns the name of an undefined variable, if any.
-pub(crate) fn expand_checked<'a>(text: &'a str, variables: &BTreeMap<String, String>) -> (String, Option<&'a str>) {
-    let mut unknown = None;
-    let mut result = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        result.push_str(&rest[..at]);
-        rest = &rest[at + 1..];
-        if let Some(after) = rest.strip_prefix('$') {
-            result.push('$');
-            rest = after;
-        } else if let Some((name, after)) = rest.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
-            match variables.get(name) {
-                Some(value) => result.push_str(value),
-                None => {
-                    unknown = Some(name);
-                    _ = write!(result, "$({name})");
-                }
+            ("", Some(source)) => {
+                let Some(value) = resolve_value_from(bound, container, snapshot, location, source)? else { continue };
+                allowance.charge_variable(name, value.len()).map(|()| value)
             }
-            rest = after;
-        } else {
-            result.push('$');
+            (text, _) => allowance.expand_variable(name, text, &known),
+        };
+        known.insert(name.clone(), value.map_err(|limit| too_large(name, limit))?);
+    }
+    Ok(known)
+}
+
+/// Returns the variables that describe Services.
+fn service_links(bound: &BoundPod, snapshot: &Snapshot, allowance: &mut Allowance) -> Result<Variables, SourceError> {
+    // As in Kubernetes, `enableServiceLinks` does not affect the API server's Service.
+    let api_service = snapshot.find(&SERVICES, Some("default"), API_SERVICE);
+    let is_enabled = bound.spec.enable_service_links != Some(false);
+    let own = is_enabled.then(|| snapshot.list_in(&SERVICES, &bound.reference.namespace));
+    let mut links = Variables::new();
+    for object in api_service.into_iter().chain(own.into_iter().flatten()).map(|stored| &stored.object) {
+        for (name, value) in service_variables(object) {
+            let too_large = |limit| SourceError::ServiceLinksTooLarge { service: object.name().to_owned(), limit };
+            allowance.charge_variable(&name, value.len()).map_err(too_large)?;
+            links.insert(name, value);
         }
     }
-    result.push_str(rest);
-    (result, unknown)
+    Ok(links)
 }
 
 fn resolve_value_from(
@@ -132,26 +114,25 @@ fn resolve_value_from(
     source: &EnvVarSource,
 ) -> Result<Option<String>, SourceError> {
     let namespace = &bound.reference.namespace;
-    let entry =
-        |entries: Option<Entries>, kind: &'static str, name: &str, key: &str, optional: Option<bool>| match entries
-            .and_then(|mut entries| entries.remove(key))
-        {
-            Some(value) => Ok(Some(String::from_utf8_lossy(&value).into_owned())),
-            None if optional == Some(true) => Ok(None),
-            None => Err(SourceError::KeyNotFound {
-                kind,
-                namespace: namespace.clone(),
-                name: name.to_owned(),
-                key: key.to_owned(),
-            }),
-        };
+    let entry = |kind: SourceKind, name: &str, key: &str, optional: Option<bool>| match Source::find(
+        kind, snapshot, namespace, name, optional,
+    )?
+    .value(key)?
+    {
+        Some(value) => Ok(Some(String::from_utf8_lossy(&value).into_owned())),
+        None if optional == Some(true) => Ok(None),
+        None => Err(SourceError::KeyNotFound {
+            kind: if kind == SourceKind::Secret { "Secret" } else { "ConfigMap" },
+            namespace: namespace.clone(),
+            name: name.to_owned(),
+            key: key.to_owned(),
+        }),
+    };
     if let Some(key) = &source.config_map_key_ref {
-        let entries = config_map_text(snapshot, namespace, &key.name, key.optional)?;
-        return entry(entries, "ConfigMap", &key.name, &key.key, key.optional);
+        return entry(SourceKind::ConfigMapVariables, &key.name, &key.key, key.optional);
     }
     if let Some(key) = &source.secret_key_ref {
-        let entries = secret(snapshot, namespace, &key.name, key.optional)?;
-        return entry(entries, "Secret", &key.name, &key.key, key.optional);
+        return entry(SourceKind::Secret, &key.name, &key.key, key.optional);
     }
     if let Some(field) = &source.field_ref {
         return self::field(bound, location, &field.field_path).map(Some);
@@ -225,101 +206,45 @@ pub(crate) fn resource(
     Ok((amount / divisor + i64::from(amount % divisor > 0)).to_string())
 }
 
-/// Returns the entries of a ConfigMap, or `None` if it is optional and missing.
-pub(crate) fn config_map(
-    snapshot: &Snapshot,
-    namespace: &str,
-    name: &str,
-    optional: Option<bool>,
-) -> Result<Option<Entries>, SourceError> {
-    let Some(map) = find_config_map(snapshot, namespace, name, optional)? else { return Ok(None) };
-    let binary = map.binary_data.unwrap_or_default().into_iter().map(|(key, ByteString(value))| (key, value));
-    let texts = map.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes()));
-    Ok(Some(texts.chain(binary).collect()))
-}
-
-/// Returns the ConfigMap entries that can become variables. As in Kubernetes, `binaryData` is only
-/// for files.
-fn config_map_text(
-    snapshot: &Snapshot,
-    namespace: &str,
-    name: &str,
-    optional: Option<bool>,
-) -> Result<Option<Entries>, SourceError> {
-    let map = find_config_map(snapshot, namespace, name, optional)?;
-    Ok(map.map(|map| map.data.unwrap_or_default().into_iter().map(|(key, value)| (key, value.into_bytes())).collect()))
-}
-
-fn find_config_map(
-    snapshot: &Snapshot,
-    namespace: &str,
-    name: &str,
-    optional: Option<bool>,
-) -> Result<Option<ConfigMap>, SourceError> {
-    decode_source(snapshot.find(&CONFIGMAPS, Some(namespace), name), "configmap", name, optional)
-}
-
-/// Returns the entries of a Secret, or `None` if it is optional and missing.
-pub(crate) fn secret(
-    snapshot: &Snapshot,
-    namespace: &str,
-    name: &str,
-    optional: Option<bool>,
-) -> Result<Option<Entries>, SourceError> {
-    let stored = snapshot.find(&SECRETS, Some(namespace), name);
-    let Some(secret) = decode_source::<Secret>(stored, "secret", name, optional)? else { return Ok(None) };
-    Ok(Some(secret.data.unwrap_or_default().into_iter().map(|(key, ByteString(value))| (key, value)).collect()))
-}
-
-/// Decodes a ConfigMap or Secret. Returns `None` if it is optional and missing.
-fn decode_source<T: DeserializeOwned>(
-    stored: Option<&Arc<Stored>>,
-    kind: &'static str,
-    name: &str,
-    optional: Option<bool>,
-) -> Result<Option<T>, SourceError> {
-    let name = name.to_owned();
-    match stored {
-        Some(stored) => stored.object.view().map(Some).map_err(|source| SourceError::Malformed { kind, name, source }),
-        None if optional == Some(true) => Ok(None),
-        None => Err(SourceError::NotFound { kind, name }),
-    }
+/// Returns all entries of a Secret.
+pub(crate) fn secret(snapshot: &Snapshot, namespace: &str, name: &str) -> Result<Entries, SourceError> {
+    let source = Source::find(SourceKind::Secret, snapshot, namespace, name, None)?;
+    let entry = |key: &str| Ok((key.to_owned(), source.value(key)?.map(Cow::into_owned).unwrap_or_default()));
+    source.keys().map(entry).collect()
 }
 
 /// Returns the variables for a Service with a cluster IP: those of Kubernetes (`WEB_SERVICE_HOST`)
-/// and those of Docker links.
-fn service_variables(name: &str, service: &Service) -> Vec<(String, String)> {
-    let Some(spec) = &service.spec else { return Vec::new() };
-    let (Some(address), Some(ports)) = (spec.cluster_ip.as_deref(), spec.ports.as_deref()) else { return Vec::new() };
-    let Some(first) = ports.first().filter(|_| !address.is_empty() && address != "None") else { return Vec::new() };
+/// and those of Docker links. They are built port by port, so that a limit can end the work early.
+fn service_variables(service: &Object) -> impl Iterator<Item = (String, String)> {
+    let address = service.as_service().cluster_ip().unwrap_or_default();
+    let ports = if address.is_empty() || address == "None" { &[] } else { service.as_service().ports() };
     let variable = |name: &str| name.to_ascii_uppercase().replace('-', "_");
-    let prefix = variable(name);
+    let prefix = variable(service.name());
     let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
-    let mut variables = vec![
-        (format!("{prefix}_SERVICE_HOST"), address.to_owned()),
-        (format!("{prefix}_SERVICE_PORT"), first.port.to_string()),
-    ];
-    for (index, port) in ports.iter().enumerate() {
-        let protocol = port.protocol.as_deref().unwrap_or("TCP");
-        let url = format!("{}://{host}:{}", protocol.to_ascii_lowercase(), port.port);
-        if let Some(name) = port.name.as_deref().filter(|name| !name.is_empty()) {
-            variables.push((format!("{prefix}_SERVICE_PORT_{}", variable(name)), port.port.to_string()));
-        }
+    ports.iter().enumerate().flat_map(move |(index, port)| {
+        let number = port["port"].to_string();
+        let protocol = port["protocol"].as_str().unwrap_or("TCP");
+        let url = format!("{}://{host}:{number}", protocol.to_ascii_lowercase());
+        let mut variables = Vec::new();
         if index == 0 {
+            variables.push((format!("{prefix}_SERVICE_HOST"), address.to_owned()));
+            variables.push((format!("{prefix}_SERVICE_PORT"), number.clone()));
             variables.push((format!("{prefix}_PORT"), url.clone()));
         }
-        let port_prefix = format!("{prefix}_PORT_{}_{}", port.port, protocol.to_ascii_uppercase());
+        if let Some(name) = port["name"].as_str().filter(|name| !name.is_empty()) {
+            variables.push((format!("{prefix}_SERVICE_PORT_{}", variable(name)), number.clone()));
+        }
+        let port_prefix = format!("{prefix}_PORT_{number}_{}", protocol.to_ascii_uppercase());
         variables.push((format!("{port_prefix}_PROTO"), protocol.to_ascii_lowercase()));
-        variables.push((format!("{port_prefix}_PORT"), port.port.to_string()));
+        variables.push((format!("{port_prefix}_PORT"), number));
         variables.push((format!("{port_prefix}_ADDR"), address.to_owned()));
         variables.push((port_prefix, url));
-    }
-    variables
+        variables
+    })
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use quorate_objects::object::Object;
     use quorate_proto::kv::txn::Txn;
     use serde_json::{Value, json};
 
@@ -347,8 +272,7 @@ pub(crate) mod tests {
             ipv6: crate::Ipv6Config::default(),
             machine,
         };
-        variables(&bound, &bound.spec.containers[0], &snapshot(objects), location)
-            .map(|list| list.into_iter().collect())
+        variables(&bound, &bound.spec.containers[0], &snapshot(objects), location, &mut Allowance::among(1))
             .map_err(|error| error.to_string())
     }
 
@@ -433,5 +357,22 @@ pub(crate) mod tests {
             ("MY_DB_SERVICE_PORT_SQL", "5432"),
         ];
         assert_eq!(found, expected.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+    }
+
+    #[test]
+    fn repetition_ends_at_what_a_process_accepts() {
+        let settings = [config(&json!({"large": "x".repeat(100 << 10)}))];
+        let mut doubling = vec![json!({"name": "V0", "value": "x".repeat(100)})];
+        doubling.extend((0..16).map(|n| json!({"name": format!("V{}", n + 1), "value": format!("$(V{n})$(V{n})")})));
+        let key = json!({"name": "X", "valueFrom": {"configMapKeyRef": {"name": "settings", "key": "large"}}});
+        let whole = json!({"configMapRef": {"name": "settings"}, "prefix": "P_"});
+        for (container, expected) in [
+            (json!({"name": "c", "env": doubling}), "the variable V11 is longer than 128 KiB"),
+            (json!({"name": "c", "env": vec![key; 21]}), "the variable X takes"),
+            (json!({"name": "c", "envFrom": vec![whole; 21]}), "the variable P_large takes"),
+        ] {
+            let error = resolve_env(&container, &settings).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
     }
 }

@@ -5,6 +5,8 @@
 use quorate_objects::meta::quantity::QuantityError;
 use thiserror::Error;
 
+use crate::pod::expansion::ExpansionError;
+
 /// A ConfigMap, Secret, pod field or container resource that cannot be read.
 #[derive(Debug, Error)]
 pub(crate) enum SourceError {
@@ -24,4 +26,8 @@ pub(crate) enum SourceError {
     UnsupportedResource { path: String },
     #[error(transparent)]
     Divisor(QuantityError),
+    #[error("the variable {name:.64} {limit}")]
+    VariableTooLarge { name: String, limit: ExpansionError },
+    #[error("a variable of the Service {service} {limit}; set `enableServiceLinks: false`")]
+    ServiceLinksTooLarge { service: String, limit: ExpansionError },
 }

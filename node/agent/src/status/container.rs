@@ -26,6 +26,9 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 /// The signal numbers of Linux.
 const SIGNALS: RangeInclusive<i32> = 1..=64;
 
+/// The containers of a pod share this size for their termination messages, as in the kubelet.
+const MAX_POD_MESSAGE_BYTES: usize = 12 << 10;
+
 /// The result of evaluating one container.
 pub(super) struct ContainerReport {
     /// The container's entry in the pod status.
@@ -223,6 +226,8 @@ fn terminated(inputs: StatusInputs<'_>, container: &Container) -> Option<Value> 
     };
     let code = interrupted_exit::exit_code(inputs.bound, container, inputs.observed).unwrap_or(*own_code);
     let was_interrupted = code != *own_code;
+    let share = MAX_POD_MESSAGE_BYTES / inputs.bound.containers().count().max(1);
+    let termination_message = &termination_message[..termination_message.floor_char_boundary(share)];
     let reason = match code {
         _ if *out_of_memory => "OOMKilled",
         0 => "Completed",

@@ -10,6 +10,10 @@ use quorate_proto::{clock::Instant, kv::txn::Document, rpc::StatusUpdate};
 use quorate_runtime::PodRef;
 use serde_json::{Value, json};
 
+/// Maximum size of a reported message. It can quote the pod's spec, and an event that the API server refuses
+/// as too large would hold up the updates of all pods.
+const MAX_MESSAGE_BYTES: usize = 16 << 10;
+
 /// Maximum burst of events per pod, as in the kubelet.
 const BURST: u32 = 25;
 /// Interval at which the token bucket gains one event.
@@ -55,7 +59,7 @@ impl Event {
             "involvedObject": object,
             "type": if self.warning { "Warning" } else { "Normal" },
             "reason": self.reason,
-            "message": self.message,
+            "message": &self.message[..self.message.floor_char_boundary(MAX_MESSAGE_BYTES)],
             // Tools select the events of nodes by this source.
             "source": {"component": "kubelet", "host": node},
             "reportingComponent": "quorate-agent",

@@ -8,18 +8,17 @@
 //! sent. An acknowledged status is resent only if another writer changed the pod and the status
 //! still differs.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_proto::{
     kv::txn::{Document, Revision},
-    limits::backoff::Backoff,
+    limits::{
+        backoff::Backoff,
+        fair_queue::{FairQueue, in_turns},
+    },
     rpc::StatusUpdate,
     task_health::TaskHandle,
 };
@@ -34,7 +33,7 @@ use crate::pod::BoundPod;
 pub const MAX_UPDATES: usize = 64;
 /// Maximum total size in bytes of the documents in one report. A single update is far smaller.
 pub const MAX_REPORT_BYTES: usize = 512 << 10;
-/// Maximum number of queued events. The oldest are dropped first.
+/// Maximum number of queued events. Beyond it, the namespace with the most loses its oldest.
 const MAX_EVENTS: usize = 1024;
 /// Initial retry delay, which doubles up to [`MAX_RETRY_DELAY`].
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -72,7 +71,8 @@ pub(crate) struct Outbox {
 struct State {
     /// Keyed by pod UID.
     pods: BTreeMap<String, Entry>,
-    events: VecDeque<StatusUpdate>,
+    /// By namespace. The node's own updates have the empty one.
+    events: FairQueue<String, StatusUpdate>,
 }
 
 #[derive(Debug)]
@@ -162,14 +162,17 @@ impl Outbox {
         }
     }
 
-    /// Queues an event.
-    pub(crate) fn push_event(&self, event: StatusUpdate) {
+    /// Queues an event about a pod in `namespace`.
+    pub(crate) fn push_event(&self, namespace: &str, event: StatusUpdate) {
         let mut state = self.state.lock();
-        if state.events.len() == MAX_EVENTS {
-            state.events.pop_front();
-        }
-        state.events.push_back(event);
+        state.events.push(namespace.to_owned(), event);
+        state.events.shed(MAX_EVENTS);
         self.changed.notify_one();
+    }
+
+    /// Queues an update that belongs to no namespace.
+    pub(crate) fn push_node_update(&self, update: StatusUpdate) {
+        self.push_event("", update);
     }
 
     /// Drops the entries of pods that are no longer bound to this node.
@@ -184,7 +187,7 @@ impl Outbox {
             PodReport::Status(status) if status["phase"] == "Pending" => Urgency::CanWait,
             PodReport::Status(_) | PodReport::Gone => Urgency::Immediate,
         });
-        let events = state.events.iter().take(MAX_UPDATES).enumerate().map(|(index, update)| match update {
+        let events = state.events.items().take(MAX_UPDATES).enumerate().map(|(index, update)| match update {
             StatusUpdate::Event { .. } | StatusUpdate::Image { .. } | StatusUpdate::ImageReplaced { .. }
                 if index + 1 < MAX_UPDATES =>
             {
@@ -202,12 +205,13 @@ impl Outbox {
     }
 
     /// Builds the next report within the size limits: pending pod updates, then events from oldest
-    /// to newest.
+    /// to newest. In both, the namespaces take turns.
     fn next_batch(&self) -> Batch {
         let mut state = self.state.lock();
         let mut batch = Batch::default();
         let mut bytes = 0;
-        for (uid, entry) in &state.pods {
+        let pending: Vec<(&String, &Entry)> = state.pods.iter().filter(|(_, entry)| entry.is_pending).collect();
+        for (uid, entry) in in_turns(pending, |(_, entry)| entry.pod.namespace.clone()) {
             let Some(report) = entry.pending() else { continue };
             let update = entry.to_update(report);
             bytes += size(&update);
@@ -217,15 +221,14 @@ impl Outbox {
             batch.updates.push(update);
             batch.pod_reports.push((uid.clone(), report.clone(), entry.stored.0));
         }
-        while let Some(event) = state.events.front() {
-            bytes += size(event);
+        while let Some((namespace, event)) = state.events.pop() {
+            bytes += size(&event);
             if !batch.updates.is_empty() && bytes > MAX_REPORT_BYTES || batch.updates.len() == MAX_UPDATES {
+                state.events.put_back(namespace, event);
                 break;
             }
-            if let Some(event) = state.events.pop_front() {
-                batch.updates.push(event.clone());
-                batch.events.push(event);
-            }
+            batch.updates.push(event.clone());
+            batch.events.push((namespace, event));
         }
         batch
     }
@@ -242,11 +245,10 @@ impl Outbox {
 
     fn requeue_events(&self, batch: Batch) {
         let mut state = self.state.lock();
-        for event in batch.events.into_iter().rev() {
-            if state.events.len() < MAX_EVENTS {
-                state.events.push_front(event);
-            }
+        for (namespace, event) in batch.events.into_iter().rev() {
+            state.events.put_back(namespace, event);
         }
+        state.events.shed(MAX_EVENTS);
     }
 
     /// Sends pending updates as they become due.
@@ -285,7 +287,8 @@ impl Outbox {
 struct Batch {
     updates: Vec<StatusUpdate>,
     pod_reports: Vec<(String, PodReport, Revision)>,
-    events: Vec<StatusUpdate>,
+    /// Each with its namespace.
+    events: Vec<(String, StatusUpdate)>,
 }
 
 impl Entry {
@@ -359,9 +362,21 @@ mod tests {
         sleep(2 * LATENCY).await;
 
         let start = Instant::now();
-        outbox.push_event(StatusUpdate::Event { event: Document("{}".into()) });
+        outbox.push_event("shop", StatusUpdate::Event { event: Document("{}".into()) });
         sleep(LATENCY).await;
         set_status(json!({"phase": "Running"}));
         assert_eq!((reports.recv().await, start.elapsed()), (Some(2), LATENCY));
+    }
+
+    #[test]
+    fn flood_of_events_neither_drops_nor_delays_those_of_another_namespace() {
+        let outbox = Outbox::default();
+        let event = |text: &'static str| StatusUpdate::Event { event: Document(text.into()) };
+        let flood = || (0..2 * MAX_EVENTS).for_each(|_| outbox.push_event("lab", event("flood")));
+        flood();
+        outbox.push_event("shop", event("important"));
+        flood();
+        assert_eq!(outbox.state.lock().events.len(), MAX_EVENTS);
+        assert_eq!(outbox.next_batch().updates[1], event("important"));
     }
 }

@@ -13,13 +13,14 @@ use futures_util::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use quorate_objects::meta::quantity::Quantity;
+use quorate_offload::{FairSlots, Slot};
 use quorate_proto::kv::txn::Revision;
 use quorate_runtime::{
     ContainerSpec, FailureCause, Limits, PodRef, ProbeResult, ReplicatedMounts, Runtime, RuntimeError, RuntimeInfo,
     SandboxSpec, StorageUsage,
 };
 use tokio::{
-    sync::{Notify, Semaphore, SemaphorePermit, mpsc, watch},
+    sync::{Notify, mpsc, watch},
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -56,8 +57,10 @@ mod image_choice;
 mod image_pull;
 mod mount;
 
-/// Maximum number of concurrent image pulls. More would only share the same bandwidth.
-const PARALLEL_PULLS: usize = 3;
+/// Number of namespaces that can each pull an image, however slow the pulls of the others are.
+const PULLING_NAMESPACES: usize = 8;
+/// The same for starts. It is lower, because a start has a deadline and keeps a core busy.
+const STARTING_NAMESPACES: usize = 4;
 
 /// Timeout of a `postStart` hook. Kubernetes has no limit, but a hook that takes an hour is a
 /// mistake.
@@ -171,19 +174,19 @@ pub(crate) struct ActionExecutor {
 
 /// The state by which concurrent actions coordinate.
 pub(crate) struct InFlight {
-    starts: Semaphore,
-    pulls: Semaphore,
+    starts: FairSlots,
+    pulls: FairSlots,
     /// The `preStop` hooks of stopping containers. Each runs once, even if the stop is repeated. An
     /// entry is removed with its container.
     hooks: Mutex<PreStopHooks>,
 }
 
 impl InFlight {
-    /// `parallel_starts` is the maximum number of concurrent starts. Zero counts as one.
-    pub(crate) fn new(parallel_starts: usize) -> Self {
+    /// The arguments are the numbers for a namespace that is alone. Zero counts as one.
+    pub(crate) fn new(parallel_starts: usize, parallel_pulls: usize) -> Self {
         Self {
-            starts: Semaphore::new(parallel_starts.max(1)),
-            pulls: Semaphore::new(PARALLEL_PULLS),
+            starts: FairSlots::new(parallel_starts, STARTING_NAMESPACES),
+            pulls: FairSlots::new(parallel_pulls, PULLING_NAMESPACES),
             hooks: Mutex::default(),
         }
     }
@@ -410,7 +413,7 @@ impl ActionExecutor {
     }
 
     async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
-        let _permit = self.in_flight.starts.acquire().await;
+        let _permit = self.in_flight.starts.acquire(&sandbox.pod.namespace).await;
         let started = self.runtime.start_sandbox(sandbox).await;
         if !matches!(started, Err(RuntimeError::NotFound(_))) {
             return started;
@@ -460,7 +463,7 @@ impl ActionExecutor {
         }
         // This precedes the permit, so that a frozen pod delays no other.
         let _thawed = self.claims.share().await;
-        let permit = self.start_permit(replicated).await;
+        let permit = self.start_permit(pod, replicated).await;
         // The pull may have taken minutes. The next plan says what the container waits for.
         if self.is_withdrawn(replicated) {
             return Ok(Outcome::Done);
@@ -480,7 +483,7 @@ impl ActionExecutor {
             if cancel.is_cancelled() {
                 return Ok(Outcome::Done);
             }
-            (Some(client), self.start_permit(replicated).await)
+            (Some(client), self.start_permit(pod, replicated).await)
         } else {
             (None, permit)
         };
@@ -505,10 +508,9 @@ impl ActionExecutor {
 
     /// Waits until a container may start. One with replicated volumes holds no permit, because its
     /// start hangs if they freeze, and would then block those of other pods.
-    async fn start_permit(&self, replicated: &PodMounts) -> Option<SemaphorePermit<'_>> {
-        // The semaphore is never closed.
-        let permit = self.in_flight.starts.acquire().await.ok();
-        permit.filter(|_| replicated.is_empty())
+    async fn start_permit(&self, pod: &PodRef, replicated: &PodMounts) -> Option<Slot<'_>> {
+        let permit = self.in_flight.starts.acquire(&pod.namespace).await;
+        replicated.is_empty().then_some(permit)
     }
 
     fn is_withdrawn(&self, replicated: &PodMounts) -> bool {

@@ -595,6 +595,13 @@ fn plan_start(
         plan.waiting.insert(name.clone(), why);
         return false;
     }
+    // Each start that ends causes another plan, which must not expand the specs of all the others again.
+    if context.busy.contains(name) && !context.backoff_until.contains_key(name) {
+        if attempt == 0 {
+            plan.waiting.entry(name.clone()).or_insert_with(|| Waiting::new(WaitingReason::ContainerCreating, ""));
+        }
+        return true;
+    }
     match runtime_spec::container_spec(bound, container, context.snapshot, start_context) {
         Ok(spec) => {
             let list = match stage {

@@ -33,12 +33,16 @@ use crate::{
     pod::{
         BoundPod, cgroup_limits,
         env::{self, PodLocation},
+        expansion::Allowance,
         run_as::{self, RunAs},
     },
+    probe,
     volume::{
         csi, empty_dir,
         error::{MountError, VolumeError},
-        persistent, projected, token,
+        persistent,
+        projected::Projector,
+        token,
     },
 };
 
@@ -192,18 +196,22 @@ pub(crate) fn container_spec(
     snapshot: &Snapshot,
     context: StartContext<'_>,
 ) -> Result<ContainerSpec, ContainerConfigError> {
-    let env = env::variables(bound, container, snapshot, context.location)?;
-    let known: BTreeMap<String, String> = env.iter().cloned().collect();
-    let expand = |list: &Option<Vec<String>>| -> Vec<String> {
-        list.iter().flatten().map(|text| env::expand(text, &known)).collect()
-    };
+    let too_large = |field| move |limit| ContainerConfigError::TooLarge { field, limit };
+    let mut allowance = Allowance::among(bound.containers().count());
+    let known = env::variables(bound, container, snapshot, context.location, &mut allowance)?;
+    let command = allowance.expand_words(container.command.as_deref(), &known).map_err(too_large("`command`"))?;
+    let args = allowance.expand_words(container.args.as_deref(), &known).map_err(too_large("`args`"))?;
+    probe::charge_commands(container, &mut allowance).map_err(too_large("a probe's command"))?;
     let own = container.security_context.clone().unwrap_or_default();
     let pod = bound.spec.security_context.clone().unwrap_or_default();
+    // Each container's spec repeats the pod's groups.
+    let groups = pod.supplemental_groups.as_deref().unwrap_or_default();
+    allowance.charge_memory(size_of_val(groups)).map_err(too_large("`supplementalGroups`"))?;
     let selinux = selinux_label(own.se_linux_options.as_ref().or(pod.se_linux_options.as_ref()));
     let has_level = selinux.level.is_some() || selinux_label(pod.se_linux_options.as_ref()).level.is_some();
     let pod_volumes = PodVolumes { bound, snapshot, paths: context.volumes };
-    let mounts = pod_volumes.mounts(container, &known, has_level)?;
-    let image_mounts = pod_volumes.image_mounts(container, &known)?;
+    let mounts = pod_volumes.mounts(container, &known, &mut allowance, has_level)?;
+    let image_mounts = pod_volumes.image_mounts(container, &known, &mut allowance)?;
     let options = container_options(bound, &container.name, snapshot)?;
     let RunAs { user, run_as_non_root } = run_as::resolve(&pod, &own, options.user.as_deref())?;
     let privileged = own.privileged == Some(true);
@@ -221,9 +229,9 @@ pub(crate) fn container_spec(
         sandbox: context.sandbox.to_owned(),
         image: container.image.clone().unwrap_or_default(),
         image_id: String::new(),
-        command: expand(&container.command),
-        args: expand(&container.args),
-        env,
+        command,
+        args,
+        env: known.into_iter().collect(),
         working_dir: container.working_dir.clone(),
         user,
         run_as_non_root,
@@ -331,7 +339,7 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     let version =
         |kind, name: &str| snapshot.find(kind, Some(&bound.reference.namespace), name).map(|stored| stored.modified);
     token::version(bound, snapshot).hash(&mut hasher);
-    let fields = (&bound.metadata.labels, &bound.metadata.annotations);
+    let mut uses_metadata = false;
     for volume in volumes_to_set_up(bound, snapshot) {
         // A new ephemeral container may use a volume that no container has used so far.
         volume.name.hash(&mut hasher);
@@ -347,14 +355,15 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
             // Only the bound volume name matters.
             claim.as_claim().volume_name().hash(&mut hasher);
         } else if volume.downward_api.is_some() {
-            fields.hash(&mut hasher);
+            uses_metadata = true;
         }
         for source in volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten()) {
             source.config_map.as_ref().map(|map| version(&CONFIGMAPS, &map.name)).hash(&mut hasher);
             source.secret.as_ref().map(|secret| version(&SECRETS, &secret.name)).hash(&mut hasher);
-            source.downward_api.as_ref().map(|_| fields).hash(&mut hasher);
+            uses_metadata |= source.downward_api.is_some();
         }
     }
+    uses_metadata.then_some((&bound.metadata.labels, &bound.metadata.annotations)).hash(&mut hasher);
     hasher.finish()
 }
 
@@ -381,28 +390,29 @@ pub(crate) fn volumes(
     snapshot: &Snapshot,
     location: PodLocation<'_>,
 ) -> Result<Vec<Volume>, MountError> {
-    let wanted = volumes_to_set_up(bound, snapshot).into_iter();
-    wanted.map(|volume| resolve_volume(bound, snapshot, location, volume)).collect()
+    let mut projector = Projector::new(bound, snapshot, location);
+    volumes_to_set_up(bound, snapshot).into_iter().map(|volume| resolve_volume(&mut projector, volume)).collect()
 }
 
 /// Like [`volumes`], but leaves out those whose source is missing or invalid.
 pub(crate) fn available_volumes(bound: &BoundPod, snapshot: &Snapshot, location: PodLocation<'_>) -> Vec<Volume> {
-    let wanted = volumes_to_set_up(bound, snapshot).into_iter();
-    wanted.filter_map(|volume| resolve_volume(bound, snapshot, location, volume).ok()).collect()
+    let mut projector = Projector::new(bound, snapshot, location);
+    let mut wanted = volumes_to_set_up(bound, snapshot);
+    // Tokens must be renewed even if another volume has grown beyond the pod's limit.
+    wanted.sort_by_key(|volume| !token::has_projection(volume));
+    wanted.into_iter().filter_map(|volume| resolve_volume(&mut projector, volume).ok()).collect()
 }
 
 /// Returns one volume with its contents.
 ///
 /// # Errors
-/// Fails if its source is missing or invalid.
-pub(crate) fn resolve_volume(
-    bound: &BoundPod,
-    snapshot: &Snapshot,
-    location: PodLocation<'_>,
-    volume: &core::Volume,
+/// Fails if its source is missing or invalid, or if the pod's files exceed their limit.
+pub(crate) fn resolve_volume<'a>(
+    projector: &mut Projector<'a>,
+    volume: &'a core::Volume,
 ) -> Result<Volume, MountError> {
-    let source = source(bound, snapshot, location, volume)
-        .map_err(|source| MountError { volume: volume.name.clone(), source })?;
+    let bound = projector.bound;
+    let source = source(projector, volume).map_err(|source| MountError { volume: volume.name.clone(), source })?;
     // A driver that applies the group as a mount option needs it for a read-only volume too.
     let group = if matches!(source, VolumeSource::Csi(_)) { fs_group(bound) } else { group(bound, volume) };
     Ok(Volume { name: volume.name.clone(), source, group })
@@ -420,43 +430,11 @@ fn fs_group(bound: &BoundPod) -> Option<FsGroup> {
     Some(FsGroup { id: u32::try_from(security.fs_group?).ok()?, always })
 }
 
-fn source(
-    bound: &BoundPod,
-    snapshot: &Snapshot,
-    location: PodLocation<'_>,
-    volume: &core::Volume,
-) -> Result<VolumeSource, VolumeError> {
-    let namespace = &bound.reference.namespace;
-    if let Some(map) = &volume.config_map {
-        let entries = env::config_map(snapshot, namespace, &map.name, map.optional)?.unwrap_or_default();
-        let files =
-            projected::from_entries(entries, map.items.as_deref(), projected::mode(map.default_mode), map.optional)?;
-        return Ok(VolumeSource::Files { files, secret: false });
+fn source<'a>(projector: &mut Projector<'a>, volume: &'a core::Volume) -> Result<VolumeSource, VolumeError> {
+    if let Some(files) = projector.volume(volume)? {
+        return Ok(files);
     }
-    if let Some(secret) = &volume.secret {
-        let name = secret.secret_name.as_deref().unwrap_or_default();
-        let entries = env::secret(snapshot, namespace, name, secret.optional)?.unwrap_or_default();
-        let files = projected::from_entries(
-            entries,
-            secret.items.as_deref(),
-            projected::mode(secret.default_mode),
-            secret.optional,
-        )?;
-        return Ok(VolumeSource::Files { files, secret: true });
-    }
-    if let Some(fields) = &volume.downward_api {
-        let files = projected::from_downward_api(
-            bound,
-            location,
-            fields.items.as_deref(),
-            projected::mode(fields.default_mode),
-        )?;
-        return Ok(VolumeSource::Files { files, secret: false });
-    }
-    if let Some(projected) = &volume.projected {
-        let secret = projected.sources.iter().flatten().any(|source| source.secret.is_some());
-        return Ok(VolumeSource::Files { files: projected::projected(bound, snapshot, location, projected)?, secret });
-    }
+    let Projector { bound, snapshot, location, .. } = *projector;
     if let Some(empty) = &volume.empty_dir {
         return empty_dir::resolve(bound, empty);
     }

@@ -41,7 +41,7 @@ impl SyncLoop {
                     match runtime.remove_volume(&name).await {
                         // The daemon removes the copies, and the volume must stay until it has.
                         Ok(()) if is_replicated => {}
-                        Ok(()) => outbox.push_event(StatusUpdate::VolumeRemoved { volume: name, uid: removed }),
+                        Ok(()) => outbox.push_node_update(StatusUpdate::VolumeRemoved { volume: name, uid: removed }),
                         Err(error) => {
                             tracing::warn!(%error, "failed to remove the data of a deleted persistent volume");
                         }

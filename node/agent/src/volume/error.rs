@@ -26,6 +26,13 @@ pub(crate) enum VolumeError {
     DownwardApiWithoutSource { path: String },
     #[error("serviceaccount {name:?} not found; create it")]
     ServiceAccountNotFound { name: String },
+    #[error(
+        "the pod's configMap, secret, downwardAPI and projected volumes exceed their limit of 16 MiB, or of 16384 \
+         files and directories; select fewer keys with `items`, or use an image or a claim"
+    )]
+    FilesTooLarge,
+    #[error("the pod's volumes have more than {limit} service account tokens; use fewer")]
+    TooManyTokens { limit: usize },
     #[error("invalid sizeLimit: {0}")]
     SizeLimit(#[source] QuantityError),
     #[error("unknown medium `{medium}`; use `Memory`, `HugePages` or `HugePages-SIZE`")]

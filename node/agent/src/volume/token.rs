@@ -35,6 +35,9 @@ use crate::{
 /// Maximum time between rotations, as in the kubelet.
 const MAX_ROTATION_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
+/// Maximum number of tokens in the volumes of a pod. Each costs a signature or a request.
+const MAX_TOKENS: usize = 64;
+
 /// A token that is to be signed and written into a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TokenFile {
@@ -105,7 +108,7 @@ pub(crate) async fn add_tokens(
 /// Returns the tokens that a pod's volumes contain.
 ///
 /// # Errors
-/// Fails if the pod's service account does not exist, or if a token's path is invalid.
+/// Fails if the pod's service account does not exist, if a token's path is invalid, or if there are too many.
 pub(crate) fn files(bound: &BoundPod, snapshot: &Snapshot, node: &str) -> Result<Vec<TokenFile>, MountError> {
     let file = |(volume, source): (&PodVolume, &ServiceAccountTokenProjection)| {
         let failed = |source| MountError { volume: volume.name.clone(), source };
@@ -126,7 +129,19 @@ pub(crate) fn files(bound: &BoundPod, snapshot: &Snapshot, node: &str) -> Result
             requested_seconds: requested_seconds.unwrap_or(DEFAULT_LIFETIME_SECONDS),
         })
     };
+    if let Some((volume, _)) = projections(bound).nth(MAX_TOKENS) {
+        return Err(MountError {
+            volume: volume.name.clone(),
+            source: VolumeError::TooManyTokens { limit: MAX_TOKENS },
+        });
+    }
     projections(bound).map(file).collect()
+}
+
+/// Returns whether a volume contains a token.
+pub(crate) fn has_projection(volume: &PodVolume) -> bool {
+    let mut sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+    sources.any(|source| source.service_account_token.is_some())
 }
 
 /// Returns the time after which `tokens` must be replaced, or `None` if there are none.

@@ -24,6 +24,13 @@ const CACHE_CAPACITY: usize = 256;
 /// The cost of compiling one unit of weight, in CEL cost units.
 const COMPILE_COST: usize = 1_000;
 
+/// Maximum number of large classes in a case-insensitive expression. Folding the case of one takes up to
+/// milliseconds, however small the compiled form is.
+const MAX_FOLDED_CLASSES: usize = 32;
+
+/// The cost of folding one, in CEL cost units.
+const FOLDING_COST: usize = 10_000;
+
 /// The compiled expressions by source, and their total weight.
 static CACHE: Mutex<(BTreeMap<String, Pattern>, usize)> = Mutex::new((BTreeMap::new(), 0));
 
@@ -33,6 +40,7 @@ pub struct Pattern {
     /// The translated expression.
     pub regex: Arc<Regex>,
     weight: usize,
+    folded_classes: usize,
     is_cached: bool,
 }
 
@@ -45,6 +53,9 @@ pub enum PatternError {
     /// The compiled form is too large.
     #[error("the compiled expression is larger than the limit of 4 MiB")]
     TooLarge,
+    /// Too much of Unicode is matched in both cases.
+    #[error("the expression ignores the case of more than {MAX_FOLDED_CLASSES} Unicode classes")]
+    TooManyClasses,
     /// The source is malformed.
     #[error("{0}")]
     Syntax(String),
@@ -60,10 +71,14 @@ impl Pattern {
             return Err(PatternError::TooLong);
         }
         let translated = translate(source);
+        let folded_classes = folded_classes(&translated);
+        if folded_classes > MAX_FOLDED_CLASSES {
+            return Err(PatternError::TooManyClasses);
+        }
         let build = |weight: usize| {
             let mut builder = RegexBuilder::new(&translated);
             let regex = builder.size_limit(weight * WEIGHT_UNIT).dfa_size_limit(weight * WEIGHT_UNIT).build()?;
-            Ok(Self { regex: regex.into(), weight, is_cached: false })
+            Ok(Self { regex: regex.into(), weight, folded_classes, is_cached: false })
         };
         let pattern = build(1).or_else(|_| build(HEAVY)).map_err(|error: regex::Error| match error {
             // The last line has the cause. The others quote the translated expression.
@@ -84,8 +99,22 @@ impl Pattern {
     /// Returns the cost of obtaining this pattern and matching it against `text`.
     pub fn cost(&self, text: &str) -> usize {
         let compiling = if self.is_cached { 0 } else { COMPILE_COST };
-        (compiling + (1 + text.len() / 10) * (1 + self.regex.as_str().len() / 16)).saturating_mul(self.weight)
+        let folding = if self.is_cached { 0 } else { self.folded_classes * FOLDING_COST };
+        let matching = (1 + text.len() / 10) * (1 + self.regex.as_str().len() / 16);
+        (compiling + matching).saturating_mul(self.weight).saturating_add(folding)
     }
+}
+
+/// Counts the classes that may span much of Unicode, if any part of an expression ignores case.
+fn folded_classes(expression: &str) -> usize {
+    let sets_case_flag = |rest: &str| rest.chars().take_while(char::is_ascii_alphabetic).any(|flag| flag == 'i');
+    if !expression.split("(?").skip(1).any(sets_case_flag) {
+        return 0;
+    }
+    let starts = [r"\p", r"\P", r"\x{", r"\u", r"\U", "[:^"];
+    let escapes: usize = starts.into_iter().map(|start| expression.matches(start).count()).sum();
+    let ranges = expression.split('-').skip(1).filter(|end| end.starts_with(|last: char| !last.is_ascii()));
+    escapes + ranges.count()
 }
 
 /// Rewrites the constructs that mean something else to the `regex` crate than to Go: the Perl
@@ -202,6 +231,8 @@ mod tests {
     fn invalid_and_oversized_expressions_are_rejected() {
         assert_eq!(Pattern::compile("(a").unwrap_err().to_string(), "unclosed group");
         assert_eq!(Pattern::compile("((a{999}){999}){999}").unwrap_err(), PatternError::TooLarge);
+        let folded = format!("(?i){}", r"[\s\S]{0}".repeat(MAX_FOLDED_CLASSES + 1));
+        assert_eq!(Pattern::compile(&folded).unwrap_err(), PatternError::TooManyClasses);
         assert_eq!(Pattern::compile(&"a".repeat(MAX_LENGTH + 1)).unwrap_err(), PatternError::TooLong);
     }
 }

@@ -198,6 +198,10 @@ fn authorize_status_update(
             let text = |field: &str| event["involvedObject"][field].as_str().unwrap_or_default();
             match text("kind") {
                 "Pod" => pod(text("namespace"), text("name"), text("uid")),
+                // The volume may just have moved. Planning drops a worker's event unless it is on that worker.
+                "PersistentVolumeClaim" if event["reason"] == quorate_storage::volume_space::UNMEASURED_REASON => {
+                    Ok(())
+                }
                 "Node" if own.is_none_or(|own| own == text("name")) => Ok(()),
                 kind => {
                     let about = format!(

@@ -19,11 +19,10 @@ use hyper::{
 };
 use parking_lot::Mutex;
 use quorate_objects::{identity::service_account_user, snapshot::Snapshot};
-use quorate_offload::offload_if;
+use quorate_offload::{FairSlots, offload_if};
 use quorate_policy::workload::autoscaler::{ObjectReference, RequestError, SERVICE_ACCOUNT, SERVICE_ACCOUNT_NAMESPACE};
 use quorate_proto::{error::chain, random::Random};
 use serde::{Deserialize, de::DeserializeOwned};
-use tokio::sync::Semaphore;
 use url::form_urlencoded;
 
 use crate::{
@@ -43,8 +42,10 @@ const MAX_ANSWER_MIB: usize = 4;
 /// Size of an answer from which it is parsed off the runtime's workers.
 const LARGE_ANSWER: usize = 64 << 10;
 
-/// Maximum number of concurrent requests to one API group. It bounds the memory of their answers.
+/// Maximum number of a namespace's concurrent requests to one API group. It bounds the memory of their answers.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// Number of namespaces that can each send a request to a group, however slow the queries of the others are.
+const REQUESTING_NAMESPACES: usize = 8;
 
 /// Maximum length of another server's message in a condition or an event.
 const MAX_DETAIL_CHARS: usize = 500;
@@ -55,7 +56,7 @@ pub struct AutoscalerClient {
     random: Arc<dyn Random>,
     user: UserInfo,
     /// Limits the requests to each API group.
-    permits: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    permits: Mutex<BTreeMap<String, Arc<FairSlots>>>,
 }
 
 /// A discovery document.
@@ -105,15 +106,17 @@ impl AutoscalerClient {
         let version = object.api_version.rsplit('/').next().unwrap_or_default();
         let server = self.delegations(object.group()).into_iter().min_by_key(|server| server.version != version);
         let server = server.ok_or_else(unknown)?;
-        let list: ResourceList = self.call(&server, Method::GET, &api_path(&server, &[]), Bytes::new()).await?;
+        let path = api_path(&server, &[]);
+        let list: ResourceList = self.call(&object.namespace, &server, Method::GET, &path, Bytes::new()).await?;
         // Some subresources, such as `status`, have the kind of their resource.
         let resource = list.resources.into_iter().find(|found| found.kind == object.kind && !found.name.contains('/'));
         Ok((server, resource.ok_or_else(unknown)?))
     }
 
-    /// Sends a request to an aggregated API server, and parses the answer.
+    /// Sends a request to an aggregated API server for an autoscaler in `namespace`, and parses the answer.
     async fn call<Answer: DeserializeOwned>(
         &self,
+        namespace: &str,
         server: &Delegation,
         method: Method,
         path: &str,
@@ -121,17 +124,16 @@ impl AutoscalerClient {
     ) -> Result<Answer, RequestError> {
         let permits = self.permits_for(&server.group);
         // The wait is not part of the timeout, so that hanging requests cannot starve those behind them.
-        let _permit = permits.acquire().await;
+        let _permit = permits.acquire(namespace).await;
         let exchange = tokio::time::timeout(ANSWER_TIMEOUT, Box::pin(self.exchange(server, method, path, body)));
         let (status, answer) = exchange.await.map_err(|_| RequestError::Timeout(ANSWER_TIMEOUT.as_secs()))??;
         offload_if(answer.len() > LARGE_ANSWER, || parse_answer(status, &answer))
     }
 
-    fn permits_for(&self, group: &str) -> Arc<Semaphore> {
+    fn permits_for(&self, group: &str) -> Arc<FairSlots> {
         let mut permits = self.permits.lock();
-        let semaphore =
-            permits.entry(group.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(MAX_CONCURRENT_REQUESTS)));
-        Arc::clone(semaphore)
+        let create = || Arc::new(FairSlots::new(MAX_CONCURRENT_REQUESTS, REQUESTING_NAMESPACES));
+        Arc::clone(permits.entry(group.to_owned()).or_insert_with(create))
     }
 
     async fn exchange(

@@ -8,7 +8,11 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
 use quorate_http::http1::{self, Body};
-use quorate_objects::{kinds::SERVICES, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::{NAMESPACES, SERVICES},
+    snapshot::Snapshot,
+};
+use quorate_policy::{pod_security::SecurityLevel, security_settings::SecuritySettings};
 use serde::Deserialize;
 use thiserror::Error;
 use url::{Host, Url};
@@ -60,16 +64,19 @@ impl Destination {
         let address = service.as_service().cluster_ip().filter(|address| !["", "None"].contains(address));
         let host = address.or_else(|| service.as_service().external_name());
         let host = host.ok_or_else(|| EgressError::Headless(qualified()))?.to_owned();
-        Ok(Self { host, port, server_name: format!("{name}.{namespace}.svc"), security })
+        let is_external_name = address.is_none();
+        let is_chosen_by_tenant = is_external_name && is_confined(namespace, snapshot);
+        Ok(Self { host, port, server_name: format!("{name}.{namespace}.svc"), security, is_chosen_by_tenant })
     }
 
-    /// Returns the server that a URL names.
+    /// Returns the server that an administrator's URL names.
     pub(crate) fn from_url(url: &Url, security: Security) -> Self {
         let host = match url.host() {
             Some(Host::Ipv6(address)) => address.to_string(),
             _ => url.host_str().unwrap_or_default().to_owned(),
         };
-        Self { server_name: host.clone(), host, port: url.port_or_known_default().unwrap_or(HTTPS_PORT), security }
+        let port = url.port_or_known_default().unwrap_or(HTTPS_PORT);
+        Self { server_name: host.clone(), host, port, security, is_chosen_by_tenant: false }
     }
 
     /// Returns the value of the `Host` header.
@@ -77,6 +84,13 @@ impl Destination {
         let Self { server_name, port, .. } = self;
         if server_name.contains(':') { format!("[{server_name}]:{port}") } else { format!("{server_name}:{port}") }
     }
+}
+
+/// Returns whether Pod Security keeps the users of a namespace off the nodes. Otherwise they can reach
+/// a node's loopback with a pod of their own.
+fn is_confined(namespace: &str, snapshot: &Snapshot) -> bool {
+    let Some(namespace) = snapshot.find(&NAMESPACES, None, namespace) else { return true };
+    SecuritySettings::read(snapshot).pod_security.levels(&namespace.object).enforce != SecurityLevel::Privileged
 }
 
 /// Sends a request and returns the head of the response. The caller sets the deadline.
@@ -96,4 +110,31 @@ pub(crate) async fn connect(
         address: format!("{} port {}", destination.host, destination.port),
         source,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::TestCluster;
+
+    #[test]
+    fn external_name_in_a_namespace_with_pod_security_is_a_tenants_choice() {
+        let external = json!({"type": "ExternalName", "externalName": "localhost"});
+        let internal = json!({"clusterIP": "10.213.0.9"});
+        for (level, spec, expected) in
+            [("baseline", &external, true), ("privileged", &external, false), ("baseline", &internal, false)]
+        {
+            let mut cluster = TestCluster::new();
+            let labels = json!({"pod-security.kubernetes.io/enforce": level});
+            cluster
+                .put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "lab", "labels": labels}}));
+            let metadata = json!({"name": "hook", "namespace": "lab"});
+            cluster.put(json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}));
+            let reference = ServiceReference { namespace: "lab".into(), name: "hook".into(), path: None, port: None };
+            let destination = Destination::service(&cluster.snapshot, &reference, Security::None).unwrap();
+            assert_eq!(destination.is_chosen_by_tenant, expected, "{level}: {spec}");
+        }
+    }
 }

@@ -132,8 +132,8 @@ pub fn verify_id_token(bytes: &[u8]) {
 #[must_use]
 pub fn id_token_seeds() -> Vec<Vec<u8>> {
     let payload = json!({
-        "iss": "i", "aud": ["c"], "exp": 9.5, "nbf": 0, "email": "ada", "email_verified": true,
-        "groups": ["shop", "system-masters"],
+        "iss": "i", "aud": ["c"], "azp": "c", "sub": "7", "typ": "ID", "iat": 0, "exp": 9.5, "nbf": 0,
+        "email": "ada", "email_verified": true, "groups": ["shop", "system-masters"],
     });
     let encode = |part: &Value| BASE64URL_NOPAD.encode(part.to_string().as_bytes());
     let token = format!("{}.{}.AAAA", encode(&json!({"alg": "EdDSA", "kid": "k"})), encode(&payload));

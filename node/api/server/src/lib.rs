@@ -41,6 +41,8 @@ mod printers;
 mod registry;
 pub mod rest;
 mod scale;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod strategy;
 #[cfg(test)]
 mod testing;

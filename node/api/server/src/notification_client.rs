@@ -153,8 +153,13 @@ mod tests {
         assert_eq!(request.uri(), "/ping?a=1");
         assert_eq!(request.headers()[HOST], "[::1]:8080");
         assert_eq!(request.headers()[AUTHORIZATION], format!("Basic {}", BASE64.encode(b"ada:a+b@&=c")));
-        let expected =
-            Destination { host: "::1".to_owned(), port: 8080, server_name: "::1".to_owned(), security: Security::None };
+        let expected = Destination {
+            host: "::1".to_owned(),
+            port: 8080,
+            server_name: "::1".to_owned(),
+            security: Security::None,
+            is_chosen_by_tenant: false,
+        };
         assert_eq!(destination(&receiver, &url), expected);
     }
 

@@ -5,7 +5,7 @@
 //! discovery and the device flow. See `docs/decisions/0023-openid-connect.md`.
 //!
 //! Invariant: text that the provider or a token supplies leaves this module only through
-//! [`printable`], except for verified user and group names.
+//! `printable`, except for verified user and group names.
 
 pub(crate) mod claims;
 mod device_flow;
@@ -18,10 +18,10 @@ pub(crate) mod stored;
 #[cfg(test)]
 pub(crate) mod testing;
 
-pub(crate) use self::error::TokenError;
+pub(crate) use self::error::{TokenError, printable};
 pub use self::{
     device_flow::{DeviceAuthorization, DeviceGrant, PollOutcome, Tokens},
-    error::{ProviderError, printable},
+    error::ProviderError,
     jwt::MAX_TOKEN_SIZE,
     provider::{Dialer, Metadata, Provider},
 };

@@ -33,6 +33,14 @@ pub struct Ticket {
     version: Version,
 }
 
+impl Ticket {
+    /// Returns the workload's namespace.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.task.namespace()
+    }
+}
+
 /// A workload's UID and generation. A denial does not outlast them, so a corrected template is
 /// tried at once.
 type Version = (String, i64);

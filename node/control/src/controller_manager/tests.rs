@@ -121,3 +121,19 @@ fn held_proposal_is_not_repeated_and_a_denial_backs_off() {
     }
     assert!(cluster.objects.list(&EVENTS).any(|event| event.object.text(&["reason"]) == Some("FailedCreate")));
 }
+
+#[test]
+fn backlog_of_one_namespace_does_not_delay_another() {
+    let (mut cluster, mut manager) = converged(0);
+    cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "zoo"}}));
+    for number in 0..200 {
+        cluster.apply(deployment(&format!("d{number}"), 1, "web:1"));
+    }
+    let mut other = deployment("web", 1, "web:1");
+    other["metadata"]["namespace"] = json!("zoo");
+    cluster.apply(other);
+    manager.enqueue(&cluster.state(), &cluster.context());
+    let (decision, _) = manager.reconcile(&cluster.state(), &cluster.context(), |_| false);
+    let mut written = decision.operations.iter().flat_map(|txn| &txn.writes).map(|write| write.key());
+    assert!(written.any(|key| key.namespace() == Some("zoo") && key.resource() == "replicasets"));
+}

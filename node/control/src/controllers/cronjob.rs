@@ -210,7 +210,7 @@ fn start_job(
     let mut budget = TxnBudget::for_owner(&cron.object, state);
     let replaces_jobs = spec.policy == ConcurrencyPolicy::Replace && !history.running.is_empty();
     match budget.create_object(&mut txn, &JOBS, job.clone()) {
-        Ok(()) => txn = budget.charge_quotas(txn),
+        Ok(()) => {}
         // The Jobs to be replaced may be using up the quota.
         Err(_) if replaces_jobs => return Ok(None),
         Err(source) => return Err(StartError::Create { when, source }),

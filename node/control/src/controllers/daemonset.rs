@@ -151,7 +151,6 @@ fn reconcile_set(
         acted += 1;
     }
     let counts = status::Counts::new(&node_pods, spec, state, context, decision);
-    let txn = budget.charge_quotas(txn);
     if let Some(error) = rejection.filter(|_| txn.writes.is_empty()) {
         let reason = error.to_string();
         event::record_failed_create(decision, state, set, &reason, context);

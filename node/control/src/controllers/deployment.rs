@@ -91,7 +91,6 @@ fn reconcile_deployment(
         _ => None,
     };
 
-    let mut budget = TxnBudget::for_owner(&deployment.object, state);
     let mut created: Option<Cow<'_, Object>> = None;
     let mut rejection = None;
     if !rescaled {
@@ -100,7 +99,7 @@ fn reconcile_deployment(
         if spec.paused {
             scale_from_zero(spec, &mut new, &mut old);
         } else {
-            let next = if new.is_some() { Ok(None) } else { next_set(state, context, deployment, spec, &mut budget) };
+            let next = if new.is_some() { Ok(None) } else { next_set(state, context, deployment, spec) };
             match next {
                 Ok(next) => created = resize(deployment, spec, next, &mut new, &mut old, decision),
                 Err(error) => rejection = Some(error.to_string()),
@@ -152,7 +151,7 @@ fn reconcile_deployment(
     let sized = old.iter().chain(&new).map(|set| update(Txn::new(), set.before, &set.after));
     let created = created.and_then(|set| {
         let key = REPLICASETS.key(set.namespace(), set.name()).ok()?;
-        Some(budget.charge_quotas(Txn::new().create(key, set.to_document())))
+        Some(Txn::new().create(key, set.to_document()))
     });
     for step in sized.chain(created) {
         add_step(&mut txn, step, MAX_TXN);
@@ -227,14 +226,13 @@ fn next_set(
     context: &ReconcileContext<'_>,
     deployment: &Stored,
     spec: &Spec,
-    budget: &mut TxnBudget<'_>,
 ) -> Result<Option<Object>, CreateError> {
     if !namespace_accepts_objects(state.objects, &deployment.object) {
         return Ok(None);
     }
     let next = template::new_set(state.objects, deployment, spec, context);
     let mut next = next.ok_or(CreateError::NamesTaken { object: "a new replica set" })?;
-    budget.admit(&REPLICASETS, &mut next)?;
+    TxnBudget::for_owner(&deployment.object, state).admit(&REPLICASETS, &mut next)?;
     Ok(Some(next))
 }
 

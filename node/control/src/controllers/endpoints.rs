@@ -17,10 +17,11 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
-use quorate_routing::endpoints::{SERVICE_NAME, named_port, slices_of};
+use quorate_routing::endpoints::{SERVICE_NAME, endpoints_per_port, named_port, slices_of};
 use serde_json::{Map, Value, json};
 
 use crate::{
+    admission::propose_separably,
     decision::{Decision, ReconcileContext},
     object::edit::{delete, update},
     state::ClusterState,
@@ -40,6 +41,12 @@ const ENDPOINTS_PER_SLICE: usize = 100;
 
 /// Maximum number of addresses in an Endpoints object, as in Kubernetes.
 const MAX_ADDRESSES: usize = 1000;
+
+/// Maximum number of distinct lists of ports that are mirrored from one Endpoints object.
+const MAX_MIRRORED_GROUPS: usize = 256;
+
+/// Maximum size of the labels that a slice inherits, in bytes. Each slice repeats them.
+const MAX_INHERITED_LABEL_BYTES: usize = 16 << 10;
 
 /// One address behind a Service.
 struct Backend {
@@ -97,7 +104,7 @@ pub(crate) fn reconcile(
         // The Service is only a DNS alias, and has no backends.
         BTreeMap::new()
     } else if selector.is_empty() {
-        mirrored_slices(objects, service)
+        mirrored_slices(objects, service, decision)
     } else {
         let pods = objects.select(&PODS, service.namespace().unwrap_or_default(), &selector);
         let mut all_groups = Vec::new();
@@ -124,17 +131,23 @@ pub(crate) fn reconcile(
             steps.push(delete(Txn::new(), slice, context.wall));
         }
     }
-    decision.propose_each(steps.into_iter().filter(|step| !step.writes.is_empty()));
+    propose_separably(decision, steps.into_iter().filter(|step| !step.writes.is_empty()), objects);
 }
 
 /// Builds the slices of a Service without a selector from the Endpoints of the same name.
-fn mirrored_slices(objects: &Snapshot, service: &Object) -> BTreeMap<String, Value> {
+fn mirrored_slices(objects: &Snapshot, service: &Object, decision: &mut Decision) -> BTreeMap<String, Value> {
     let Some(stored) = objects.find(&ENDPOINTS, service.namespace(), service.name()) else { return BTreeMap::new() };
     let endpoints = &stored.object;
     if endpoints.label(SKIP_MIRROR) == Some("true") {
         return BTreeMap::new();
     }
-    slices(service, endpoints, MIRRORING_CONTROLLER, &mirrored(endpoints))
+    let mut groups = mirrored(endpoints);
+    if groups.len() > MAX_MIRRORED_GROUPS {
+        groups.truncate(MAX_MIRRORED_GROUPS);
+        let reason = format!("only the subsets with the first {MAX_MIRRORED_GROUPS} distinct lists of ports are used");
+        decision.explain(&stored.key, reason);
+    }
+    slices(service, endpoints, MIRRORING_CONTROLLER, &groups)
 }
 
 fn is_managed(slice: &Object) -> bool {
@@ -208,7 +221,11 @@ fn selected(objects: &Snapshot, service: &Object, family: Family, pods: &[&Store
         let is_terminating = object.is_terminating();
         let takes_new_traffic = is_serving && !is_terminating;
         let is_ready = takes_new_traffic || publishes_unready;
-        let numbers = service_ports.iter().map(|port| target_port(port, object)).collect();
+        let numbers: Vec<_> = service_ports.iter().map(|port| target_port(port, object)).collect();
+        // Each group repeats the Service's ports.
+        if by_numbers.len() == endpoints_per_port(service_ports.len()) && !by_numbers.contains_key(&numbers) {
+            continue;
+        }
         by_numbers.entry(numbers).or_default().push(Backend { address, is_serving, is_ready, is_terminating });
     }
 
@@ -241,19 +258,25 @@ fn target_port(service_port: &Value, pod: &Object) -> Option<u64> {
 /// Converts the subsets of user-written Endpoints.
 fn mirrored(endpoints: &Object) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
+    let mut positions = BTreeMap::new();
     for subset in endpoints.items(&["subsets"]) {
         let items = |field: &str| subset[field].as_array().map_or(&[][..], Vec::as_slice);
         let ports = items("ports");
         let ready = items("addresses").iter().map(|address| Backend::mirrored(address, true));
         let unready = items("notReadyAddresses").iter().map(|address| Backend::mirrored(address, false));
         // The ready addresses come first, so that the limit drops unready ones.
-        for backend in ready.chain(unready).take(MAX_ADDRESSES) {
-            // A subset may mix address families, but a slice cannot.
-            let address_type = if backend.ip().contains(':') { "IPv6" } else { "IPv4" };
-            match groups.iter_mut().find(|group| group.ports == ports && group.address_type == address_type) {
-                Some(group) => group.backends.push(backend),
-                None => groups.push(Group { ports: ports.to_vec(), address_type, backends: vec![backend] }),
+        let backends = ready.chain(unready).take(MAX_ADDRESSES);
+        // A subset may mix address families, but a slice cannot.
+        let (ipv6, ipv4): (Vec<_>, Vec<_>) = backends.partition(|backend| backend.ip().contains(':'));
+        for (address_type, backends) in [("IPv4", ipv4), ("IPv6", ipv6)] {
+            if backends.is_empty() {
+                continue;
             }
+            let position = *positions.entry((address_type, json!(ports).to_string())).or_insert_with(|| {
+                groups.push(Group { ports: ports.to_vec(), address_type, backends: Vec::new() });
+                groups.len() - 1
+            });
+            groups[position].backends.extend(backends);
         }
     }
     groups
@@ -323,6 +346,9 @@ fn address_hash(ip: &str) -> usize {
 /// Returns the labels of `source` with the controller's `own` labels added.
 fn labels<'a, const N: usize>(service: &Object, source: &'a Object, own: [(&'a str, &'a str); N]) -> Value {
     let mut labels = source.labels();
+    if labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > MAX_INHERITED_LABEL_BYTES {
+        labels.clear();
+    }
     labels.extend(own);
     if service.as_service().is_headless() {
         labels.insert("service.kubernetes.io/headless", "");

@@ -111,7 +111,7 @@ fn create_claim(
     let mut txn = Txn::new().expect(pod.key.clone(), Some(pod.modified));
     let mut budget = TxnBudget::for_owner(&pod.object, state);
     budget.create_object(&mut txn, &PERSISTENTVOLUMECLAIMS, claim)?;
-    Ok(budget.charge_quotas(txn))
+    Ok(txn)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 use serde_json::{Value, json};
 
 use crate::{
+    admission::propose_separably,
     decision::{Decision, ReconcileContext},
     object::edit::update,
     state::ClusterState,
@@ -46,7 +47,7 @@ pub(crate) fn reconcile_default_policy(state: &ClusterState<'_>, context: &Recon
             }
         })
     });
-    decision.propose_each(steps);
+    propose_separably(&mut decision, steps, state.objects);
     decision
 }
 
@@ -81,7 +82,7 @@ pub(crate) fn reconcile_namespace(
             map.set(&["data"], data);
         }),
     ];
-    decision.propose_each(steps.into_iter().flatten());
+    propose_separably(decision, steps.into_iter().flatten(), state.objects);
     if namespace.object.name() == "kube-system" {
         // Aggregated API servers read this to authenticate the requests that nodes forward.
         let data = json!({

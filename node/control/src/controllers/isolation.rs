@@ -10,6 +10,7 @@ use quorate_objects::{
 use quorate_routing::{
     ingress_findings::annotation_findings,
     isolation::{Violation, slice_violations, violations},
+    namespace_limits::Limit,
 };
 
 use crate::{
@@ -41,6 +42,27 @@ pub(crate) fn reconcile_ingress(
     }
     let found = violations(&INGRESSES, &ingress.object, state.objects);
     report("RequestsDenied", &found, ingress, state, context, decision);
+}
+
+/// Reports the Ingresses and NetworkPolicies beyond the limits of a namespace.
+pub(crate) fn reconcile_limits(
+    state: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    namespace: &Stored,
+    decision: &mut Decision,
+) {
+    for limit in Limit::ALL {
+        for stored in limit.exceeded_by(state.objects, Some(namespace.object.name())) {
+            let message = format!("{} (hint: {})", limit.consequence(), limit.hint());
+            let event = Event {
+                kind: "Warning",
+                reason: "LimitExceeded",
+                message: &message,
+                component: "isolation-controller",
+            };
+            report_lasting(decision, state.objects, stored, event, context);
+        }
+    }
 }
 
 /// Reports the external IPs and the endpoints of a Service that the nodes leave out.

@@ -211,7 +211,6 @@ fn reconcile_job(
         }
         created += 1;
     }
-    txn = budget.charge_quotas(txn);
 
     let is_deleted = |pod: &Stored| deleted.iter().any(|deleted| deleted.key == pod.key);
     let remaining = || pods.active.iter().filter(|pod| !is_deleted(pod));

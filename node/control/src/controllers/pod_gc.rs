@@ -1,10 +1,10 @@
 //! Garbage collection of pods that their node evicted or rejected.
 //!
-//! An evicted pod is retained to show the cause, so repeated evictions accumulate pods. The newest
-//! [`MAX_EVICTED_PODS`] are retained. Other finished pods are left to their owner or the user.
+//! An evicted pod is retained to show the cause, so repeated evictions accumulate pods. The namespaces
+//! share [`MAX_EVICTED_PODS`] places for their newest ones. Other finished pods are left to their owner or the user.
 
 use quorate_objects::snapshot::Flag;
-use quorate_proto::kv::txn::Txn;
+use quorate_proto::{kv::txn::Txn, limits::fair_queue::in_turns};
 
 use crate::{
     decision::{Decision, ReconcileContext},
@@ -15,7 +15,7 @@ use crate::{
 /// Number of evicted pods to retain.
 const MAX_EVICTED_PODS: usize = 100;
 
-/// Deletes the oldest evicted pods beyond [`MAX_EVICTED_PODS`].
+/// Deletes the evicted pods beyond [`MAX_EVICTED_PODS`]: the oldest of the namespaces that have the most.
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let mut decision = Decision::default();
     let mut evicted: Vec<_> = state
@@ -25,8 +25,9 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         .collect();
     if evicted.len() > MAX_EVICTED_PODS {
         evicted.sort_by_cached_key(|pod| (pod.object.creation_time(), pod.modified));
-        evicted.truncate(evicted.len() - MAX_EVICTED_PODS);
-        decision.propose_each(evicted.iter().map(|pod| delete_pod(Txn::new(), pod, context.wall)));
+        let by_importance = in_turns(evicted.into_iter().rev(), |pod| pod.object.namespace().map(str::to_owned));
+        let surplus: Vec<_> = by_importance.skip(MAX_EVICTED_PODS).collect();
+        decision.propose_each(surplus.iter().rev().map(|pod| delete_pod(Txn::new(), pod, context.wall)));
     }
     decision
 }
@@ -52,5 +53,21 @@ mod tests {
         let stays = |name: &str| cluster.objects.find(&PODS, Some("default"), name).is_some();
         assert_eq!(cluster.objects.list(&PODS).count(), MAX_EVICTED_PODS);
         assert!(!stays("p39") && stays("p40"));
+    }
+
+    #[test]
+    fn evictions_in_one_namespace_do_not_displace_those_in_another() {
+        let mut cluster = Cluster::with_nodes(1);
+        cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}));
+        for number in 0..MAX_EVICTED_PODS + 10 {
+            let namespace = if number == 0 { "shop" } else { "default" };
+            cluster.apply(json!({
+                "apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("p{number}"), "namespace": namespace},
+                "spec": {"nodeName": "n1"}, "status": {"phase": "Failed", "reason": "Evicted"},
+            }));
+        }
+        cluster.run();
+        assert_eq!(cluster.objects.list(&PODS).count(), MAX_EVICTED_PODS);
+        assert!(cluster.objects.find(&PODS, Some("shop"), "p0").is_some());
     }
 }

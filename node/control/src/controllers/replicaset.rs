@@ -148,7 +148,7 @@ fn create_pods(
         }
         created += 1;
     }
-    ScaleUp { txn: budget.charge_quotas(txn), created, rejection }
+    ScaleUp { txn, created, rejection }
 }
 
 /// Returns the set with a status that counts its active pods and the pods being created.

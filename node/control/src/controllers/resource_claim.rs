@@ -117,7 +117,7 @@ fn generate(
     let mut txn = record(pod, entry, claim.name());
     let mut budget = TxnBudget::for_owner(&pod.object, state);
     budget.create_object(&mut txn, &RESOURCECLAIMS, claim)?;
-    Ok(budget.charge_quotas(txn))
+    Ok(txn)
 }
 
 fn new_claim(

@@ -112,9 +112,8 @@ impl SetReconciler<'_> {
             }
         }
         txn = claims::sync_claims(self, &ordinals, &surplus, txn, &mut budget, decision);
-        txn = budget.charge_quotas(txn);
 
-        let counts = status::Counts::new(&ordinals, &surplus, revisions.latest.name());
+        let counts = status::Counts::new(spec.replicas, &ordinals, &surplus, revisions.latest.name());
         for wait in ordinals.iter().chain(&surplus).filter_map(Ordinal::available_in) {
             decision.wake_at(context.now + wait);
         }

@@ -15,6 +15,7 @@ use std::{
 };
 
 use quorate_objects::{
+    backstop::{self, Component},
     kinds::{
         CLUSTERS, CSIDRIVERS, CSINODES, CSISTORAGECAPACITIES, DEPLOYMENTS, DEVICECLASSES, IMAGES, Kind, NAMESPACES,
         NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, REPLICASETS, REPLICATEDVOLUMES,
@@ -83,6 +84,8 @@ pub(super) struct SchedulerCache {
     pub(super) topologies: BTreeMap<String, Arc<Topology>>,
     /// The pending pods.
     pub(super) queue: SchedulingQueue,
+    /// The pods that the backstop skips. They are in no other field, so they take no room on a node.
+    pub(super) skipped: BTreeSet<Key>,
     /// All pods, with the slots of their nodes.
     pods: HashMap<Key, (Arc<PodInfo>, Option<usize>)>,
     order: BTreeSet<NodeOrderKey>,
@@ -135,6 +138,15 @@ impl SchedulerCache {
     }
 
     fn update_pod(&mut self, key: &Key, stored: Option<&Arc<Stored>>) {
+        self.skipped.remove(key);
+        let Some(pod) = stored else { return self.replace_pod(key, None) };
+        if backstop::run_on(Component::Scheduler, pod, || self.replace_pod(key, stored)).is_none() {
+            self.replace_pod(key, None);
+            self.skipped.insert(key.clone());
+        }
+    }
+
+    fn replace_pod(&mut self, key: &Key, stored: Option<&Arc<Stored>>) {
         // Read a copy, so that the snapshot does not keep the parsed form of every pod. Unlike
         // `unparsed`, a clone shares a parsed form that exists already, which saves parsing it again.
         let stored = stored.map(|stored| Stored::clone(stored));

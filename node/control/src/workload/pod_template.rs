@@ -68,6 +68,8 @@ pub(crate) fn named_pod(
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
         pod.unset(&["metadata", field]);
     }
+    // The scheduler trusts this field. Without it, the pod gets the value of its class, whose quotas it uses.
+    pod.unset(&["spec", "priority"]);
     if let Some(node) = pod.as_pod().node_name().map(str::to_owned) {
         pin_to_node(&mut pod, &node);
     }
@@ -85,7 +87,8 @@ fn pin_to_node(pod: &mut Object, node: &str) {
 }
 
 /// The limits on the objects that a controller writes in one transaction: the transaction size, and
-/// the namespace's admission checks. Both are computed lazily.
+/// the namespace's admission checks. Both are computed lazily. It tells the controller how many objects
+/// will pass [`crate::admission::admit`].
 #[derive(Debug)]
 pub(crate) struct TxnBudget<'a> {
     owner: &'a Object,
@@ -148,14 +151,6 @@ impl<'a> TxnBudget<'a> {
         let namespace = self.owner.namespace().unwrap_or_default();
         let admission = self.admission.get_or_insert_with(|| Admission::for_namespace(namespace, self.objects));
         Ok(admission.admit_create(kind, object)?)
-    }
-
-    /// Adds the quota usage of the admitted objects to the transaction.
-    pub(crate) fn charge_quotas(&self, txn: Txn) -> Txn {
-        match &self.admission {
-            Some(admission) => admission.add_quota_updates(txn),
-            None => txn,
-        }
     }
 }
 
@@ -262,6 +257,16 @@ mod tests {
         cluster.apply(web);
         cluster.run();
         assert_eq!(cluster.show(), ["web n1 Ready", "web n1 Ready", "web - Pending"]);
+    }
+
+    #[test]
+    fn template_cannot_choose_a_priority_without_its_class() {
+        let mut cluster = Cluster::with_nodes(1);
+        let mut web = replicaset("web", 1);
+        web["spec"]["template"]["spec"]["priority"] = 2_000_001_000.into();
+        cluster.apply(web);
+        cluster.run();
+        assert_eq!(cluster.active("web")[0].object.as_pod().spec().priority(), Some(0));
     }
 
     #[test]

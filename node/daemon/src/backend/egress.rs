@@ -2,13 +2,21 @@
 //!
 //! The host reaches cluster IPs and pod addresses like any pod does, so a plain socket suffices.
 
-use std::{future::ready, io, net::IpAddr, pin::Pin, sync::Arc};
+use std::{
+    future::ready,
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::Pin,
+    sync::Arc,
+};
 
 use futures_util::StreamExt as _;
 use quorate_apiserver::{Connection, Destination, Security};
 use quorate_http::dial::{self, AddressPolicy};
 use quorate_mesh::{Credentials, connect_outbound};
 use quorate_objects::identity::FRONT_PROXY_NAME;
+use quorate_proto::address_scope::{LoopbackAccess, check_destination};
+use tokio::net::TcpStream;
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::cluster::NodeClusterBackend;
@@ -25,7 +33,7 @@ impl NodeClusterBackend {
                 return Err(io::Error::new(io::ErrorKind::HostUnreachable, because));
             }
         }
-        let stream = dial::connect(&destination.host, destination.port, AddressPolicy::Any).await?;
+        let stream = open_socket(destination).await?;
         stream.set_nodelay(true)?;
         let (bundle, client) = match &destination.security {
             Security::None => return Ok(Box::pin(stream)),
@@ -41,6 +49,15 @@ impl NodeClusterBackend {
         let authority = self.sealer.authority(&self.snapshots.borrow()).map_err(io::Error::other)?;
         authority.issue_front_proxy(FRONT_PROXY_NAME, self.clock.wall(), &*self.random).map_err(io::Error::other)
     }
+}
+
+async fn open_socket(destination: &Destination) -> io::Result<TcpStream> {
+    let check = |address: SocketAddr| {
+        let checked = check_destination(address.ip(), LoopbackAccess::Denied);
+        checked.map_err(|denial| io::Error::new(io::ErrorKind::PermissionDenied, denial))
+    };
+    let policy = if destination.is_chosen_by_tenant { AddressPolicy::Checked(&check) } else { AddressPolicy::Any };
+    dial::connect(&destination.host, destination.port, policy).await
 }
 
 /// Returns whether a host is the address of a pod or a Service, other than one on loopback.
@@ -72,6 +89,23 @@ mod tests {
 
     use super::*;
     use crate::testing::CLUSTER;
+
+    #[tokio::test]
+    async fn only_an_administrators_destination_may_be_on_loopback() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for host in ["127.0.0.1", "localhost", "0.0.0.0"] {
+            let mut destination = Destination {
+                host: host.to_owned(),
+                port: listener.local_addr().unwrap().port(),
+                server_name: host.to_owned(),
+                security: Security::None,
+                is_chosen_by_tenant: false,
+            };
+            open_socket(&destination).await.unwrap();
+            destination.is_chosen_by_tenant = true;
+            assert_eq!(open_socket(&destination).await.unwrap_err().kind(), io::ErrorKind::PermissionDenied, "{host}");
+        }
+    }
 
     #[test]
     fn cluster_network_is_the_pod_and_service_ranges() {

@@ -246,7 +246,7 @@ fn remove_remaining_files(data: &Path) -> Result<(), ApiError> {
         match path.file_name().and_then(|name| name.to_str()) {
             Some("joining.pem") => ignore_missing(&path, fs::remove_file(&path))?,
             Some(name)
-                if matches!(name, "restoring" | "audit" | quorate_launcher::DIRECTORY)
+                if matches!(name, "restoring" | "audit" | crate::backstop::DIRECTORY | quorate_launcher::DIRECTORY)
                     || name.starts_with("damaged-") =>
             {
                 ignore_missing(&path, fs::remove_dir_all(&path))?;

@@ -46,6 +46,7 @@ use super::{
     startup_error,
 };
 use crate::{
+    backstop::{self, Guarded},
     cache::Snapshots,
     data_dir::{DataDirError, FenceRecord, NodeRecord},
     local::ingress,
@@ -76,6 +77,7 @@ enum ExitReason {
 pub(super) async fn run(daemon: Daemon, record: NodeRecord, shutdown: CancellationToken) -> Result<(), ApiError> {
     let signal = signal(SignalKind::user_defined1()).map_err(|error| startup_error(&error))?;
     let data_dir = Arc::clone(&daemon.data_dir);
+    let _clean_exit = daemon.settings.owns_process.then(|| backstop::install(Guarded::Daemon, data_dir.path()));
     let machine_shutdown = CancellationToken::new();
     let node_shutdown =
         node_shutdown::on_signal(signal, daemon.shutdown_target.subscribe(), &machine_shutdown, &shutdown);

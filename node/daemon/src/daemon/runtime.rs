@@ -13,6 +13,7 @@ use std::{
 
 use ipnet::Ipv4Net;
 use quorate_docker::Docker;
+use quorate_fs::null_device;
 use quorate_launcher::process::OWN_EXECUTABLE;
 use quorate_native::{Native, PullConfig};
 use quorate_objects::dual_stack::DualStack;
@@ -164,6 +165,17 @@ fn record_error(error: &DataDirError, what: &str) -> ApiError {
     }
 }
 
+/// Takes back a `/dev/null` that an earlier release has given to a container's user. The node can run without that.
+fn restore_null_device() {
+    match null_device::restore(Path::new(null_device::PATH)) {
+        Ok(false) => {}
+        Ok(true) => tracing::warn!("/dev/null had another owner or mode; restored root and 0666"),
+        Err(error) => {
+            tracing::warn!(%error, "failed to restore /dev/null; it should belong to root and have mode 0666");
+        }
+    }
+}
+
 /// Everything that either runtime is built from.
 #[derive(Clone)]
 pub(super) struct RuntimeFactory {
@@ -214,6 +226,7 @@ impl RuntimeFactory {
             devices: quorate_docker::Config::CDI_DIRS.map(PathBuf::from).into(),
             seccomp: data_dir::seccomp_dir(&self.data),
             logs: quorate_docker::Config::LOG_DIR.into(),
+            copy_program: OWN_EXECUTABLE.into(),
         };
         Docker::new(config, Arc::new(ProbeTls(Arc::clone(&self.clock))))
     }
@@ -235,6 +248,7 @@ impl RuntimeFactory {
             logs: quorate_docker::Config::LOG_DIR.into(),
             devices: quorate_docker::Config::CDI_DIRS.map(PathBuf::from).into(),
             // An upgrade may replace the program's file while the daemon runs.
+            copy_program: OWN_EXECUTABLE.into(),
             pulls: PullConfig { program: OWN_EXECUTABLE.into(), registries: self.settings.registries.clone() },
         }
     }
@@ -301,6 +315,9 @@ impl Daemon {
         };
         if let Some(notice) = selection.and_then(Selection::notice) {
             tracing::info!("{notice}");
+        }
+        if selection.is_some() {
+            restore_null_device();
         }
         self.runtime_kind = selection.map(|selection| selection.kind);
         Ok(true)

@@ -49,6 +49,7 @@ use super::{
     startup_error,
 };
 use crate::{
+    backstop,
     cache::Snapshots,
     cluster_time::{ClockSources, ClockSync},
     data_dir::NodeRecord,
@@ -233,12 +234,15 @@ pub(super) async fn start(
             volumes: machine_shutdown,
         }));
     }
+    if backstop::has_notices() {
+        spawner.spawn("backstop", |task| backstop::report(faults.clone(), snapshots.clone(), task, stop.clone()));
+    }
     spawner.spawn("usage_history", |task| reports.record_history(task, stop.clone()));
     let keeper = KubeletPortKeeper {
         address: mesh.local_address().ip(),
         listen: kubelet::listen(&clients, record, handles),
         snapshots: snapshots.clone(),
-        faults,
+        faults: faults.clone(),
         served: kubelet_port,
     };
     spawner.spawn_until("kubelet_port", stop, |task| keeper.run(task));
@@ -257,6 +261,7 @@ pub(super) async fn start(
                 snapshots: snapshots.clone(),
                 clock: Arc::clone(clock),
                 blocked_ports,
+                faults,
                 task,
             };
             supervisor.run()

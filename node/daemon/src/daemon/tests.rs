@@ -58,6 +58,7 @@ pub(super) fn settings(data: &Path) -> Settings {
         frontend: None,
         view_filter: None,
         ingress_arguments: Vec::new(),
+        owns_process: false,
         witness: false,
         autolock: false,
         passphrase: None,

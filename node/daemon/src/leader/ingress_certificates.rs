@@ -3,16 +3,21 @@
 //! It is not one of the pure controllers, because it generates keys and calls the ACME server. Each
 //! issuer has its own loop, so a slow ACME order does not delay the cluster's Ingress CA.
 //!
-//! Invariant: it writes only Secrets that are missing or have its `quorate.dev/issued-by` annotation.
+//! Invariant: it writes only Secrets that are missing or have its `quorate.dev/issued-by` annotation,
+//! and that an editor of their namespace could write.
 
 mod budget;
 mod failure;
 mod issuance;
 mod plan;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use quorate_ingress::{certificates::CertificateRequest, renewal::RenewalSchedule};
+use quorate_ingress::{acme::Client, certificates::CertificateRequest, renewal::RenewalSchedule};
 use quorate_mesh::renewal_id;
 use quorate_objects::{
     kinds::INGRESSES,
@@ -25,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     budget::OrderBudget,
-    issuance::{IssueError, acme_client, issue},
+    issuance::{IssueError, IssuedCertificate, acme_client, issue, issuer_id},
     plan::{DueCertificate, Plan},
 };
 use super::{LeaderTasks, RETRY_DELAY, pending_reasons::DecisionSource};
@@ -111,6 +116,9 @@ struct IssuerLoop<'a> {
     budget: OrderBudget,
     /// By the namespace and name of the Secret.
     attempts: BTreeMap<String, Attempt>,
+    /// The certificates whose Secret could not be written, by its namespace and name. A quota can fill up
+    /// during an order, and must not cost another one.
+    unstored: BTreeMap<String, IssuedCertificate>,
     /// The end of each namespace's last attempt.
     turns: BTreeMap<String, Instant>,
 }
@@ -130,6 +138,7 @@ impl<'a> IssuerLoop<'a> {
             schedule,
             budget: OrderBudget::default(),
             attempts: BTreeMap::new(),
+            unstored: BTreeMap::new(),
             turns: BTreeMap::new(),
         }
     }
@@ -171,6 +180,9 @@ impl<'a> IssuerLoop<'a> {
     async fn execute(&mut self, mut plan: Plan) -> Option<Instant> {
         let leader = self.leader;
         self.merge_attempts(&mut plan.due);
+        let wanted: BTreeSet<String> =
+            plan.due.iter().map(|due| &due.request).chain(&plan.blocked).map(secret_name).collect();
+        self.unstored.retain(|name, _| wanted.contains(name));
         self.report(&plan);
         self.schedule.track(plan.renewal_ids);
         let mut transactions = plan.cleanups;
@@ -234,16 +246,13 @@ impl<'a> IssuerLoop<'a> {
         }
     }
 
-    /// Publishes the reasons of the waiting Ingresses. The task is failing while a certificate is.
+    /// Publishes the reasons of the waiting Ingresses. A failing certificate is a problem of its Ingress, and not
+    /// of the task, because a tenant can cause it.
     fn report(&mut self, plan: &Plan) {
         let mut reasons = plan.reasons.clone();
-        let mut error = None;
         for due in &plan.due {
             let CertificateRequest { namespace, secret, ingresses, .. } = &due.request;
             let message = due.failure.as_ref().map(|failure| failure.describe(secret));
-            if let Some(message) = &message {
-                error = Some(format!("namespace {namespace}: {message}"));
-            }
             let mut reason = message.unwrap_or_else(|| format!("issuing the Secret {secret}"));
             if self.budget.next_order(namespace) > self.leader.clock.now() {
                 reason.push_str("; the namespace has had many failed or repeated orders, so the next one is delayed");
@@ -255,7 +264,7 @@ impl<'a> IssuerLoop<'a> {
             Issuer::ClusterCa => DecisionSource::CaCertificates,
         };
         self.leader.reasons.record(source, reasons);
-        self.report_health(error);
+        self.report_health(None);
     }
 
     /// Reports each error once, because the task counts them.
@@ -268,22 +277,34 @@ impl<'a> IssuerLoop<'a> {
         self.reported = error;
     }
 
+    async fn issue_and_store(&mut self, due: &DueCertificate, client: &Client) -> Result<(), IssueError> {
+        let leader = self.leader;
+        let issuer = self.issuer;
+        let CertificateRequest { namespace, secret, hosts, .. } = &due.request;
+        let is_due =
+            |issued: &IssuedCertificate| plan::is_due_at_once(&issued.certificate, issuer, hosts, leader.clock.wall());
+        let current_issuer = issuer_id(&leader.objects.latest(), issuer);
+        let issued = match self.unstored.remove(&secret_name(&due.request)) {
+            Some(kept) if kept.issuer_id == current_issuer && !is_due(&kept) => kept,
+            _ => issue(leader, issuer, &due.request, due.replaces.as_deref(), client).await?,
+        };
+        if let Err(error) = issuance::store(leader, &due.request, &issued).await {
+            self.unstored.insert(secret_name(&due.request), issued);
+            return Err(error);
+        }
+        tracing::info!(namespace, secret, ?hosts, "issued an Ingress certificate");
+        if let Some(id) = renewal_id(issued.certificate.chain.as_bytes()) {
+            self.schedule.record_issued(id, leader.clock.now());
+        }
+        // Otherwise a wrong clock, ours or the CA's, would cause a flood of orders.
+        if is_due(&issued) { Err(IssueError::DueAtOnce) } else { Ok(()) }
+    }
+
     async fn attempt(&mut self, due: &DueCertificate) {
         let leader = self.leader;
-        let CertificateRequest { namespace, secret, hosts, .. } = &due.request;
+        let CertificateRequest { namespace, secret, .. } = &due.request;
         let client = acme_client(leader, &NetworkSettings::read(&leader.objects.latest()));
-        let result = match Box::pin(issue(leader, self.issuer, &due.request, due.replaces.as_deref(), &client)).await {
-            Ok(certificate) => {
-                tracing::info!(namespace, secret, ?hosts, "issued an Ingress certificate");
-                if let Some(id) = renewal_id(certificate.chain.as_bytes()) {
-                    self.schedule.record_issued(id, leader.clock.now());
-                }
-                // Otherwise a wrong clock, ours or the CA's, would cause a flood of orders.
-                let is_due = plan::is_due_at_once(&certificate, self.issuer, hosts, leader.clock.wall());
-                if is_due { Err(IssueError::DueAtOnce) } else { Ok(()) }
-            }
-            Err(error) => Err(error),
-        };
+        let result = Box::pin(self.issue_and_store(due, &client)).await;
         if self.issuer == Issuer::Acme {
             self.budget.record(namespace, secret, result.is_ok(), leader.clock.now());
         }

@@ -25,6 +25,8 @@ pub(crate) enum DecisionSource {
     AcmeCertificates,
     /// The controller of certificates from the cluster's Ingress CA.
     CaCertificates,
+    /// The controller of token Secrets.
+    TokenSecrets,
 }
 
 /// The pending reasons from the latest decisions.

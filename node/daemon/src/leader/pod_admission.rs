@@ -6,16 +6,19 @@ use std::sync::Arc;
 
 use quorate_apiserver::PodReviewError;
 use quorate_control::{ControllerManager, HeldProposal, Ticket};
+use quorate_offload::FairSlots;
 use quorate_proto::{clock::Instant, kv::txn::Txn};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument as _;
 
 use super::{LeaderTasks, RETRY_DELAY};
 use crate::task;
 
-/// Maximum number of workloads whose pods are under review at once.
+/// Maximum number of a namespace's workloads whose pods are under review at once.
 const MAX_REVIEWS: usize = 32;
+/// Number of namespaces that each get a review, however slow the webhooks of the others are.
+const REVIEWED_NAMESPACES: usize = 32;
 
 /// The outcome of one review.
 struct Verdict {
@@ -27,7 +30,7 @@ struct Verdict {
 pub(super) struct PodAdmission {
     tasks: TaskTracker,
     end: CancellationToken,
-    permits: Arc<Semaphore>,
+    permits: Arc<FairSlots>,
     sender: mpsc::UnboundedSender<Verdict>,
     verdicts: mpsc::UnboundedReceiver<Verdict>,
 }
@@ -35,14 +38,14 @@ pub(super) struct PodAdmission {
 impl PodAdmission {
     pub(super) fn new(tasks: TaskTracker, end: CancellationToken) -> Self {
         let (sender, verdicts) = mpsc::unbounded_channel();
-        Self { tasks, end, permits: Arc::new(Semaphore::new(MAX_REVIEWS)), sender, verdicts }
+        Self { tasks, end, permits: Arc::new(FairSlots::new(MAX_REVIEWS, REVIEWED_NAMESPACES)), sender, verdicts }
     }
 
     /// Reviews a proposal in the background, commits it if it passes, and wakes the controllers.
     pub(super) fn start(&self, leader: &Arc<LeaderTasks>, proposal: HeldProposal) {
         let (leader, permits, sender) = (Arc::clone(leader), Arc::clone(&self.permits), self.sender.clone());
         let review = async move {
-            let _permit = permits.acquire().await;
+            let _permit = permits.acquire(proposal.ticket.namespace()).await;
             let result = review_and_commit(&leader, proposal.operations).await;
             let verdict = Verdict { ticket: proposal.ticket, result };
             if sender.send(verdict).is_ok() {

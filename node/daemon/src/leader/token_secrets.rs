@@ -7,6 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use data_encoding::BASE64;
+use quorate_control::Reasons;
 use quorate_objects::{
     identity::{
         self,
@@ -16,10 +17,11 @@ use quorate_objects::{
     object::Object,
     snapshot::{Snapshot, Stored},
 };
+use quorate_policy::admission::check_replacement;
 use quorate_proto::{error::ApiError, kv::txn::Txn, task_health::TaskHandle};
 use serde_json::json;
 
-use super::{LeaderTasks, RETRY_DELAY, if_changed};
+use super::{LeaderTasks, RETRY_DELAY, if_changed, pending_reasons::DecisionSource, tenant_writes::TenantWriteError};
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
@@ -34,15 +36,13 @@ pub(super) async fn run(leader: LeaderTasks, task: TaskHandle) {
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
         // An upgraded node may enable tokens.
         let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES, &CLUSTERS];
-        let pending = if_changed(&reconciled, &snapshot, &inputs, || secrets_without_token(&snapshot));
+        let pending = if_changed(&reconciled, &snapshot, &inputs, || Some(secrets_without_token(&snapshot)));
         let mut has_failed = false;
-        for (secret, account) in pending {
-            if let Err(error) = fill(&leader, secret, account, &snapshot).await {
-                tracing::warn!(key = %secret.key, because = error.because, "failed to fill a token Secret; will retry");
-                task.failed(error.because);
-                has_failed = true;
-                break;
-            }
+        if let Some(pending) = pending
+            && let Err(error) = fill_all(&leader, pending, &snapshot).await
+        {
+            task.failed(error.because);
+            has_failed = true;
         }
         tokio::time::sleep(if has_failed { RETRY_DELAY * 10 } else { MIN_INTERVAL }).await;
         if !has_failed {
@@ -71,12 +71,39 @@ fn secrets_without_token(snapshot: &Snapshot) -> Vec<(&Stored, &Object)> {
     pending.filter(|_| identity::is_supported(snapshot)).collect()
 }
 
+/// Fills Secrets until the store fails. A Secret that must not be written waits with the reason.
+async fn fill_all(leader: &LeaderTasks, pending: Vec<(&Stored, &Object)>, snapshot: &Snapshot) -> Result<(), ApiError> {
+    let mut reasons = Reasons::new();
+    for (secret, account) in pending {
+        match fill(leader, secret, account, snapshot).await {
+            Ok(()) => {}
+            Err(TenantWriteError::Refused(refusal)) => {
+                reasons.insert(secret.key.clone(), refusal.to_string());
+            }
+            Err(TenantWriteError::Failed(error)) => {
+                tracing::warn!(key = %secret.key, because = error.because, "failed to fill a token Secret; will retry");
+                return Err(error);
+            }
+        }
+    }
+    leader.reasons.record(DecisionSource::TokenSecrets, reasons);
+    Ok(())
+}
+
 /// Writes a new token. A conflict is no error, because the change that caused it starts another pass.
-async fn fill(leader: &LeaderTasks, secret: &Stored, account: &Object, snapshot: &Snapshot) -> Result<(), ApiError> {
+async fn fill(
+    leader: &LeaderTasks,
+    secret: &Stored,
+    account: &Object,
+    snapshot: &Snapshot,
+) -> Result<(), TenantWriteError> {
+    check_replacement(&secret.key, &secret.object)?;
     let mut claims = Claims::new(account, Vec::new(), snapshot);
     claims.binding.secret = Some((&secret.object).into());
     let lifetime = Duration::from_secs(MAX_LIFETIME_SECONDS);
-    let token = claims.sign(&*leader.token_key, leader.random.uid(), leader.clock.wall(), lifetime)?;
+    let token = claims
+        .sign(&*leader.token_key, leader.random.uid(), leader.clock.wall(), lifetime)
+        .map_err(TenantWriteError::Failed)?;
     let [token, namespace, certificate] =
         [&token, account.namespace().unwrap_or_default(), &identity::root_ca(snapshot).unwrap_or_default()]
             .map(|text| BASE64.encode(text.as_bytes()));
@@ -86,5 +113,5 @@ async fn fill(leader: &LeaderTasks, secret: &Stored, account: &Object, snapshot:
         "data": {"token": token, "namespace": namespace, "ca.crt": certificate},
     }));
     let txn = Txn::new().update(secret.key.clone(), secret.modified, filled.to_document());
-    leader.objects.propose(leader.random.request_id(), txn).await.map(drop)
+    leader.commit_for_tenant(txn, snapshot).await
 }

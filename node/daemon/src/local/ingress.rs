@@ -19,8 +19,13 @@ use std::{
 };
 
 use quorate_fs::if_exists;
-use quorate_ingress::process::{BlockedPort, Connection, Directory, Greeting, Instance};
-use quorate_objects::{kinds::INGRESSES, snapshot::Snapshot};
+use quorate_ingress::process::{Connection, Directory, Greeting, Instance, ProxyStatus};
+use quorate_objects::{
+    backstop::{self, Component},
+    kinds::INGRESSES,
+    node_fault::NodeFault,
+    snapshot::Snapshot,
+};
 use quorate_offload::offload;
 use quorate_proto::{
     clock::{Clock, Instant},
@@ -33,7 +38,7 @@ use thiserror::Error;
 use tokio::{sync::watch, time::sleep};
 
 use self::launch::ProxyProcess;
-use crate::{cache::Snapshots, worker_sync::proxy_view::ProxyView};
+use crate::{backstop::resumed, cache::Snapshots, local::faults::NodeFaults, worker_sync::proxy_view::ProxyView};
 
 /// The proxy's directory in the data directory.
 const DIRECTORY: &str = "ingress";
@@ -70,6 +75,8 @@ pub(crate) struct Supervisor {
     pub clock: Arc<dyn Clock>,
     /// Receives the ports that the proxy does not serve, although it should.
     pub blocked_ports: watch::Sender<BTreeSet<u16>>,
+    /// Receives what the proxy leaves out because of its crashes.
+    pub faults: NodeFaults,
     pub task: TaskHandle,
 }
 
@@ -85,10 +92,11 @@ impl Supervisor {
     pub(crate) async fn run(mut self) {
         let path = self.data_dir.join(DIRECTORY);
         let mut last_failure = None;
+        resumed(Component::Views).await;
         while self.snapshots.has_changed().is_ok() {
             if !has_ingress(&self.snapshots.borrow()) && !Directory::has_socket(&path) {
                 // A failure to serve ends with the last Ingress.
-                self.report(&[]);
+                self.report(&ProxyStatus::default());
                 if self.snapshots.wait_for(has_ingress).await.is_err() {
                     return;
                 }
@@ -161,11 +169,12 @@ impl Supervisor {
             if !has_ingress(&snapshot) {
                 return directory.stop_proxies();
             }
-            let changes = offload(|| view.advance(&snapshot));
+            let changes =
+                offload(|| backstop::run_pass(Component::Views, || view.advance(&snapshot))).unwrap_or_default();
             // Most writes of a busy cluster change nothing that the proxy sees.
             if !changes.is_empty() || started >= next_poll {
-                let blocked = feed.commit(changes, snapshot.revision(), self.clock.wall()).await?;
-                self.report(&blocked);
+                let status = feed.commit(changes, snapshot.revision(), self.clock.wall()).await?;
+                self.report(&status);
                 next_poll = started + POLL_INTERVAL;
             }
             sleep(duty.record_work(started, self.clock.now()).since(self.clock.now())).await;
@@ -177,7 +186,8 @@ impl Supervisor {
         }
     }
 
-    fn report(&self, blocked: &[BlockedPort]) {
+    fn report(&self, ProxyStatus { blocked_ports: blocked, notices }: &ProxyStatus) {
+        self.faults.set(NodeFault::IngressDegraded, notices.safe_mode.clone().or_else(|| notices.skipped.clone()));
         self.set_blocked_ports(blocked.iter().map(|port| port.number).collect());
         match blocked.first() {
             Some(port) => self.task.failed(format!("failed to bind port {}: {}", port.number, port.cause)),

@@ -179,6 +179,25 @@ pub(crate) fn witness_patch(
     unless_current(node, desired)
 }
 
+/// Like [`patch`] for a node whose agent waits. What the agent has reported before stays.
+pub(crate) fn safe_mode_patch(
+    node: &Object,
+    own: &super::LocalNode,
+    faults: &FaultMessages,
+    kubelet_port: Option<KubeletPort>,
+    wall: Timestamp,
+) -> Option<Value> {
+    // Without the fault, which is set and cleared by another task, the node would report Ready.
+    if !faults.contains_key(&NodeFault::SafeMode) {
+        return None;
+    }
+    let status =
+        LocalStatus { addresses: &own.addresses, kubelet_port, faults: Some(faults), ..LocalStatus::default() };
+    let mut desired = json!({"conditions": conditions(node, &status, wall)});
+    set_endpoints(&mut desired, &own.addresses, kubelet_port);
+    unless_current(node, desired)
+}
+
 /// Sets the addresses and the published port of a status.
 fn set_endpoints(status: &mut Value, addresses: &[SocketAddr], kubelet_port: Option<KubeletPort>) {
     registration::set_addresses(status, addresses);

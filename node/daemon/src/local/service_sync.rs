@@ -15,6 +15,7 @@ use std::{
 use quorate_dns::{PodAddresses, Responder, Settings, Sources, Zone};
 use quorate_network::{DataPlane, Desired, NodeInfo};
 use quorate_objects::{
+    backstop::{self, Component},
     kinds::{NETWORKPOLICIES, NODES, PODS, REPLICATEDVOLUMES},
     node_fault::NodeFault,
     snapshot::{DependencyTracker, Difference, Snapshot, Stored},
@@ -41,7 +42,9 @@ use super::{
     faults::NodeFaults,
     network::{Enforced, node_info},
 };
-use crate::{cache::local_overlay::LocalOverlay, peer::local_addresses, reconcile_loop::sleep_until};
+use crate::{
+    backstop::resumed, cache::local_overlay::LocalOverlay, peer::local_addresses, reconcile_loop::sleep_until,
+};
 
 /// Interval between checks of the host's addresses and listeners. It is short because
 /// clients wait for an address that a tool such as `keepalived` moves here.
@@ -107,6 +110,7 @@ impl ServiceSync {
     ) {
         let sync = async {
             if known.await {
+                resumed(Component::Services).await;
                 self.sync(state, &task).await;
             }
         };
@@ -116,6 +120,8 @@ impl ServiceSync {
     async fn sync(&mut self, mut state: LocalOverlay, task: &TaskHandle) {
         let (mut derived, mut duty) = (DerivedState::default(), DutyCycle::with_max_delay(MAX_SYNC_DELAY));
         let (mut is_first, mut is_applied, mut poll_at) = (true, false, self.clock.now());
+        // Stays set while safe mode pauses the zone.
+        let mut is_zone_outdated = false;
         loop {
             let mut has_drifted = false;
             if let Some(data_plane) = self.data_plane.as_mut().filter(|_| self.clock.now() >= poll_at) {
@@ -125,18 +131,20 @@ impl ServiceSync {
             let blocked_ports = self.blocked_ingress_ports.borrow_and_update().clone();
             has_drifted |= replace(&mut derived.desired.blocked_ingress_ports, blocked_ports);
             let begun = self.clock.now();
-            let plan = offload(|| {
+            let pass = || {
                 let has_changed =
                     derived.update(state.latest(), &self.node, self.dns_address) | mem::take(&mut is_first);
                 self.responder.configure(&NetworkSettings::read(&derived.snapshot));
-                if has_changed {
-                    self.publish_zone(&mut derived);
+                if has_changed || is_zone_outdated {
+                    let published = backstop::run_pass(Component::DnsZone, || self.publish_zone(&mut derived));
+                    is_zone_outdated = published.is_none();
                 }
                 self.data_plane
                     .as_mut()
                     .filter(|_| has_changed || has_drifted)
                     .map(|plane| plane.plan(&derived.desired))
-            });
+            };
+            let plan = offload(|| backstop::run_pass(Component::Services, pass)).flatten();
             let (resume_at, revision) = (duty.record_work(begun, self.clock.now()), derived.snapshot.revision());
             if let Some((data_plane, plan)) = self.data_plane.as_mut().zip(plan) {
                 is_applied = data_plane.apply(&derived.desired, plan).await;
@@ -165,6 +173,7 @@ impl ServiceSync {
                 is_open = state.changed() => if !is_open { return },
                 () = sleep_until(&*self.clock, next_poll) => {}
                 Ok(()) = self.blocked_ingress_ports.changed() => {}
+                () = resumed(Component::DnsZone), if is_zone_outdated => {}
                 () = host_changed(self.data_plane.as_mut()) => poll_at = self.clock.now(),
             }
         }
@@ -184,6 +193,7 @@ impl ServiceSync {
             pods: derived.pods.clone(),
             nodes: &nodes,
             clients: &clients,
+            objects: Some(&derived.snapshot),
         };
         let revision = derived.snapshot.revision().0;
         let zone = match &derived.zone {

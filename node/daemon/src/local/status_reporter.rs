@@ -10,9 +10,9 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, future::OptionFuture};
 use quorate_agent::{Agent, NodeShutdown, ReportError, Reporter};
 use quorate_apiserver::{Api, Caller};
-use quorate_objects::kinds::NODES;
+use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
-    clock::Clock,
+    clock::{Clock, Timestamp},
     error::chain,
     kv::txn::{Document, Revision},
     random::Random,
@@ -191,16 +191,20 @@ async fn send_status(
     }
 }
 
-/// What a witness has to report.
-pub(crate) struct WitnessSources {
+/// Returns the patch for a Node whose status comes from no agent, unless it is current.
+type AgentlessPatch = fn(&Object, &LocalNode, &FaultMessages, Option<KubeletPort>, Timestamp) -> Option<Value>;
+
+/// What a witness has to report, or a node in safe mode.
+pub(crate) struct AgentlessSources {
     pub own: LocalNode,
     pub faults: NodeFaults,
     pub kubelet_port: watch::Receiver<Option<KubeletPort>>,
+    pub patch: AgentlessPatch,
 }
 
-/// Like [`sync_node_status`] for a witness.
-pub(crate) async fn sync_witness_status(
-    WitnessSources { own, faults, mut kubelet_port }: WitnessSources,
+/// Like [`sync_node_status`] for a node without an agent.
+pub(crate) async fn sync_agentless_status(
+    AgentlessSources { own, faults, mut kubelet_port, patch }: AgentlessSources,
     mut snapshots: Snapshots,
     reporter: Arc<dyn Reporter>,
     clock: Arc<dyn Clock>,
@@ -214,8 +218,7 @@ pub(crate) async fn sync_witness_status(
         let port = *kubelet_port.borrow_and_update();
         let current = faults_seen.borrow_and_update().clone();
         let node = snapshots.borrow_and_update().node_by_id(own.node).cloned();
-        let status =
-            node.as_ref().and_then(|node| node_status::witness_patch(&node.object, &own, &current, port, clock.wall()));
+        let status = node.as_ref().and_then(|node| patch(&node.object, &own, &current, port, clock.wall()));
         let Some((node, status)) = node.zip(status) else {
             task.succeeded();
             continue;

@@ -28,6 +28,11 @@ use crate::cache::Snapshots;
 
 /// Maximum number of volumes that are measured at once. A huge one thus does not hold up the others.
 const MAX_RUNNING: usize = 4;
+/// The same for one namespace, whose huge volumes thus do not hold up those of the others.
+const MAX_RUNNING_PER_NAMESPACE: usize = 2;
+
+/// Number of failures in a row that are worth reporting. One happens when a pod moves a directory meanwhile.
+const PERSISTENT_FAILURES: u32 = 3;
 
 /// Interval at which the task looks for volumes that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -55,7 +60,11 @@ struct Measurement {
 
 #[derive(Debug, Default)]
 struct Entry {
+    /// The namespace of the volume's claim.
+    namespace: String,
     last: Option<Measurement>,
+    /// The number of measurements in a row that have failed.
+    failures: u32,
     /// Whether a request waits for the next measurement.
     is_requested: bool,
     is_running: bool,
@@ -104,11 +113,12 @@ impl VolumeMeter {
         self.entries.borrow().get(volume)?.used_bytes()
     }
 
-    /// Returns the error of a volume whose last measurement has failed.
-    pub(crate) fn failure(&self) -> Option<String> {
+    /// Returns the last error of each volume whose measurements keep failing.
+    pub(crate) fn failures(&self) -> BTreeMap<String, String> {
         let entries = self.entries.borrow();
-        let error = entries.values().find_map(|entry| entry.last.as_ref()?.result.as_ref().err());
-        error.map(|error| chain(error))
+        let failing = entries.iter().filter(|(_, entry)| entry.failures >= PERSISTENT_FAILURES);
+        let errors = failing.filter_map(|(volume, entry)| Some((volume, entry.last.as_ref()?.result.as_ref().err()?)));
+        errors.map(|(volume, error)| (volume.clone(), chain(error))).collect()
     }
 
     /// Measures the volumes of `node` when they are due. Never returns.
@@ -116,7 +126,7 @@ impl VolumeMeter {
         let mut running = FuturesUnordered::new();
         loop {
             let snapshot = Arc::clone(&snapshots.borrow());
-            let volumes = volumes_on(&snapshot, node, None);
+            let volumes = namespaces_of_volumes(&snapshot, node);
             for volume in self.start_due(volumes, MAX_RUNNING - running.len(), clock.now()) {
                 let stored = snapshot.find(&PERSISTENTVOLUMES, None, &volume);
                 let slot = stored.and_then(|stored| Slot::of(&stored.object));
@@ -131,22 +141,29 @@ impl VolumeMeter {
         }
     }
 
-    /// Forgets all but `volumes`. Marks up to `limit` due ones as running, and returns them.
-    fn start_due(&self, volumes: Vec<String>, limit: usize, now: Instant) -> Vec<String> {
+    /// Forgets all but `volumes`, which maps names to namespaces. Marks up to `limit` due ones as running, and
+    /// returns them.
+    fn start_due(&self, volumes: BTreeMap<String, String>, limit: usize, now: Instant) -> Vec<String> {
         let mut started = Vec::new();
         self.entries.send_modify(|entries| {
             let mut known = std::mem::take(entries);
-            for volume in volumes {
+            let mut running = BTreeMap::<String, usize>::new();
+            for (volume, namespace) in volumes {
                 let entry = known.remove(&volume).unwrap_or_default();
-                entries.insert(volume, entry);
+                *running.entry(namespace.clone()).or_default() += usize::from(entry.is_running);
+                entries.insert(volume, Entry { namespace, ..entry });
             }
             let is_due = |entry: &Entry| !entry.is_running && (entry.is_requested || entry.is_stale(UNREQUESTED, now));
             let mut due: Vec<(&String, &mut Entry)> = entries.iter_mut().filter(|(_, entry)| is_due(entry)).collect();
             // The oldest goes first, so that the requests of one namespace cannot starve another.
             due.sort_by_key(|(_, entry)| entry.last.as_ref().map(|last| last.ended));
-            for (volume, entry) in due.into_iter().take(limit) {
-                entry.is_running = true;
-                started.push(volume.clone());
+            for (volume, entry) in due {
+                let in_namespace = running.entry(entry.namespace.clone()).or_default();
+                if started.len() < limit && *in_namespace < MAX_RUNNING_PER_NAMESPACE {
+                    *in_namespace += 1;
+                    entry.is_running = true;
+                    started.push(volume.clone());
+                }
             }
         });
         started
@@ -159,9 +176,12 @@ impl VolumeMeter {
             None => directory_usage(&Layout::new(data_dir), &volume).await,
         };
         let ended = clock.now();
-        let last = Some(Measurement { result, ended, took: ended.since(started) });
         self.entries.send_modify(|entries| {
-            entries.insert(volume, Entry { last, is_requested: false, is_running: false });
+            let entry = entries.entry(volume).or_default();
+            entry.failures = if result.is_ok() { 0 } else { entry.failures.saturating_add(1) };
+            entry.last = Some(Measurement { result, ended, took: ended.since(started) });
+            entry.is_requested = false;
+            entry.is_running = false;
         });
     }
 }
@@ -203,11 +223,20 @@ impl FileSystem {
 
 /// Returns the names of a node's volumes, or of those whose claims are in one namespace.
 pub(super) fn volumes_on(snapshot: &Snapshot, node: NodeId, namespace: Option<&str>) -> Vec<String> {
-    let Some(node) = snapshot.node_by_id(node) else { return Vec::new() };
-    let volumes = persistent_volume::on_node(snapshot, &node.object).map(|stored| &stored.object);
-    let selected =
-        volumes.filter(|volume| namespace.is_none() || volume.as_volume().claim_ref().namespace() == namespace);
-    selected.map(|volume| volume.name().to_owned()).collect()
+    let volumes = namespaces_of_volumes(snapshot, node).into_iter();
+    let selected = volumes.filter(|(_, own)| namespace.is_none_or(|namespace| namespace == own));
+    selected.map(|(volume, _)| volume).collect()
+}
+
+/// Returns a node's volumes, each with the namespace of its claim, which is empty if it has none.
+fn namespaces_of_volumes(snapshot: &Snapshot, node: NodeId) -> BTreeMap<String, String> {
+    let Some(node) = snapshot.node_by_id(node) else { return BTreeMap::new() };
+    let mut namespaces = BTreeMap::new();
+    for stored in persistent_volume::on_node(snapshot, &node.object) {
+        let namespace = stored.object.as_volume().claim_ref().namespace().unwrap_or_default();
+        namespaces.insert(stored.object.name().to_owned(), namespace.to_owned());
+    }
+    namespaces
 }
 
 #[cfg(test)]
@@ -215,6 +244,10 @@ mod tests {
     use quorate_proto::testing::FakeClock;
 
     use super::*;
+
+    fn in_namespace(namespace: &str, volumes: &[&str]) -> BTreeMap<String, String> {
+        volumes.iter().map(|volume| ((*volume).to_owned(), namespace.to_owned())).collect()
+    }
 
     #[tokio::test]
     async fn measurement_is_reused_until_it_is_stale() {
@@ -224,17 +257,18 @@ mod tests {
         std::fs::create_dir_all(&path).unwrap();
         std::fs::write(path.join("rows"), vec![1; 1 << 20]).unwrap();
         let (meter, clock) = (VolumeMeter::default(), FakeClock::default());
-        let volumes = vec!["data".to_owned(), "unused".to_owned()];
+        let volumes = in_namespace("shop", &["data", "unused"]);
+        let names = Vec::from_iter(volumes.keys().cloned());
 
         let started = meter.start_due(volumes.clone(), MAX_RUNNING, clock.now());
-        assert_eq!(started, volumes);
+        assert_eq!(started, names);
         assert!(meter.start_due(volumes.clone(), MAX_RUNNING, clock.now()).is_empty());
         for volume in started {
             meter.measure(directory.path(), volume, None, &clock).await;
         }
-        let usage = meter.request(&volumes, clock.now()).await;
+        let usage = meter.request(&names, clock.now()).await;
         assert!((1 << 20..2 << 20).contains(&usage["data"]), "{usage:?}");
-        assert_eq!((usage.len(), meter.failure()), (1, None));
+        assert_eq!((usage.len(), meter.failures().len()), (1, 0));
         assert!(meter.start_due(volumes.clone(), MAX_RUNNING, clock.now()).is_empty());
         assert_eq!(meter.start_due(volumes, 1, clock.now() + UNREQUESTED.minimum).len(), 1);
     }
@@ -246,7 +280,7 @@ mod tests {
         std::fs::create_dir_all(&mount_point).unwrap();
         let (meter, clock) = (VolumeMeter::default(), FakeClock::default());
         meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), &clock).await;
-        assert_eq!((meter.used_bytes("data"), meter.failure()), (None, None));
+        assert_eq!((meter.used_bytes("data"), meter.entries.borrow()["data"].failures), (None, 0));
 
         let flags = nix::mount::MsFlags::empty();
         nix::mount::mount(Some("tmpfs"), &mount_point, Some("tmpfs"), flags, Some("size=8m")).unwrap();
@@ -254,6 +288,27 @@ mod tests {
         meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), &clock).await;
         nix::mount::umount(&mount_point).unwrap();
         assert_eq!(meter.used_bytes("data"), Some(1 << 20));
+    }
+
+    #[test]
+    fn volumes_of_one_namespace_leave_room_for_another() {
+        let (meter, now) = (VolumeMeter::default(), Instant::default());
+        let mut volumes = in_namespace("lab", &["a", "b", "c", "d", "e"]);
+        assert_eq!(meter.start_due(volumes.clone(), MAX_RUNNING, now), ["a", "b"]);
+        volumes.extend(in_namespace("shop", &["z"]));
+        assert_eq!(meter.start_due(volumes, MAX_RUNNING - 2, now), ["z"]);
+    }
+
+    #[tokio::test]
+    async fn only_repeated_failures_are_reported() {
+        let (meter, clock) = (VolumeMeter::default(), FakeClock::default());
+        // No directory can be below a file.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for _ in 0..PERSISTENT_FAILURES {
+            assert!(meter.failures().is_empty());
+            meter.measure(file.path(), "data".to_owned(), None, &clock).await;
+        }
+        assert!(meter.failures().keys().eq(["data"]));
     }
 
     #[test]

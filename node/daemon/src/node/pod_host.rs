@@ -12,7 +12,7 @@ use std::{
 
 use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, Reporter, TokenSource};
 use quorate_apiserver::ObjectStore;
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{backstop::Component, snapshot::Snapshot};
 use quorate_operations::{
     VolumeHost,
     calls::{VolumeCalls, simulated},
@@ -27,12 +27,14 @@ use tokio_util::sync::CancellationToken;
 use super::{NodeDeps, StartError};
 use crate::{
     backend::images::{ImageService, ImageServiceDeps},
+    backstop,
     cache::{Snapshots, agent_view, local_overlay::LocalOverlay},
     local::{
         endpoint_drain::{DrainCoordinator, RouteProgress},
         network::{Enforced, NetworkStatus, PolicyGate, VolumeNetwork, first_of_each_family},
+        node_status,
         service_sync::ServiceSync,
-        status_reporter::{self, StatusSources},
+        status_reporter::{self, AgentlessSources, StatusSources, sync_agentless_status},
     },
     membership::registration,
     metrics::MetricsReader,
@@ -241,6 +243,19 @@ impl AgentTask {
         let registered = wait_until_registered(deps.local.node, self.agent_snapshots.clone());
         if shutdown.run_until_cancelled(registered).await != Some(true) {
             return;
+        }
+        if backstop::is_paused(Component::Agent) {
+            let sources = AgentlessSources {
+                own: deps.local.clone(),
+                faults: deps.faults.clone(),
+                kubelet_port: deps.kubelet_port.subscribe(),
+                patch: node_status::safe_mode_patch,
+            };
+            let (reporter, clock) = (Arc::clone(&self.reporter), Arc::clone(&deps.clock));
+            tokio::select! {
+                () = backstop::resumed(Component::Agent) => {}
+                () = sync_agentless_status(sources, snapshots.clone(), reporter, clock, task.clone(), shutdown.clone()) => return,
+            }
         }
         let (mounts, replicated_mounts) = watch::channel(ReplicatedMounts::new());
         if let Some(machine) = deps.replica_machine.clone() {

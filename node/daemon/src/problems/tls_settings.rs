@@ -25,6 +25,8 @@ use quorate_routing::{
     network_settings::{self, NetworkSettings},
 };
 
+use crate::certificate_secret::SecretChecker;
+
 /// Returns the problems, in no particular order.
 pub(super) fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -33,8 +35,14 @@ pub(super) fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
         let subject = Subject { kind, namespace: Some(NAMESPACE.to_owned()), name: network_settings::NAME.to_owned() };
         found.push(finding.into_problem(subject));
     }
+    let mut secrets = SecretChecker::new(snapshot);
     for issuer in [Issuer::Acme, Issuer::ClusterCa] {
-        let (_, refused) = requests(snapshot, issuer);
+        let (requests, mut refused) = requests(snapshot, issuer);
+        for request in requests {
+            if let Err(refusal) = secrets.check(&request) {
+                refused.extend(request.ingresses.into_iter().map(|ingress| (ingress, refusal.to_string())));
+            }
+        }
         for (key, cause) in refused {
             let finding = Finding::warning(REFUSAL_REASON, cause);
             found.push(finding.into_problem(ingress_subject(key.namespace(), key.name())));

@@ -14,6 +14,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_objects::backstop::{self, Component};
 use quorate_objects::snapshot::Snapshot;
 use quorate_offload::offload;
 use quorate_peer::{self as peer, LinkError, PeerTransport, Reader, StreamHeader, Upstream, Writer};
@@ -32,7 +33,7 @@ use super::{
     protocol::{Digest, MAX_FRAME, MemberMessage, Update, WorkerMessage},
     view::{Entries, PrivateView, ViewBuilder},
 };
-use crate::{cache::Snapshots, reconcile_loop::sleep_until};
+use crate::{backstop::resumed, cache::Snapshots, reconcile_loop::sleep_until};
 
 /// Size in bytes from which the entries of an update are sent in several frames.
 const FRAME_BYTES: usize = 256 << 10;
@@ -339,7 +340,8 @@ impl WorkerHub {
             while !self.state().sessions.is_empty() {
                 let snapshot = Arc::clone(&snapshots.borrow_and_update());
                 let begun = clock.now();
-                offload(|| self.publish(&mut builder, &snapshot));
+                resumed(Component::Views).await;
+                offload(|| backstop::run_pass(Component::Views, || self.publish(&mut builder, &snapshot)));
                 task.succeeded();
                 sleep_until(clock, Some(duty.record_work(begun, clock.now()))).await;
                 tokio::select! {

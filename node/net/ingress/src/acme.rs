@@ -2,6 +2,9 @@
 //!
 //! The response to an HTTP-01 challenge is its token and the account's thumbprint. Every node reads
 //! the thumbprint from the account's Secret, so an order writes nothing to the store.
+//!
+//! Invariant: a host without DNS-01 settings passes HTTP-01 during its own order. All namespaces share
+//! the account, so an authorization that the server reuses may be that of another namespace.
 
 mod dns;
 mod dns_settings;
@@ -20,8 +23,8 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use instant_acme::{
-    AccountCredentials, AuthorizationHandle, AuthorizationStatus, CertificateIdentifier, ChallengeStatus,
-    ChallengeType, Identifier, Key, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    AccountCredentials, AuthorizationHandle, AuthorizationState, AuthorizationStatus, CertificateIdentifier,
+    ChallengeStatus, ChallengeType, Identifier, Key, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use quorate_proto::limits::backoff::Backoff;
 use thiserror::Error;
@@ -47,6 +50,8 @@ const VALIDATION_POLLING: Backoff = Backoff::new(Duration::from_millis(250), Dur
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for every node to load a new Ingress or account before the server validates a challenge.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+/// Maximum number of orders for one certificate. The server may hold several authorizations for a host.
+const MAX_ORDERS: usize = 8;
 
 /// A failed exchange with the ACME server.
 #[derive(Debug, Error)]
@@ -76,6 +81,15 @@ pub enum AcmeError {
     /// The server did not decide on the challenges.
     #[error("the ACME server did not validate the hosts within {VALIDATION_TIMEOUT:?}")]
     ValidationTimeout,
+    /// The server has authorized a host, but not through the HTTP-01 challenge of this order.
+    #[error(
+        "the ACME server has authorized {0} without HTTP-01; that needs its domain and this namespace in the Secret \
+         that `acme-dns-secret` names"
+    )]
+    Unproven(String),
+    /// Each order came with an earlier authorization.
+    #[error("the ACME server has reused earlier authorizations in {MAX_ORDERS} orders, although they were deactivated")]
+    AuthorizationsReused,
     /// The server gave up on the order without an explanation.
     #[error("the ACME server has marked the order as invalid")]
     InvalidOrder,
@@ -190,7 +204,7 @@ impl Account {
     /// Fails if the server is unreachable, refuses the order or cannot validate a host.
     pub fn order<'a>(&'a self, request: OrderRequest<'a>) -> BoxFuture<'a, Result<String, AcmeError>> {
         Box::pin(async move {
-            let mut order = self.place_order(request).await?;
+            let mut order = self.place_order_without_reuse(request).await?;
             let mut pending = pending_hosts(&mut order, request.dns_domains).await?;
             if pending.iter().any(|host| host.record.is_none()) {
                 sleep(PROPAGATION_DELAY).await;
@@ -207,6 +221,18 @@ impl Account {
             order.finalize_csr(request.signing_request).await?;
             Ok(order.poll_certificate(&POLLING).await?)
         })
+    }
+
+    /// Places an order in which each host without DNS-01 settings has yet to be validated.
+    async fn place_order_without_reuse(&self, request: OrderRequest<'_>) -> Result<Order, AcmeError> {
+        for _ in 0..MAX_ORDERS {
+            let mut order = self.place_order(request).await?;
+            // A deactivation makes the order invalid (RFC 8555, section 7.1.6).
+            if deactivate_reused(&mut order, request).await? == 0 {
+                return Ok(order);
+            }
+        }
+        Err(AcmeError::AuthorizationsReused)
     }
 
     async fn place_order(&self, request: OrderRequest<'_>) -> Result<Order, AcmeError> {
@@ -283,7 +309,12 @@ impl Account {
             sleep(backoff.next_delay().max(self.client.retry_after().unwrap_or_default())).await;
         }
         if authorization.status == AuthorizationStatus::Valid {
-            return Ok(());
+            // A pending authorization can be reused too, while it validates another order's TXT record.
+            let is_proven = match challenge_type {
+                ChallengeType::Dns01 => true,
+                _ => passed_challenge(authorization) == Some(challenge_type),
+            };
+            return if is_proven { Ok(()) } else { Err(AcmeError::Unproven(authorization.identifier().to_string())) };
         }
         let problem = authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref());
         let cause = problem.map_or_else(|| "no reason given".to_owned(), ToString::to_string);
@@ -293,6 +324,34 @@ impl Account {
         };
         Err(AcmeError::Validation { host: authorization.identifier().to_string(), cause, hint })
     }
+}
+
+/// Deactivates the valid authorizations of the hosts without DNS-01 settings, and returns their number.
+async fn deactivate_reused(order: &mut Order, request: OrderRequest<'_>) -> Result<usize, AcmeError> {
+    let mut unchallenged = request.hosts.clone();
+    unchallenged.retain(|host| !request.dns_domains.contains_key(host));
+    let mut deactivated = 0;
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        let host = authorization.identifier().to_string();
+        if !unchallenged.remove(&host) || authorization.status != AuthorizationStatus::Valid {
+            continue;
+        }
+        // The CA has granted this one outside ACME, so no challenge could restore it.
+        if passed_challenge(&authorization).is_none() {
+            return Err(AcmeError::Unproven(host));
+        }
+        authorization.deactivate().await?;
+        deactivated += 1;
+    }
+    // The server has let the authorization of another name stand for this one, as RFC 9444 allows.
+    unchallenged.pop_first().map_or(Ok(deactivated), |host| Err(AcmeError::Unproven(host)))
+}
+
+fn passed_challenge(authorization: &AuthorizationState) -> Option<&ChallengeType> {
+    let passed = authorization.challenges.iter().find(|challenge| challenge.status == ChallengeStatus::Valid);
+    passed.map(|challenge| &challenge.r#type)
 }
 
 async fn pending_hosts<'a>(

@@ -10,7 +10,7 @@ use std::sync::{
 use hyper::HeaderMap;
 use quorate_routing::ingress::{Canary, CookieAffinity, Pattern, PatternError};
 
-use crate::{headers, upstream::Backend};
+use crate::{headers, matching, upstream::Backend};
 
 /// 2^64 divided by the golden ratio. Its multiples spread evenly and have no short period, so a client
 /// that alternates between two URLs does not send one of them to the canary every time.
@@ -20,21 +20,31 @@ const GOLDEN_STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 pub(crate) struct CanaryTarget {
     pub backend: Arc<Backend>,
     pub affinity: Option<CookieAffinity>,
-    settings: Canary,
-    header_pattern: Option<Pattern>,
+    settings: Arc<CanarySettings>,
     /// The position of the next request that the weight decides, as a fraction of 2^64.
     position: AtomicU64,
 }
 
+/// The annotations of a canary Ingress, which all its rules share.
+pub(crate) struct CanarySettings {
+    annotations: Canary,
+    header_pattern: Option<Pattern>,
+}
+
+impl CanarySettings {
+    pub(crate) fn new(annotations: &Canary) -> Result<Self, PatternError> {
+        let header_pattern = annotations.header_pattern.as_deref().map(Pattern::unanchored).transpose()?;
+        Ok(Self { annotations: annotations.clone(), header_pattern })
+    }
+}
+
 impl CanaryTarget {
-    pub(crate) fn new(
-        settings: &Canary,
+    pub(crate) const fn new(
+        settings: Arc<CanarySettings>,
         backend: Arc<Backend>,
         affinity: Option<CookieAffinity>,
-    ) -> Result<Self, PatternError> {
-        let header_pattern = settings.header_pattern.as_deref().map(Pattern::unanchored).transpose()?;
-        let position = AtomicU64::new(GOLDEN_STEP);
-        Ok(Self { backend, affinity, settings: settings.clone(), header_pattern, position })
+    ) -> Self {
+        Self { backend, affinity, settings, position: AtomicU64::new(GOLDEN_STEP) }
     }
 
     /// Returns whether a request goes to the canary instead of the `main` backend.
@@ -49,26 +59,28 @@ impl CanaryTarget {
     }
 
     fn by_header(&self, headers: &HeaderMap) -> Option<bool> {
-        let value = headers.get(self.settings.header.as_deref()?)?;
+        let value = headers.get(self.settings.annotations.header.as_deref()?)?;
         let value = std::str::from_utf8(value.as_bytes()).ok()?;
-        if let Some(expected) = &self.settings.header_value {
+        if let Some(expected) = &self.settings.annotations.header_value {
             return (value == expected).then_some(true);
         }
-        match &self.header_pattern {
+        match &self.settings.header_pattern {
             // A value that exceeds the step limit does not match, since either backend can serve the request.
-            Some(pattern) => matches!(pattern.is_match(value), Ok(true)).then_some(true),
+            Some(pattern) => {
+                matches!(matching::run([pattern], value, || pattern.is_match(value)), Ok(true)).then_some(true)
+            }
             None => always_or_never(value),
         }
     }
 
     fn by_cookie(&self, headers: &HeaderMap) -> Option<bool> {
-        always_or_never(headers::cookie(headers, self.settings.cookie.as_deref()?)?)
+        always_or_never(headers::cookie(headers, self.settings.annotations.cookie.as_deref()?)?)
     }
 
     fn by_weight(&self) -> bool {
         let position = self.position.fetch_add(GOLDEN_STEP, Relaxed);
-        let scaled = (u128::from(position) * u128::from(self.settings.weight_total)) >> u64::BITS;
-        scaled < u128::from(self.settings.weight)
+        let scaled = (u128::from(position) * u128::from(self.settings.annotations.weight_total)) >> u64::BITS;
+        scaled < u128::from(self.settings.annotations.weight)
     }
 }
 

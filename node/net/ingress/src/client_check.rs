@@ -67,7 +67,9 @@ impl ClientCheck {
             return Err(self.refusal(failure));
         }
         let subject = peer.map_or("", |peer| peer.subject.as_str());
-        if self.subject_pattern.as_ref().is_some_and(|pattern| !matches!(pattern.is_match(subject), Ok(true))) {
+        if let Some(pattern) = &self.subject_pattern
+            && crate::matching::run([pattern], subject, || pattern.is_match(subject)) != Ok(true)
+        {
             return Err(StatusCode::FORBIDDEN.into());
         }
         self.set_headers(peer, headers)

@@ -14,7 +14,10 @@ use std::{collections::BTreeSet, future::pending, io, mem, os::unix::net, path::
 
 use arc_swap::ArcSwap;
 use bytes::BytesMut;
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{
+    backstop::{self, Component},
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     clock::{Clock as _, Instant},
     kv::txn::Change,
@@ -32,7 +35,7 @@ use crate::{
     listener::Server,
     metrics,
     process::{
-        DaemonClock, Directory, Greeting, ObjectChange,
+        DaemonClock, Directory, Greeting, ObjectChange, ProxyStatus,
         directory::ControlSocket,
         handover::{self, Predecessor},
         protocol::{Channel, FeedMessage, Report, Request, decode, encode, to_json},
@@ -105,6 +108,8 @@ struct Controller {
     clock: Arc<DaemonClock>,
     server: Arc<Server>,
     router: Router,
+    /// Whether safe mode has kept the router from its last update.
+    is_paused: bool,
     listeners: Listeners,
     /// `None` until the proxy has its first routes.
     control: Option<ControlSocket>,
@@ -134,6 +139,7 @@ impl Controller {
             clock,
             server: Arc::new(Server::new(proxy, max_connections, IDLE_TIMEOUT)),
             router: Router::default(),
+            is_paused: false,
             listeners: Listeners::default(),
             control: None,
             greeting: Greeting::default(),
@@ -209,11 +215,13 @@ impl Controller {
             }
             FeedMessage::Commit { revision, wall_millis } => {
                 self.clock.set_wall(wall_millis);
-                if mem::take(&mut peer.has_changes) {
+                if mem::take(&mut peer.has_changes) || self.is_paused {
                     pending.advance(revision);
                     self.apply(pending).await?;
                 }
-                let report = Report { blocked_ports: self.listeners.blocked_ports(), counts: metrics::take() };
+                let status =
+                    ProxyStatus { blocked_ports: self.listeners.blocked_ports(), notices: backstop::notices(pending) };
+                let report = Report { status, counts: metrics::take() };
                 peer.channel.send(encode(&report)?).await
             }
         }
@@ -223,7 +231,8 @@ impl Controller {
     async fn apply(&mut self, snapshot: &Snapshot) -> io::Result<()> {
         let proxy = &self.server.proxy;
         proxy.dialer.snapshot.store(Arc::new(snapshot.clone()));
-        self.router.update(snapshot, &self.greeting.instance.node, &*proxy.dialer.tls);
+        let update = || self.router.update(snapshot, &self.greeting.instance.node, &*proxy.dialer.tls);
+        self.is_paused = backstop::run_pass(Component::IngressTable, update).is_none();
         proxy.table.store(Arc::clone(&self.router.table));
         self.greeting.revision = snapshot.revision();
 

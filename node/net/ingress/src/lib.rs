@@ -24,6 +24,7 @@ mod headers;
 mod hosts;
 mod listener;
 mod local_response;
+mod matching;
 mod metrics;
 mod path;
 pub mod process;
@@ -37,6 +38,8 @@ mod request_target;
 mod route;
 mod router;
 mod secret;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod spool;
 mod table;
 #[cfg(test)]

@@ -17,5 +17,5 @@ pub use self::{
     clock::DaemonClock,
     directory::Directory,
     feed::{Connection, Feed},
-    protocol::{BlockedPort, Greeting, Instance, ObjectChange},
+    protocol::{BlockedPort, Greeting, Instance, ObjectChange, ProxyStatus},
 };

@@ -62,6 +62,8 @@ impl Drop for InFlight {
 struct Resources {
     /// The request's place in its client's share of the node.
     node_permit: Option<Permit>,
+    /// The request's place in the share of its route's namespace.
+    namespace_permit: Option<Permit<Arc<str>>>,
     /// The request's place under `limit-connections`.
     ingress_permit: Option<Permit>,
     lease: Option<Lease>,
@@ -101,6 +103,8 @@ pub(crate) struct Proxy {
     pub dialer: Dialer,
     /// Bounds the backend connections, of which one HTTP/2 client could otherwise open many.
     requests: FairShareLimiter,
+    /// Keeps the hanging backends of one namespace from holding all of `requests`.
+    by_namespace: FairShareLimiter<Arc<str>>,
     gate: Gate,
     spool: Spool,
     request_ids: RequestIds,
@@ -115,6 +119,8 @@ impl Proxy {
             table: ArcSwap::default(),
             dialer,
             requests: FairShareLimiter::new(max_requests),
+            // Not half, because many clusters serve everything from one namespace.
+            by_namespace: FairShareLimiter::per_client(max_requests - max_requests / 8),
             gate: Gate::default(),
             spool,
             request_ids: RequestIds::new(random),
@@ -245,6 +251,13 @@ impl Proxy {
             let admitted = limiter.admit(context.facts.client, self.dialer.clock.now());
             context.resources.ingress_permit =
                 admitted.map_err(|exceeded| self.reject(route, &context.facts, &exceeded))?;
+        }
+        context.resources.namespace_permit = self.by_namespace.try_acquire_many(&route.namespace, 1);
+        if context.resources.namespace_permit.is_none() {
+            if self.rejections.allows(self.dialer.clock.now()) {
+                tracing::warn!(ingress = &*route.ingress, "rejected a request, because its namespace has too many");
+            }
+            return Err(StatusCode::SERVICE_UNAVAILABLE.into());
         }
         // This precedes authentication, or a client's `Connection` could remove the headers that it adds.
         context.first_hop.rewrite_headers(&mut context.headers, context.client, context.host_header);

@@ -76,6 +76,8 @@ impl Target {
 pub(crate) struct Route {
     /// The namespace and name of the Ingress, for logs and metrics.
     pub ingress: Arc<str>,
+    /// The namespace of the Ingress, to which its requests are charged.
+    pub namespace: Arc<str>,
     /// The claim of the Ingress to the route's host, or to its place among the default backends.
     pub claim: Claim,
     /// The rule's path as it is written. It is empty for a default backend.
@@ -117,7 +119,7 @@ impl Route {
     pub(crate) fn precedence(&self) -> Precedence {
         // The text of an invalid expression says nothing about how specific the rule is.
         let known_path = match &self.matcher {
-            Matcher::Approximate { prefix, .. } => prefix,
+            Matcher::Approximate { prefix, is_over_limit: false, .. } => prefix,
             _ => &self.path,
         };
         let tie_break = if self.target.is_some() {

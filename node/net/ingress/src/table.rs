@@ -15,7 +15,7 @@ use quorate_objects::snapshot::{Snapshot, covering_wildcard};
 use quorate_proto::kv::{key::Key, txn::Revision};
 use quorate_routing::{
     ingress::{
-        StepLimitExceeded,
+        Pattern, PatternError, StepLimitExceeded,
         hosts::{Ownership, Rank},
     },
     network_settings::NetworkSettings,
@@ -27,7 +27,7 @@ use crate::{
     client_limits::ClientLimiter,
     hosts,
     local_response::LocalResponse,
-    path, redirects,
+    matching, path, redirects,
     request_facts::RequestFacts,
     route::Route,
     tls::{Certificate, ClientVerifier, ServerTls, Tls},
@@ -68,6 +68,8 @@ pub(crate) enum ServicePort {
 struct Site {
     /// In the order of [`hosts::sort_routes`].
     routes: Vec<Route>,
+    /// The regular expressions of those routes.
+    patterns: Vec<Pattern>,
     /// `None` only for the empty host, if it has nothing but the default backends of other hosts.
     ownership: Option<Arc<Ownership>>,
     certificate: Option<Certificate>,
@@ -112,6 +114,8 @@ pub(crate) struct Table {
     certificates: BTreeMap<SecretVersion, Certificate>,
     /// The next table reuses these too, so that established connections keep their verified certificates.
     client_verifiers: BTreeMap<SecretVersion, ClientVerifier>,
+    /// The compiled paths, which all hosts share and the next table reuses.
+    patterns: BTreeMap<String, Result<Pattern, PatternError>>,
     /// The limiter of each Ingress. The next table reuses them, or any change would reset every count.
     limiters: BTreeMap<Arc<str>, Arc<ClientLimiter>>,
     pub backends: BTreeMap<BackendKey, Arc<Backend>>,
@@ -135,6 +139,15 @@ impl Table {
 
     /// Returns the route of a normalized path.
     pub(crate) fn route(&self, host: &str, path: &str) -> Result<Option<&Route>, RouteError> {
+        // Most tables have no expression, and their requests skip the second lookup of the host.
+        if self.patterns.is_empty() {
+            return self.find_route(host, path);
+        }
+        let patterns = self.reachable_sites(host).flat_map(|site| &site.patterns);
+        matching::run(patterns, path, || self.find_route(host, path))
+    }
+
+    fn find_route(&self, host: &str, path: &str) -> Result<Option<&Route>, RouteError> {
         // The owner of the most specific site also decides about the routes that requests fall through to.
         let ownership = self.reachable_sites(host).next().and_then(|site| site.ownership.as_deref());
         let routes = || self.reachable_sites(host).flat_map(|site| &site.routes);

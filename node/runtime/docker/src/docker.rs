@@ -35,10 +35,10 @@ use parking_lot::Mutex;
 use quorate_objects::{compose::COPY_IMAGE, dual_stack::DualStack};
 use quorate_proto::{error, ids::ClusterId, rpc::streaming::TerminalSize};
 use quorate_runtime::{
-    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
-    DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, PodRef, Port, ProbeHandler,
-    ProbeResult, Process, ProcessId, PullProgress, Runtime, RuntimeError, RuntimeFeatures, RuntimeInfo, SandboxSpec,
-    StorageUsage, Tls, Volume, VolumeExtent, VolumeStats, container_name,
+    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, CopyRights,
+    Credentials, DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, PodRef, Port,
+    ProbeHandler, ProbeResult, Process, ProcessId, PullProgress, Runtime, RuntimeError, RuntimeFeatures, RuntimeInfo,
+    SandboxSpec, StorageUsage, Tls, Volume, VolumeExtent, VolumeStats, container_name,
     host::{self, blocking, marker::Marker, node_stats, probe, volume},
 };
 use tokio::{sync::watch, time::Instant};
@@ -58,6 +58,7 @@ mod streaming;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod user_namespace;
 
 /// Timeout for engine queries.
@@ -95,6 +96,8 @@ pub struct Config {
     pub seccomp: PathBuf,
     /// Directory whose subdirectories `pods` and `containers` get links to the logs.
     pub logs: PathBuf,
+    /// The running `quorate` binary, whose hidden command `copy-files` copies as a container's user.
+    pub copy_program: PathBuf,
 }
 
 impl Config {
@@ -464,30 +467,12 @@ impl Runtime for Docker {
     }
 
     async fn usage(&self, pod: &PodRef) -> Result<StorageUsage, RuntimeError> {
-        let mut filters = self.filters();
-        filters.entry("label").or_default().push(format!("{}={}", container::convert::POD_UID, pod.uid));
-        let options = || ListContainersOptionsBuilder::new().size(true).filters(&filters).build();
-        let listed = self
-            .call("measuring container disk usage", OPERATION_TIMEOUT, async |client| {
-                client.list_containers(Some(options())).await
-            })
-            .await?;
-        let written = {
-            let cache = self.cache.lock();
-            let log = |id: &String| cache.log_path(id).map(Path::to_owned);
-            container::convert::writable_layer_sizes(&listed)
-                .map(|(id, name, size)| (name, size, log(id)))
-                .collect::<Vec<_>>()
-        };
-        let (dir, uid) = (self.config.dir.clone(), pod.uid.clone());
-        blocking(move || {
-            let volumes = volume::disk_usage::volume_usage(&dir, &uid)
-                .map_err(|error| RuntimeError::host(format!("failed to measure the volumes of pod {uid}"), error))?;
-            let log = |path: Option<PathBuf>| path.as_deref().and_then(volume::disk_usage::log_usage).unwrap_or(0);
-            let containers = written.into_iter().map(|(name, size, path)| (name, size + log(path))).collect();
-            Ok(StorageUsage { volumes, containers })
-        })
-        .await
+        Box::pin(self.measure_pod(pod)).await
+    }
+
+    /// The engine downloads three layers at once by default, for all of its clients together.
+    fn parallel_pulls(&self) -> usize {
+        2
     }
 
     async fn volume_stats(&self, path: &str, extent: VolumeExtent) -> Result<Option<VolumeStats>, RuntimeError> {
@@ -680,17 +665,19 @@ impl Runtime for Docker {
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        self.download_files(id, path).await
+        self.download_files(id, path, rights).await
     }
 
     async fn write_files(
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
-        self.upload_files(id, path, archive).await
+        self.upload_files(id, path, rights, archive).await
     }
 
     async fn dial(&self, sandbox: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {

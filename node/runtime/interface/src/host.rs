@@ -7,7 +7,8 @@ use crate::RuntimeError;
 
 mod cgroup;
 pub mod command;
-pub mod copy_owner;
+pub mod container_root;
+pub mod copy;
 pub mod device;
 pub mod etc_hosts;
 pub mod freezer;

@@ -8,6 +8,7 @@
 pub mod archive;
 pub mod cdi;
 mod container;
+mod copy_rights;
 mod csi_volume;
 mod error;
 mod freezer;
@@ -16,7 +17,6 @@ mod hostname;
 mod image;
 mod info;
 pub mod ipam;
-mod keyed_locks;
 mod limits;
 mod mount;
 mod plugin_devices;
@@ -34,6 +34,7 @@ mod volume;
 mod volume_stats;
 
 pub use container::{Container, LogOptions, PodRef, Role, RunState, container_name};
+pub use copy_rights::CopyRights;
 pub use csi_volume::{CsiAccessMode, CsiClaim, CsiPolicy, CsiSecret, CsiVolume};
 pub use error::{FailureCause, RuntimeError};
 pub use freezer::FreezerState;
@@ -41,15 +42,15 @@ pub use image::{
     Archive, Credentials, Image, LayerSelection, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, count_shared,
 };
 pub use info::{RuntimeFeatures, RuntimeInfo};
-pub use keyed_locks::KeyedLocks;
 pub use limits::{CPU_PERIOD, Limits, RESERVED_CPU, SANDBOX_OOM_SCORE};
 pub use mount::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use plugin_devices::PluginDevices;
 pub use probe::{ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
 pub use quorate_image::archive::ArchivedImage;
+pub use quorate_offload::KeyedLocks;
 pub use replicated_mount::{ReplicatedMount, ReplicatedMounts};
-pub use runtime::{RUNTIME_RETRY_DELAY, Runtime};
+pub use runtime::{PARALLEL_PULLS, RUNTIME_RETRY_DELAY, Runtime};
 pub use spec::{ContainerSpec, DnsConfig, SandboxSpec, SeLinuxLabel, SecurityProfile};
 pub use stats::{
     AvailableResources, CgroupStats, ContainerStats, DiskSpace, DiskStats, FileSystemStats, NetworkStats, StorageUsage,

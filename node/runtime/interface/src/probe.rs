@@ -72,6 +72,9 @@ pub enum UnsupportedProbe {
     /// The container declares no port with this name.
     #[error("the container has no port named `{0}`")]
     PortName(String),
+    /// The expanded command exceeds the kernel's limits.
+    #[error("the command expands to more than a process accepts: 128 KiB in one word, or 2 MiB in all")]
+    CommandTooLarge,
 }
 
 /// A check that the container did not pass. The messages follow the kubelet's.

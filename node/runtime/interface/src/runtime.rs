@@ -9,14 +9,17 @@ use quorate_proto::rpc::streaming::TerminalSize;
 use tokio::sync::watch;
 
 use crate::{
-    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
-    DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, PodRef, Port, ProbeHandler,
-    ProbeResult, Process, ProcessId, PullProgress, RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage, Volume,
-    VolumeExtent, VolumeStats,
+    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, CopyRights,
+    Credentials, DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, PodRef, Port,
+    ProbeHandler, ProbeResult, Process, ProcessId, PullProgress, RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage,
+    Volume, VolumeExtent, VolumeStats,
 };
 
 /// Retry delay after a failure caused by an unavailable runtime.
 pub const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// The default of [`Runtime::parallel_pulls`]. More pulls would only share the same bandwidth.
+pub const PARALLEL_PULLS: usize = 3;
 
 /// A container runtime on this node.
 #[async_trait]
@@ -119,6 +122,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns a pod's current ephemeral storage usage: its own volumes, and its running containers
     /// with their logs.
     async fn usage(&self, pod: &PodRef) -> Result<StorageUsage, RuntimeError>;
+
+    /// Returns the number of images that one namespace may pull at once.
+    fn parallel_pulls(&self) -> usize {
+        PARALLEL_PULLS
+    }
 
     /// Measures the volume at a host path. Returns `None` if the runtime's volumes have no contents.
     async fn volume_stats(&self, _path: &str, _extent: VolumeExtent) -> Result<Option<VolumeStats>, RuntimeError> {
@@ -225,10 +233,12 @@ pub trait Runtime: Send + Sync + 'static {
     async fn resize(&self, process: &ProcessId, size: TerminalSize) -> Result<(), RuntimeError>;
 
     /// Returns a file or directory of a container as a tar archive whose first entry is `path`.
+    /// A missing or unreadable file may be reported in the stream.
     async fn read_files(
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError>;
 
     /// Extracts a tar archive into a directory of a container. Fails if the archive is truncated.
@@ -236,6 +246,7 @@ pub trait Runtime: Send + Sync + 'static {
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError>;
 

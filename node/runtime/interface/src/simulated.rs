@@ -41,7 +41,7 @@ use super::{
     DiskSpace, Image, LocalImage, LogOptions, PodRef, Port, Process, ProcessId, PullProgress, Role, RunState, Runtime,
     RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage, Volume, VolumeSource, ipam,
 };
-use crate::{Limits, ProbeFailure, ProbeHandler, ProbeResult, RuntimeFeatures};
+use crate::{CopyRights, Limits, ProbeFailure, ProbeHandler, ProbeResult, RuntimeFeatures};
 
 /// The prefix of this runtime's version.
 pub const SCHEME: &str = "simulated://";
@@ -625,6 +625,7 @@ impl Runtime for Arc<Simulated> {
         &self,
         id: &str,
         path: &str,
+        _rights: CopyRights,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
         let archive = self.rows_if_available()?.container(id)?.files.pack(path)?;
         Ok(stream::iter([Ok(Bytes::from(archive))]).boxed())
@@ -634,6 +635,7 @@ impl Runtime for Arc<Simulated> {
         &self,
         id: &str,
         path: &str,
+        _rights: CopyRights,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
         let refused = |error: io::Error| RuntimeError::Rejected(format!("invalid archive: {error}"));

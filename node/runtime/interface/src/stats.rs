@@ -134,4 +134,28 @@ pub struct StorageUsage {
     pub volumes: BTreeMap<String, u64>,
     /// Usage of each container outside its volumes, by name.
     pub containers: BTreeMap<String, u64>,
+    /// Usage of the pod's `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, which are on the containers' disk.
+    pub etc_files: u64,
+    /// Usage of the files for termination messages, which are on the volumes' disk.
+    pub message_files: u64,
+}
+
+impl StorageUsage {
+    /// Returns the part that is on the disk of the volumes.
+    #[must_use]
+    pub fn on_volume_disk(&self) -> u64 {
+        self.volumes.values().sum::<u64>() + self.message_files
+    }
+
+    /// Returns the part that is on the disk of the containers.
+    #[must_use]
+    pub fn on_container_disk(&self) -> u64 {
+        self.containers.values().sum::<u64>() + self.etc_files
+    }
+
+    /// Returns the usage that counts towards the pod's limit.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        self.on_volume_disk() + self.on_container_disk()
+    }
 }

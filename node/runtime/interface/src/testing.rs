@@ -10,6 +10,7 @@ use std::{
 use quorate_proto::clock::{Clock, Instant, Timestamp};
 
 pub mod conformance;
+pub mod copy;
 pub mod probe;
 pub mod registry;
 

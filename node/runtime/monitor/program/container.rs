@@ -118,6 +118,11 @@ impl Container {
     fn spawn_create(&mut self, client: u64) -> io::Result<()> {
         let mut command = runtime::command(&self.config, "create");
         command.arg("--bundle").arg(&self.config.bundle).arg("--pid-file").arg(&self.pid_file.0);
+        // Even an unused stream is a pipe, which is closed at once. The runtime could pass on the node's
+        // `/dev/null`, and give it to the container's user.
+        let (stdin_reader, stdin_writer) = container_pipe()?;
+        let (stdout_reader, stdout_writer) = container_pipe()?;
+        command.stdin(stdin_reader).stdout(stdout_writer);
         if self.config.terminal {
             let path = ScratchPath::new(self.key, "console");
             let listener = UnixListener::bind(&path.0)?;
@@ -125,13 +130,9 @@ impl Container {
             command.arg("--console-socket").arg(&path.0);
             self.console = Some(ConsoleSocket { listener, _path: path });
         } else {
-            let (reader, writer) = container_pipe()?;
-            command.stdout(writer);
-            self.outputs.push(Output::new(Stream::Stdout, nonblocking(reader)?));
+            self.outputs.push(Output::new(Stream::Stdout, nonblocking(stdout_reader)?));
             if self.config.stdin {
-                let (reader, writer) = container_pipe()?;
-                command.stdin(reader);
-                self.input.sink = Some(nonblocking(writer)?);
+                self.input.sink = Some(nonblocking(stdin_writer)?);
             }
         }
         command.arg(&self.config.id);

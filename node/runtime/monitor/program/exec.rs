@@ -5,6 +5,7 @@
 //!
 //! If [`READER_LOCK`] exists beside the PID file, the daemon keeps it locked while it reads the command's output.
 //! Afterwards the output is discarded here, so that a restart of the daemon sends the command no `SIGPIPE`.
+//! If [`DETACHED`] exists there too, that goes on after the command's exit, for its background processes.
 
 use std::{
     ffi::OsString,
@@ -12,7 +13,7 @@ use std::{
     io::{self, Write as _},
     path::Path,
     process::{Command, ExitCode},
-    thread,
+    thread::{self, JoinHandle},
 };
 
 use crate::sys;
@@ -21,6 +22,8 @@ use crate::sys;
 const NOT_STARTED: u8 = 126;
 
 const READER_LOCK: &str = "reader.lock";
+const DETACHED: &str = "detached";
+const OUTPUTS: [&str; 2] = ["/proc/self/fd/1", "/proc/self/fd/2"];
 
 /// Returns the command's exit code, or 128 plus the number of the signal that killed it.
 pub fn main(arguments: &[OsString]) -> ExitCode {
@@ -38,9 +41,12 @@ fn run(arguments: &[OsString]) -> io::Result<u8> {
     };
     sys::become_subreaper()?;
     let reader_lock = Path::new(pid_file).with_file_name(READER_LOCK);
+    let is_detached = Path::new(pid_file).with_file_name(DETACHED).exists();
+    let mut discarders = Vec::new();
     if reader_lock.exists() {
-        discard_after_reader(&reader_lock, "/proc/self/fd/1")?;
-        discard_after_reader(&reader_lock, "/proc/self/fd/2")?;
+        for pipe in OUTPUTS {
+            discarders.push(discard_after_reader(&reader_lock, pipe)?);
+        }
     }
     if !Command::new(runtime).args(runtime_arguments).status()?.success() {
         // The runtime has written the cause to stderr.
@@ -48,14 +54,21 @@ fn run(arguments: &[OsString]) -> io::Result<u8> {
     }
     let pid = fs::read_to_string(pid_file)?.trim().parse().map_err(io::Error::other)?;
     fs::rename(pid_file, started_file)?;
-    sys::wait_for_child(pid).map(sys::exit_code)
+    let code = sys::wait_for_child(pid).map(sys::exit_code)?;
+    if is_detached {
+        // The pipes cannot end while this process can write to them.
+        sys::close_stdio()?;
+        // However a thread ends, its pipe is closed.
+        discarders.into_iter().for_each(|thread| drop(thread.join()));
+    }
+    Ok(code)
 }
 
 /// Opens the reading end of a pipe, and empties it once `reader_lock` is free.
-fn discard_after_reader(reader_lock: &Path, pipe: &str) -> io::Result<()> {
+fn discard_after_reader(reader_lock: &Path, pipe: &str) -> io::Result<JoinHandle<io::Result<u64>>> {
     let reader_lock = File::open(reader_lock)?;
     let mut pipe = File::open(pipe)?;
     // After an error the pipe closes, as it would have without this thread.
     let discard = move || reader_lock.lock_shared().and_then(|()| io::copy(&mut pipe, &mut io::sink()));
-    thread::Builder::new().spawn(discard).map(drop)
+    thread::Builder::new().spawn(discard)
 }

@@ -80,6 +80,13 @@ impl Monitor {
         self.info.version
     }
 
+    /// Returns whether a container without stdin gets a closed pipe. An earlier monitor passes it the
+    /// node's `/dev/null`.
+    #[must_use]
+    pub const fn always_pipes_stdin(&self) -> bool {
+        self.info.version >= 3
+    }
+
     /// Returns the path for a bundle or `setns`, or `None` if the pod uses the host's namespace.
     /// The path is valid only while the monitor runs.
     #[must_use]

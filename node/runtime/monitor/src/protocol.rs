@@ -11,8 +11,8 @@ use crate::{
     record::{Exit, ProcessIdentity},
 };
 
-/// Increases when a message or a field is added.
-pub const VERSION: u32 = 2;
+/// Increases when a message or a field is added, or the daemon must know of a change in behaviour.
+pub const VERSION: u32 = 3;
 
 /// The name of the socket in the monitor's directory.
 pub const SOCKET_NAME: &str = "monitor.sock";

@@ -26,9 +26,9 @@ use tokio::sync::watch;
 
 pub use self::{config::Config, pull::PullConfig};
 use quorate_runtime::{
-    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
-    DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, NetworkStats, PodRef, Port,
-    ProbeHandler, ProbeResult, Process, ProcessId, PullProgress, Runtime, RuntimeError, RuntimeInfo, SandboxSpec,
+    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, CopyRights,
+    Credentials, DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, NetworkStats, PodRef,
+    Port, ProbeHandler, ProbeResult, Process, ProcessId, PullProgress, Runtime, RuntimeError, RuntimeInfo, SandboxSpec,
     StorageUsage, Tls, Volume, VolumeExtent, VolumeStats,
     host::{
         self, blocking,
@@ -448,17 +448,19 @@ impl Runtime for Native {
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        self.download_files(id, path).await
+        self.download_files(id, path, rights).await
     }
 
     async fn write_files(
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
-        self.upload_files(id, path, archive).await
+        self.upload_files(id, path, rights, archive).await
     }
 
     async fn dial(&self, sandbox: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {

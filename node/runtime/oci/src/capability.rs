@@ -85,7 +85,9 @@ impl CapabilitySet {
         bit(name).is_some_and(|bit| self.0 & bit != 0)
     }
 
-    pub(crate) fn names(self) -> Vec<&'static str> {
+    /// Returns the names, such as `CAP_CHOWN`.
+    #[must_use]
+    pub fn names(self) -> Vec<&'static str> {
         let numbered = NAMES.into_iter().enumerate();
         numbered.filter(|(number, _)| self.0 & (1 << number) != 0).map(|(_, name)| name).collect()
     }
@@ -102,7 +104,10 @@ pub struct Capabilities {
 
 impl Capabilities {
     /// Returns the set of an unprivileged container. A name takes precedence over `ALL`.
-    pub(crate) fn resolve(&self, available: CapabilitySet) -> Result<CapabilitySet, ConfigError> {
+    ///
+    /// # Errors
+    /// If a name is unknown, or an added capability is not available.
+    pub fn resolve(&self, available: CapabilitySet) -> Result<CapabilitySet, ConfigError> {
         let add = Selection::parse(&self.add)?;
         let drop = Selection::parse(&self.drop)?;
         if let Some(missing) = CapabilitySet(add.named & !available.0).names().first() {

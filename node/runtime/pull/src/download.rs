@@ -8,12 +8,12 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
-use futures_util::StreamExt as _;
-use oci_client::client::{BlobResponse, SizedStream};
+use hyper::{StatusCode, header::CONTENT_LENGTH};
 use quorate_image::manifest::Descriptor;
 use quorate_proto::limits::backoff::Backoff;
 
 use crate::{
+    client::Answer,
     error::{PullError, RequestError},
     registry::Session,
 };
@@ -23,7 +23,7 @@ const MAX_RETRIES: u32 = 3;
 
 /// A response whose body is being read.
 struct Body {
-    stream: SizedStream,
+    answer: Answer,
     /// The offset in the blob of the body's next byte.
     position: u64,
 }
@@ -99,10 +99,8 @@ impl<'a> Download<'a> {
             RequestError::Unexpected(_) if self.uses_ranges && self.received > 0 => self.uses_ranges = false,
             RequestError::Connect { .. }
             | RequestError::Interrupted(_)
-            | RequestError::Server { .. }
+            | RequestError::Server(_)
             | RequestError::RateLimited(_) => {}
-            // The memory may have gone to a layer that is being unpacked.
-            RequestError::Oversized => {}
             _ => return false,
         }
         true
@@ -115,8 +113,7 @@ impl<'a> Download<'a> {
             None => self.open()?,
         };
         let ended = || RequestError::Interrupted(format!("the blob ended before its size of {} bytes", self.blob.size));
-        let next = self.session.wait(body.stream.next())?.ok_or_else(ended)?;
-        let mut chunk = next.map_err(|error| RequestError::from_body(&error))?;
+        let mut chunk = self.session.wait(body.answer.next_chunk())??.ok_or_else(ended)?;
         let repeated = (self.received - body.position).min(chunk.len() as u64);
         body.position += chunk.len() as u64;
         chunk.advance(repeated as usize);
@@ -129,17 +126,15 @@ impl<'a> Download<'a> {
             self.session.authenticate()?;
         }
         let offset = if self.uses_ranges { self.received } else { 0 };
-        let body = match self.session.blob(self.blob.digest, offset)? {
-            BlobResponse::Full(stream) => Body { stream, position: 0 },
-            BlobResponse::Partial(stream) => Body { stream, position: offset },
-        };
-        let expected = self.blob.size - body.position;
-        match body.stream.content_length {
-            Some(length) if length != expected => {
-                Err(RequestError::Unexpected(format!("{length} bytes, but the manifest implies {expected}")))
-            }
-            _ => Ok(body),
+        let answer = self.session.blob(self.blob.digest, offset)?;
+        let position = if answer.status == StatusCode::PARTIAL_CONTENT { offset } else { 0 };
+        let expected = self.blob.size - position;
+        let declared = answer.header(CONTENT_LENGTH).and_then(|length| length.parse::<u64>().ok());
+        // The length is not quoted, because the response may be that of a private service.
+        if declared.is_some_and(|length| length != expected) {
+            return Err(RequestError::Unexpected(format!("not the {expected} bytes that the manifest implies")));
         }
+        Ok(Body { answer, position })
     }
 }
 

@@ -1,13 +1,16 @@
 //! The errors of a pull, and their causes.
+//!
+//! Invariant: tenants read these errors, so none repeats the answer of a server that is not a registry.
 
-use std::io;
+use std::{fmt, io, time::Duration};
 
-use oci_client::errors::{OciDistributionError, OciErrorCode};
+use oci_client::errors::{OciEnvelope, OciErrorCode};
 use quorate_image::{
+    digest::Digest,
     document::{DocumentError, MAX_DOCUMENT_SIZE},
     store::StoreError,
 };
-use quorate_proto::{error::chain, rpc::image::ImageNameError};
+use quorate_proto::{address_scope::LocalAddress, error::chain, rpc::image::ImageNameError};
 
 use crate::{
     excerpt::excerpt,
@@ -15,6 +18,54 @@ use crate::{
     settings::SettingsError,
     tls::{self, CertificateError},
 };
+
+/// The remedy for a request that the address policy has stopped.
+const UNRESTRICTED_HINT: &str = "an administrator can set `unrestricted = true` for the registry in registries.toml";
+
+/// What may be told of a response with an error status.
+pub(crate) struct Refusal {
+    status: u16,
+    code: Option<OciErrorCode>,
+    message: Option<String>,
+}
+
+impl Refusal {
+    /// Reads the error document of the distribution specification. Other APIs have errors of the same
+    /// shape, so its message is kept only if the server has declared itself a registry.
+    pub(crate) fn parse(status: u16, body: &[u8], is_from_registry: bool) -> Self {
+        let envelope = serde_json::from_slice::<OciEnvelope>(body).ok();
+        let Some(first) = envelope.and_then(|envelope| envelope.errors.into_iter().next()) else {
+            return Self { status, code: None, message: None };
+        };
+        let message = Some(excerpt(&first.message)).filter(|message| is_from_registry && !message.is_empty());
+        Self { status, code: Some(first.code), message }
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.message {
+            Some(message) => write!(formatter, "{message} (status {})", self.status),
+            None => write!(formatter, "status {}", self.status),
+        }
+    }
+}
+
+impl From<Refusal> for RequestError {
+    fn from(refusal: Refusal) -> Self {
+        use OciErrorCode::{
+            BlobUnknown, Denied, ManifestUnknown, NameUnknown, NotFound, Toomanyrequests, Unauthorized,
+        };
+        let text = refusal.to_string();
+        match (refusal.code, refusal.status) {
+            (_, 408 | 500..) => Self::Server(text),
+            (Some(BlobUnknown | ManifestUnknown | NameUnknown | NotFound), _) | (None, 404) => Self::NotFound(text),
+            (Some(Denied | Unauthorized), _) | (None, 403) => Self::Denied,
+            (Some(Toomanyrequests), _) | (None, 429) => Self::RateLimited(text),
+            _ => Self::Unexpected(text),
+        }
+    }
+}
 
 /// A failed request to a registry. No message has a URL, because that of a redirect can be signed.
 #[derive(Debug, thiserror::Error)]
@@ -33,74 +84,51 @@ pub(crate) enum RequestError {
     Denied,
     #[error("not found: {0}")]
     NotFound(String),
-    #[error("the rate limit is exceeded ({0}): wait, add a pull secret, or use a mirror")]
+    #[error("the rate limit is exceeded: {0}; wait, add a pull secret, or use a mirror")]
     RateLimited(String),
-    #[error("the server failed with status {status}: {body}")]
-    Server { status: u16, body: String },
+    #[error("the server failed: {0}")]
+    Server(String),
     #[error("the response is too large: the limit for a manifest, a token or an error is {MAX_DOCUMENT_SIZE} bytes")]
     Oversized,
     #[error("unexpected response: {0}")]
     Unexpected(String),
-    #[error("failed to measure the memory of the pull")]
-    Memory(#[source] io::Error),
+    #[error("the URL of the registry, its token server or a redirect is not a valid HTTP URL")]
+    InvalidUrl,
+    #[error("refused to connect: {0}; {UNRESTRICTED_HINT}")]
+    Forbidden(LocalAddress),
+    #[error(
+        "the token server returned no registry token, and may be a private service, because it is on loopback or \
+         has no verified certificate; {UNRESTRICTED_HINT}"
+    )]
+    PrivateToken,
+    #[error(
+        "the registry names a server that is on loopback or has no verified certificate, and that points to yet \
+         another server; {UNRESTRICTED_HINT}"
+    )]
+    PrivateRedirect,
     #[error("the download is no longer needed")]
     Cancelled,
 }
 
 impl RequestError {
-    /// Converts an error of the client. `unauthorized` returns the meaning of status 401.
-    pub(crate) fn from_client(error: OciDistributionError, unauthorized: impl FnOnce() -> Self) -> Self {
-        match error {
-            OciDistributionError::RequestError(error) => {
-                let error = error.without_url();
-                // The outer messages only say that a request failed.
-                let because = std::error::Error::source(&error).map_or_else(|| error.to_string(), chain);
-                if error.is_connect() {
-                    Self::Connect { cause: tls::handshake_failure(&error).unwrap_or(Cause::Unreachable), because }
-                } else if error.is_redirect() || error.is_builder() {
-                    Self::Unexpected(because)
-                } else {
-                    Self::Interrupted(because)
-                }
+    /// Converts an error of the lookup, the address policy, the connection or its handshake.
+    pub(crate) fn from_connect(error: io::Error) -> Self {
+        match error.downcast::<LocalAddress>() {
+            Ok(denial) => Self::Forbidden(denial),
+            Err(error) => {
+                let (cause, because) = tls::handshake_failure(&error).unwrap_or((Cause::Unreachable, chain(&error)));
+                Self::Connect { cause, because }
             }
-            OciDistributionError::UnauthorizedError { .. } => unauthorized(),
-            OciDistributionError::ServerError { code, message, .. } => Self::from_status(code, excerpt(&message)),
-            OciDistributionError::RegistryError { envelope, .. } => match envelope.errors.first() {
-                Some(first) => Self::from_code(&first.code, excerpt(&first.message)),
-                None => Self::Unexpected("an error without a code".to_owned()),
-            },
-            // Its text can quote the token.
-            OciDistributionError::RegistryTokenDecodeError(_) => Self::Unexpected("an invalid token".to_owned()),
-            other => Self::Unexpected(excerpt(&other.to_string())),
         }
     }
 
-    /// Converts an error in the body of a blob.
-    pub(crate) fn from_body(error: &io::Error) -> Self {
-        let innermost = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source()).last();
-        Self::Interrupted(excerpt(&innermost.map(ToString::to_string).unwrap_or_default()))
+    /// Converts an error in the head or the body of a response. Those of hyper quote neither.
+    pub(crate) fn from_exchange(error: &hyper::Error) -> Self {
+        Self::Interrupted(chain(error))
     }
 
-    fn from_status(status: u16, body: String) -> Self {
-        match status {
-            403 => Self::Denied,
-            404 => Self::NotFound(body),
-            429 => Self::RateLimited(body),
-            408 | 500.. => Self::Server { status, body },
-            _ => Self::Unexpected(format!("status {status}: {body}")),
-        }
-    }
-
-    fn from_code(code: &OciErrorCode, message: String) -> Self {
-        use OciErrorCode::{
-            BlobUnknown, Denied, ManifestUnknown, NameUnknown, NotFound, Toomanyrequests, Unauthorized,
-        };
-        match code {
-            BlobUnknown | ManifestUnknown | NameUnknown | NotFound => Self::NotFound(message),
-            Denied | Unauthorized => Self::Denied,
-            Toomanyrequests => Self::RateLimited(message),
-            _ => Self::Unexpected(message),
-        }
+    pub(crate) fn stalled(limit: Duration) -> Self {
+        Self::Interrupted(format!("timed out after {} s without data", limit.as_secs()))
     }
 
     pub(crate) const fn cause(&self) -> Cause {
@@ -132,17 +160,41 @@ pub(crate) enum PullError {
     Settings(#[from] SettingsError),
     #[error(transparent)]
     Certificates(#[from] CertificateError),
-    /// The error of the client is not repeated, because the address of a proxy can have a password.
-    #[error("failed to set up the HTTP client: check the daemon's `HTTPS_PROXY` and `HTTP_PROXY`")]
-    Client,
+    /// The URL is not repeated, because it can have a password.
+    #[error("the daemon's `HTTPS_PROXY` and `HTTP_PROXY` must have the form http://HOST:PORT or https://HOST:PORT")]
+    Proxy,
     #[error(transparent)]
     Manifest(#[from] RequestError),
     #[error("failed to download {digest}")]
     Blob { digest: String, source: RequestError },
+    /// The parser's error is not repeated, because it can quote the response.
+    #[error("failed to parse the manifest: check that the server is a registry")]
+    NotAManifest,
+    /// The actual digest is not repeated, because a short response can be guessed from it.
+    #[error("expected content with digest {0}, but received other content: push the image again")]
+    DigestMismatch(Digest),
     #[error(transparent)]
-    Document(#[from] DocumentError),
+    Document(DocumentError),
     #[error(transparent)]
-    Store(#[from] StoreError),
+    Store(StoreError),
+}
+
+impl From<DocumentError> for PullError {
+    fn from(error: DocumentError) -> Self {
+        match error {
+            DocumentError::Syntax { kind: "manifest", .. } => Self::NotAManifest,
+            error => Self::Document(error),
+        }
+    }
+}
+
+impl From<StoreError> for PullError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::DigestMismatch { expected, .. } => Self::DigestMismatch(expected),
+            error => Self::Store(error),
+        }
+    }
 }
 
 impl PullError {

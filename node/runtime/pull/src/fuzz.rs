@@ -1,17 +1,24 @@
-//! The fuzz target for the settings of registries.
+//! The fuzz target for the settings of registries, and for their challenges and tokens.
 
 use std::path::Path;
 
 use quorate_proto::rpc::image::ImageName;
 
-use crate::settings::{Settings, SettingsError, Transport};
+use crate::{
+    settings::{Settings, SettingsError, Transport},
+    token::{self, Challenge},
+};
 
-/// Parses the input as a settings file.
+/// Parses the input as a challenge, a token and a settings file.
 ///
 /// # Panics
-/// If an error names a line that the file lacks, a mirror's host has other parts of a URL, or a
-/// registry that the file does not name loses its verification.
+/// If a realm is longer than its challenge, an error names a line that the file lacks, a mirror's host
+/// has other parts of a URL, or a registry that the file does not name loses its verification.
 pub fn target(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    assert!(Challenge::parse(&text).is_none_or(|challenge| challenge.realm.len() < text.len()));
+    assert!(!token::is_registry_token(&text) || text.contains('.'));
+
     let settings = match Settings::parse(Path::new("/registries.toml"), bytes) {
         Ok(settings) => settings,
         Err(error) => {
@@ -37,7 +44,9 @@ pub fn target(bytes: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let mirrors = "[default-registry]\nmirrors = [\"a.example\", \"http://[::1]:5000/v2/hub\"]\n";
     let transports = "\u{feff}[\"a.example\"]\r\nca_file = 'ca.pem'\r\n[\"b.example:5000\"]\r\nplain_http = true\r\n";
-    vec![mirrors.into(), transports.into()]
+    let challenge = r#"Basic realm="a", Bearer realm="https://a.example/token",service=a"#;
+    let token = "e30.eyJhY2Nlc3MiOltdfQ.c2ln";
+    vec![mirrors.into(), transports.into(), challenge.into(), token.into()]
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! nor keeps the memory of a pull. The daemon calls [`run`], and that process calls [`serve`].
 
 mod child;
+mod client;
 mod download;
 mod error;
 mod excerpt;
@@ -20,6 +21,8 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod token;
+mod trust;
 
 pub use self::{
     child::serve,

@@ -1,8 +1,7 @@
-//! The memory limits of a pull, which are enforced by sampling.
+//! The memory limit of a pull, which is enforced by sampling.
 //!
-//! `oci-client` reads manifests, tokens and error bodies into memory without a limit. A resource
-//! limit would not do: the allocator reserves far more than it uses, and a failed allocation aborts
-//! without a message that names the cause.
+//! A resource limit would not do: the allocator reserves far more than it uses, and a failed allocation
+//! aborts without a message that names the cause.
 
 use std::{io, time::Duration};
 
@@ -10,8 +9,6 @@ use procfs::process::Process;
 
 /// The limit of the whole pull. Decoding the largest zstd window takes up to three times its size.
 pub(crate) const PULL_LIMIT: u64 = 512 << 20;
-/// The growth during one request, other than for the body of a blob.
-pub(crate) const RESPONSE_LIMIT: u64 = 32 << 20;
 /// A link of 10 Gbit/s delivers 12 MB in this time.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -31,16 +28,6 @@ impl Budget {
 
     pub(crate) fn is_exceeded(&self) -> io::Result<bool> {
         Ok(anonymous_bytes(&self.process)? > self.ceiling)
-    }
-
-    /// Returns once the budget is exceeded.
-    pub(crate) async fn exceeded(&self) -> io::Result<()> {
-        loop {
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-            if self.is_exceeded()? {
-                return Ok(());
-            }
-        }
     }
 }
 

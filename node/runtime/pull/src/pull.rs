@@ -32,7 +32,7 @@ pub(crate) fn pull(
 ) -> Result<String, Failure> {
     let name: ImageName = request.reference.parse().map_err(PullError::from)?;
     let settings = Settings::load(&request.registries).map_err(PullError::from)?;
-    tls::prepare().map_err(PullError::from)?;
+    tls::check_roots().map_err(PullError::from)?;
     let machine = Platform::linux(&request.architecture);
     let store = Store::open(&request.store, machine, Limits::default()).map_err(PullError::from)?;
     // One lease for all servers, so that the blobs from a mirror that fails are not fetched again.
@@ -99,13 +99,13 @@ impl Pull<'_> {
         let name = self.name.to_string();
         if let Some(local) = self.lease.pin_image(&name)? {
             // The server is still asked, because it decides whether this login may have the image.
-            let source = self.repository_digest(&session.manifest_digest()?);
+            let source = self.repository_digest(session.manifest_digest()?);
             if local.names.contains(&source) {
                 return Ok(source);
             }
         }
         let requested = Document::parse(session.manifest(None)?)?;
-        let source = self.repository_digest(&requested.digest.to_string());
+        let source = self.repository_digest(requested.digest);
         let description = self.describe(&session, requested)?;
         let image = layers::transfer(&session, self.lease, &description, self.tracker)?;
         // The tag comes last, so that an image that it names always has its source.
@@ -134,7 +134,7 @@ impl Pull<'_> {
         Ok(Description { manifest, config, documents })
     }
 
-    fn repository_digest(&self, digest: &str) -> String {
+    fn repository_digest(&self, digest: Digest) -> String {
         format!("{}/{}@{digest}", self.name.registry(), self.name.repository())
     }
 
@@ -150,9 +150,8 @@ fn fetch_config(session: &Session, blob: &Descriptor) -> Result<ImageConfig, Pul
     let read = download.read_to_end(&mut raw);
     download.finish()?;
     read.map_err(StoreError::Receive)?;
-    let actual = Digest::of(&raw);
-    if actual != blob.digest {
-        return Err(StoreError::DigestMismatch { expected: blob.digest, actual }.into());
+    if Digest::of(&raw) != blob.digest {
+        return Err(PullError::DigestMismatch(blob.digest));
     }
     Ok(ImageConfig::parse(raw)?)
 }

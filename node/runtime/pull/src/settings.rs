@@ -78,6 +78,8 @@ pub(crate) struct Endpoint {
     pub(crate) falls_back_to_http: bool,
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) is_mirror: bool,
+    /// Whether the server is exempt from the address policy, because an administrator has chosen it.
+    pub(crate) is_unrestricted: bool,
 }
 
 /// One table of the file.
@@ -88,6 +90,7 @@ struct Table {
     ca_file: Option<PathBuf>,
     plain_http: bool,
     skip_verify: bool,
+    unrestricted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -96,6 +99,7 @@ struct Registry {
     ca_file: Option<PathBuf>,
     /// `None` if the table does not choose one.
     transport: Option<Transport>,
+    is_unrestricted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -158,7 +162,8 @@ impl Settings {
         let mirrors = self.registries.get(&lookup_key(image.registry())).map(|registry| &registry.mirrors);
         let endpoint = |mirror: &Mirror| {
             let repository = format!("{}{}", mirror.prefix, image.repository());
-            let endpoint = Endpoint { is_mirror: true, ..self.endpoint(&mirror.host, repository) };
+            let endpoint =
+                Endpoint { is_mirror: true, is_unrestricted: true, ..self.endpoint(&mirror.host, repository) };
             if mirror.is_plain_http { Endpoint { transport: Transport::Http, ..endpoint } } else { endpoint }
         };
         mirrors.into_iter().flatten().map(endpoint).collect()
@@ -181,6 +186,7 @@ impl Settings {
             falls_back_to_http: is_trusted,
             ca_file: registry.ca_file,
             is_mirror: false,
+            is_unrestricted: registry.is_unrestricted,
         }
     }
 }
@@ -218,7 +224,8 @@ fn parse_tables(text: &str, directory: &Path) -> Result<BTreeMap<String, Registr
             _ => return Err(mistake("set only one of `ca_file`, `skip_verify` and `plain_http` for a registry")),
         };
         let mirrors = table.mirrors.iter().map(parse_mirror).collect::<Result<_, _>>()?;
-        let registry = Registry { mirrors, ca_file: table.ca_file.map(|path| directory.join(path)), transport };
+        let ca_file = table.ca_file.map(|path| directory.join(path));
+        let registry = Registry { mirrors, ca_file, transport, is_unrestricted: table.unrestricted };
         if registries.insert(parse_name(&name)?, registry).is_some() {
             return Err(mistake("another table names the same registry: merge the two"));
         }

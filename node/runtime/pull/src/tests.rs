@@ -1,5 +1,6 @@
 //! Pulls in a real process, which is this test binary, from servers on loopback.
 
+mod addresses;
 mod faults;
 mod image;
 mod logins;

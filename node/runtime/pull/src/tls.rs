@@ -1,15 +1,21 @@
-//! Certificates for registries, and the causes of failed handshakes.
+//! TLS to registries: their certificates, the handshake, and the causes of its failure.
 
 use std::{
-    error::Error,
     fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use quorate_fs::list_paths;
-use rustls::{RootCertStore, crypto::ring};
-use rustls_pki_types::{CertificateDer, pem::PemObject as _};
+use quorate_http::Stream;
+use rustls::{
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme, WantsVerifier,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::ring,
+};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _};
+use tokio_rustls::TlsConnector;
 
 use crate::protocol::Cause;
 
@@ -33,16 +39,87 @@ pub enum CertificateError {
     /// The machine trusts no CA.
     #[error("this machine has no root certificates: install the package `ca-certificates`")]
     NoRoots,
+    /// The TLS library rejects its configuration.
+    #[error("failed to set up TLS: {0}")]
+    Setup(String),
 }
 
-/// Prepares the process for TLS.
-pub(crate) fn prepare() -> Result<(), CertificateError> {
-    // This fails only if there already is a provider, and ring is the only one in this program.
-    let _ = ring::default_provider().install_default();
-    check_roots()
+/// The client side of TLS, for all servers of a session.
+pub(crate) struct Connector {
+    connector: TlsConnector,
+    verifies: bool,
 }
 
-/// Without any root certificate, `oci-client` panics, even for plain HTTP.
+impl Connector {
+    /// Trusts the machine's root certificates and `extra_roots`.
+    pub(crate) fn verifying(extra_roots: Vec<CertificateDer<'static>>) -> Result<Self, CertificateError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs.into_iter().chain(extra_roots));
+        let config = config_builder()?.with_root_certificates(roots).with_no_client_auth();
+        Ok(Self { connector: Arc::new(config).into(), verifies: true })
+    }
+
+    pub(crate) fn accepting_any() -> Result<Self, CertificateError> {
+        let builder = config_builder()?.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate));
+        Ok(Self { connector: Arc::new(builder.with_no_client_auth()).into(), verifies: false })
+    }
+
+    pub(crate) const fn verifies(&self) -> bool {
+        self.verifies
+    }
+
+    /// Completes the handshake with a host, which is a name or an address without brackets.
+    pub(crate) async fn connect(&self, stream: Box<dyn Stream>, host: &str) -> io::Result<Box<dyn Stream>> {
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        Ok(Box::new(self.connector.connect(name, stream).await?))
+    }
+}
+
+fn config_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, CertificateError> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    builder.with_safe_default_protocol_versions().map_err(|error| CertificateError::Setup(error.to_string()))
+}
+
+/// Accepts any server. A signature proves nothing if anybody may choose the key.
+#[derive(Debug)]
+struct AnyCertificate;
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        ring::default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Checks that the machine trusts any CA. Otherwise each registry would seem to have a bad certificate.
 pub(crate) fn check_roots() -> Result<(), CertificateError> {
     if rustls_native_certs::load_native_certs().certs.is_empty() { Err(CertificateError::NoRoots) } else { Ok(()) }
 }
@@ -79,18 +156,16 @@ fn parse(bytes: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     (invalid == 0).then_some(certificates)
 }
 
-/// Returns the cause of a failed connection, if it was the handshake that failed.
-pub(crate) fn handshake_failure(error: &(dyn Error + 'static)) -> Option<Cause> {
-    if let Some(error) = error.downcast_ref::<rustls::Error>() {
-        return Some(match error {
-            rustls::Error::InvalidCertificate(_) => Cause::Certificate,
-            rustls::Error::InvalidMessage(_) => Cause::WithoutTls,
-            _ => Cause::Other,
-        });
-    }
-    // The source of an I/O error is the source of the error that it wraps, not that error itself.
-    match error.downcast_ref::<io::Error>() {
-        Some(error) => handshake_failure(error.get_ref()?),
-        None => handshake_failure(error.source()?),
-    }
+/// Returns the cause and the description of a failed connection, if it was the handshake that failed.
+pub(crate) fn handshake_failure(error: &io::Error) -> Option<(Cause, String)> {
+    let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
+    Some(match error {
+        // The library's text lists the names in the certificate, which may be that of a private service.
+        rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidForNameContext { expected, .. }) => {
+            (Cause::Certificate, format!("the certificate is not valid for name {:?}", expected.to_str()))
+        }
+        rustls::Error::InvalidCertificate(_) => (Cause::Certificate, error.to_string()),
+        rustls::Error::InvalidMessage(_) => (Cause::WithoutTls, error.to_string()),
+        _ => (Cause::Other, error.to_string()),
+    })
 }

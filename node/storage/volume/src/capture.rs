@@ -10,9 +10,9 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use crate::{
-    BoxFuture,
     error::VolumeError,
     files,
     layout::WorkDir,

@@ -13,8 +13,3 @@ pub mod mirror;
 pub mod repository;
 pub mod rsync;
 pub mod space;
-
-use std::pin::Pin;
-
-/// The future of a large entry point. It is boxed, so that it is compiled here and not by each caller.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -15,11 +15,11 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use quorate_fs::if_exists;
 use quorate_proto::rpc::volume::Progress;
 
 use crate::{
-    BoxFuture,
     error::VolumeError,
     files,
     layout::WorkDir,

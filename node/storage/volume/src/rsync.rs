@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use nix::mount::{MsFlags, mount};
 use quorate_fs::if_exists;
 use quorate_process::{Program, ProgramError, is_installed};
@@ -26,7 +27,7 @@ use tokio::{
     net::{UnixListener, UnixStream},
 };
 
-use crate::{BoxFuture, error::VolumeError, files, layout::WorkDir, manifest::Activity};
+use crate::{error::VolumeError, files, layout::WorkDir, manifest::Activity};
 
 /// The options of every copy. They keep all metadata, and compare times to the nanosecond.
 const OPTIONS: &[&str] = &[

@@ -5,6 +5,7 @@ pub mod atomic_file;
 mod listing;
 pub mod mount_table;
 mod not_found;
+pub mod null_device;
 pub mod submounts;
 pub mod tree;
 

@@ -1,11 +1,13 @@
 //! The client for outgoing HTTP/1.1 ([`http1`]) and gRPC ([`grpc`]), over any byte stream.
 //!
-//! [`dial`] opens TCP connections under an address policy. The caller adds TLS, from `node/net/mesh`.
-//! Only the Ingress proxy, which pools its connections, has a client of its own.
+//! [`dial`] opens TCP connections under an address policy, and [`forward_proxy`] tunnels through a
+//! proxy. The caller adds TLS. Only the Ingress proxy, which pools its connections, has a client of
+//! its own.
 //!
 //! Invariant: each request has a connection of its own, and no response is buffered without a limit.
 
 pub mod dial;
+pub mod forward_proxy;
 pub mod grpc;
 pub mod http1;
 mod stream;

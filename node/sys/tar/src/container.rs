@@ -28,12 +28,16 @@ use crate::{
 /// As with Docker, a volume without extended attributes still receives the files.
 const OPTIONS: Options = Options { keeps_owners: true, requires_capabilities: false };
 
+/// The permissions that a user without capabilities needs to fill a directory.
+const OWNER_ACCESS: u32 = 0o700;
+
 /// Extracts the uncompressed archive `tar` into `directory`, an absolute path in `root`.
 ///
 /// An entry replaces whatever has its name, except that directories are merged and one with
-/// contents is never removed. `directory` itself keeps its metadata. With `owner`, entries get that
-/// user and group and no extended attributes. They get none in a user namespace either, because
-/// capabilities and ACLs contain IDs. The input is read to its end, and nothing is synced.
+/// contents is never removed. `directory` itself keeps its metadata, as does any other that the caller
+/// may not change. With `owner`, entries get that user and group and no extended attributes, and the
+/// caller needs no capabilities. Entries get no attributes with an ID map either, because capabilities
+/// and ACLs contain IDs. The input is read to its end, and nothing is synced.
 ///
 /// # Errors
 /// If the archive is invalid, or cannot be read or stored. Earlier entries remain.
@@ -44,7 +48,13 @@ pub fn extract_into(
     owner: Option<(u32, u32)>,
 ) -> Result<(), UnpackError> {
     let mut reader = Reader::new(tar, Dialect::Go);
-    let mut target = Target { root, directory, times: BTreeMap::new() };
+    let mut target = Target {
+        root,
+        directory,
+        times: BTreeMap::new(),
+        is_unprivileged: owner.is_some(),
+        final_modes: BTreeMap::new(),
+    };
     while let Some(mut entry) = reader.next_entry()? {
         if let Some((uid, gid)) = owner {
             entry.metadata = Metadata { uid, gid, attributes: Vec::new(), ..entry.metadata };
@@ -57,6 +67,7 @@ pub fn extract_into(
         }
         target.add(&entry, &mut reader).map_err(|failure| failure.at(&entry.path))?;
     }
+    target.finish()?;
     reader.drain()
 }
 
@@ -79,6 +90,10 @@ struct Target<'a> {
     directory: &'a str,
     /// The modification time of each directory that the archive lists, by device and inode.
     times: BTreeMap<(u64, u64), Timespec>,
+    /// Whether a directory's mode can lock out the caller.
+    is_unprivileged: bool,
+    /// The modes that would do so, by the entry's path. They are set last.
+    final_modes: BTreeMap<Vec<u8>, u32>,
 }
 
 impl Target<'_> {
@@ -109,12 +124,7 @@ impl Target<'_> {
         reader: &mut Reader<impl Read>,
     ) -> Result<(), Failure> {
         match &entry.kind {
-            Kind::Directory => {
-                let handle = ensure_directory(parent, name)?;
-                check_ordinary(&handle)?;
-                self.times.insert(identity(&handle)?, entry.metadata.modified);
-                entry.metadata.apply(&handle, FileType::Directory, OPTIONS)?;
-            }
+            Kind::Directory => self.create_directory(parent, name, entry)?,
             // The inode has its metadata from the first entry.
             Kind::HardLink { target } => self.link(parent, name, target)?,
             _ => {
@@ -123,6 +133,50 @@ impl Target<'_> {
             }
         }
         Ok(())
+    }
+
+    fn create_directory(&mut self, parent: &OwnedFd, name: &[u8], entry: &Entry) -> Result<(), EntryError> {
+        let handle = ensure_directory(parent, name)?;
+        check_ordinary(&handle)?;
+        let mut metadata = entry.metadata.clone();
+        if self.is_unprivileged {
+            metadata.mode |= OWNER_ACCESS;
+        }
+        match metadata.apply(&handle, FileType::Directory, OPTIONS) {
+            // Another user's directory, such as `/tmp`, may still accept the entries below it.
+            Err(EntryError::Io { source, .. })
+                if self.is_unprivileged && source.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                return Ok(());
+            }
+            applied => applied?,
+        }
+        self.times.insert(identity(&handle)?, metadata.modified);
+        if metadata.mode == entry.metadata.mode {
+            self.final_modes.remove(&entry.path);
+        } else {
+            self.final_modes.insert(entry.path.clone(), entry.metadata.mode);
+        }
+        Ok(())
+    }
+
+    /// Sets the remaining modes, each before that of its parent.
+    fn finish(&self) -> Result<(), UnpackError> {
+        for (path, mode) in self.final_modes.iter().rev() {
+            self.set_final_mode(path, *mode).map_err(|error| Failure::Entry(error).at(path))?;
+        }
+        Ok(())
+    }
+
+    fn set_final_mode(&self, path: &[u8], mode: u32) -> Result<(), EntryError> {
+        let path = self.absolute(&LayerPath::parse(path)?);
+        let directory = match self.root.locate(&path, OFlags::DIRECTORY | OFlags::NOFOLLOW) {
+            // A later entry or the container has replaced it.
+            Err(Errno::NOENT | Errno::NOTDIR) => return Ok(()),
+            located => located.map_err(failed_to("open a directory"))?,
+        };
+        check_ordinary(&directory)?;
+        metadata::set_mode(&directory, mode)
     }
 
     fn link(&self, parent: &OwnedFd, name: &[u8], target: &[u8]) -> Result<(), EntryError> {

@@ -83,13 +83,22 @@ impl Source {
     /// Writes the archive. Returns the local paths that are left out.
     ///
     /// # Errors
-    /// Fails if a file is unreadable or shrinks, or on an error of `output`.
+    /// Fails if a file is unreadable or shrinks, or on an error of `output`. If permission for some files
+    /// of a container is denied, the others are written first, as `tar` does.
     pub fn pack(self, output: impl Write) -> io::Result<Vec<PathBuf>> {
         let Self { handle, name, path, fidelity } = self;
         let archive = Writer::new(output);
-        let mut packer =
-            Packer { archive, name, path, fidelity, linked: BTreeMap::new(), linked_bytes: 0, skipped: Vec::new() };
-        packer.append(&handle, 0).map_err(|error| {
+        let mut packer = Packer {
+            archive,
+            name,
+            path,
+            fidelity,
+            linked: BTreeMap::new(),
+            linked_bytes: 0,
+            skipped: Vec::new(),
+            denied: None,
+        };
+        packer.append(&handle, 0).and_then(|()| packer.check_denied()).map_err(|error| {
             let message = match fidelity {
                 Fidelity::Container(_) => format!("{:?}: {error}", String::from_utf8_lossy(&packer.name)),
                 Fidelity::Exact | Fidelity::Plain(..) => format!("{}: {error}", packer.path.display()),
@@ -111,11 +120,20 @@ struct Packer<W> {
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     linked_bytes: usize,
     skipped: Vec<PathBuf>,
+    /// The name of a container's first file for which permission was denied.
+    denied: Option<Vec<u8>>,
 }
 
 impl<W: Write> Packer<W> {
     const fn is_container(&self) -> bool {
         matches!(self.fidelity, Fidelity::Container(_))
+    }
+
+    /// Fails if a file was left out for lack of permission, and makes it the current entry.
+    fn check_denied(&mut self) -> io::Result<()> {
+        let Some(name) = self.denied.take() else { return Ok(()) };
+        self.name = name;
+        Err(Errno::ACCESS.into())
     }
 
     fn append(&mut self, handle: &File, depth: usize) -> io::Result<()> {
@@ -126,7 +144,14 @@ impl<W: Write> Packer<W> {
             FileType::RegularFile if is_plain => return self.append_file(handle, &status),
             FileType::RegularFile => match self.earlier_name(&status) {
                 Some(target) => Kind::HardLink { target },
-                None => return self.append_file(handle, &status),
+                None => {
+                    let appended = self.append_file(handle, &status);
+                    if appended.is_err() {
+                        // No later entry may link to a file that is left out.
+                        self.linked.remove(&(status.dev(), status.ino()));
+                    }
+                    return appended;
+                }
             },
             FileType::Symlink => Kind::Symlink { target: fs::readlinkat(handle, "", Vec::new())?.into_bytes() },
             FileType::Fifo if !is_plain => Kind::Fifo,
@@ -162,10 +187,17 @@ impl<W: Write> Packer<W> {
             self.name.truncate(prefix_len);
             self.name.extend_from_slice(name);
             self.path.push(as_path(name));
-            match handle::child(directory, name, OFlags::empty()) {
+            let appended = match handle::child(directory, name, OFlags::empty()) {
                 // The container has removed it meanwhile.
-                Err(Errno::NOENT) if self.is_container() => {}
-                handle => self.append(&File::from(handle?), depth + 1)?,
+                Err(Errno::NOENT) if self.is_container() => Ok(()),
+                Err(errno) => Err(errno.into()),
+                Ok(handle) => self.append(&File::from(handle), depth + 1),
+            };
+            match appended {
+                Err(error) if self.is_container() && error.kind() == io::ErrorKind::PermissionDenied => {
+                    self.denied.get_or_insert_with(|| self.name.clone());
+                }
+                appended => appended?,
             }
             self.path.pop();
         }

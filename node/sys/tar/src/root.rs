@@ -35,7 +35,9 @@ pub struct IdRange {
 }
 
 impl IdRange {
-    pub(crate) fn to_host(self, id: u32) -> Option<u32> {
+    /// Returns the host's ID, or `None` if the range does not have `id`.
+    #[must_use]
+    pub fn to_host(self, id: u32) -> Option<u32> {
         self.first.checked_add(id).filter(|_| id < self.count)
     }
 

@@ -15,8 +15,8 @@ use std::{
 use quorate_proto::{clock::Timestamp, ids::NodeId};
 use serde_json::Value;
 
-use super::{Object, Owner};
-use crate::kinds::{CLUSTERS, CONFIGMAPS, EVENTS, NODES, PODS, SECRETS};
+use super::{Object, Owner, www_alias::unnamed_aliases};
+use crate::kinds::{CLUSTERS, CONFIGMAPS, EVENTS, INGRESSES, NODES, PODS, SECRETS};
 
 /// The `status.reason` of a pod whose node is unreachable.
 pub const LOST: &str = "NodeLost";
@@ -62,6 +62,8 @@ pub(crate) struct FieldCache {
     pub(crate) event: Option<Box<EventTimes>>,
     /// The fields of a Node.
     pub(crate) node_fields: Option<Box<NodeFields>>,
+    /// See [`Object::www_aliases`].
+    pub(crate) www_aliases: Box<[String]>,
     /// Present in a ConfigMap, a Secret or a Cluster, which can hold settings.
     pub(crate) settings: Option<Box<ParsedSettings>>,
 }
@@ -147,6 +149,7 @@ impl FieldCache {
             has_resource_claims: !object.items(&["spec", "resourceClaims"]).is_empty(),
             names: if object.kind() == PODS.kind { pod_names(object).map(Box::new) } else { None },
             node_fields: (object.kind() == NODES.kind).then(|| Box::new(node_fields(object))),
+            www_aliases: if object.kind() == INGRESSES.kind { unnamed_aliases(object) } else { Box::default() },
             settings: holds_settings.then(Box::default),
             event: if object.kind() == EVENTS.kind { event_times(object).map(Box::new) } else { None },
         }

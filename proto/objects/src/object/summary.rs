@@ -12,7 +12,7 @@ use serde::de::{Deserialize as _, DeserializeSeed, Deserializer, IgnoredAny, Map
 use serde_json::{Map, Value};
 
 use self::Projection::{All, Each, Only};
-use super::{Object, ObjectError, field_cache::DISPLACED_UNTIL};
+use super::{Object, ObjectError, field_cache::DISPLACED_UNTIL, www_alias::WWW_REDIRECT};
 
 /// The parts of a JSON value to keep.
 #[derive(Clone, Copy)]
@@ -41,6 +41,7 @@ const METADATA: Projection = Only(&[
         "annotations",
         Only(&[
             (DISPLACED_UNTIL, All),
+            (WWW_REDIRECT, All),
             ("metallb.io/loadBalancerIPs", All),
             ("metallb.universe.tf/loadBalancerIPs", All),
         ]),

@@ -85,6 +85,13 @@ pub fn admit(pod: &mut Object, objects: &Snapshot) -> Result<(), PriorityError> 
     Ok(())
 }
 
+/// Sets `priorityClassName` if the default class applies, so that the quotas of that class count the pod.
+pub fn set_default_class(pod: &mut Object, objects: &Snapshot) {
+    if let Ok(Some(class)) = class(pod, objects) {
+        pod.set(&["spec", "priorityClassName"], class.name());
+    }
+}
+
 /// Returns the pod's class, or else the global default with the lowest value.
 fn class<'a>(pod: &Object, objects: &'a Snapshot) -> Result<Option<&'a Object>, PriorityError> {
     if let Some(name) = pod.as_pod().spec().priority_class_name().filter(|name| !name.is_empty()) {

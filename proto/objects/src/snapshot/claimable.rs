@@ -84,6 +84,7 @@ fn ingress_requests(ingress: &Object) -> BTreeSet<Claimable<'_>> {
         let hosts = items(&entry["hosts"]).iter().filter_map(Value::as_str);
         requests.extend(hosts.filter(|host| !host.is_empty()).map(Claimable::Host));
     }
+    requests.extend(ingress.www_aliases().iter().map(|alias| Claimable::Host(alias)));
     if ingress.at(&["spec", "defaultBackend"]).is_some_and(Value::is_object) {
         // An Ingress that names hosts is meant for those, and must not lock others out of the rest.
         if requests.is_empty() {

@@ -1,6 +1,9 @@
 //! Tests for admission decisions and their error messages.
 
-use quorate_objects::{kinds::SERVICES, meta::resource_list::ResourceList};
+use quorate_objects::{
+    kinds::{self, SERVICES},
+    meta::resource_list::ResourceList,
+};
 use quorate_proto::kv::txn::Txn;
 use serde_json::{Value, json};
 
@@ -287,4 +290,91 @@ fn recognises_supported_quota_resources() {
     for name in ["pod", "count/nodes", "limits", "memroy"] {
         assert!(!is_quota_resource(name), "{name}");
     }
+}
+
+fn manifest(kind: &Kind, namespace: &str, name: &str) -> Value {
+    json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name, "namespace": namespace}})
+}
+
+/// Returns the resources that the admitted transaction writes.
+fn admit_as_leader(snapshot: &Snapshot, values: &[&Value]) -> Result<Vec<String>, String> {
+    let mut txn = Txn::new();
+    for value in values {
+        let object = object((*value).clone());
+        let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
+        txn = txn.put(kind.key(object.namespace(), object.name()).unwrap(), object.to_document());
+    }
+    let txn = admit_writes(txn, snapshot).map_err(|refusal| refusal.to_string())?;
+    Ok(txn.writes.iter().map(|write| write.key().resource().to_owned()).collect())
+}
+
+#[test]
+fn leader_is_charged_for_every_namespaced_kind_except_events() {
+    for kind in kinds::Registry::builtin().namespaced().filter(|kind| *kind != &RESOURCEQUOTAS) {
+        let resource = format!("count/{}.{}", kind.plural, kind.group);
+        let state = snapshot(&[quota(&json!({resource.trim_end_matches('.'): "1"}))]);
+        let [first, second] = ["a", "b"].map(|name| manifest(kind, "default", name));
+        let both = admit_as_leader(&state, &[&first, &second]);
+        if kind == &kinds::EVENTS {
+            assert_eq!(both.unwrap().len(), 2);
+            continue;
+        }
+        assert!(both.unwrap_err().contains("exceeded quota: shop"), "{resource}");
+        assert_eq!(admit_as_leader(&state, &[&first]).unwrap()[1], "resourcequotas", "{resource}");
+    }
+}
+
+#[test]
+fn leader_replaces_data_despite_a_full_quota_unless_it_is_guarded_or_immutable() {
+    let with_data = |secret: &Value| {
+        let mut changed = secret.clone();
+        changed["data"] = json!({"tls.crt": "bmV3"});
+        changed
+    };
+    let plain = manifest(&kinds::SECRETS, "default", "plain");
+    let guarded = manifest(&kinds::SECRETS, "kube-system", "quorate-notifications");
+    let mut frozen = manifest(&kinds::SECRETS, "default", "frozen");
+    frozen["immutable"] = json!(true);
+    assert!(admit_as_leader(&snapshot(&[]), &[&guarded]).unwrap_err().contains("needs a permission"));
+
+    let state = snapshot(&[quota(&json!({"secrets": "1"})), plain.clone(), guarded.clone(), frozen.clone()]);
+    assert_eq!(admit_as_leader(&state, &[&with_data(&plain)]).unwrap(), ["secrets"]);
+    assert!(admit_as_leader(&state, &[&with_data(&guarded)]).unwrap_err().contains("needs a permission"));
+    assert!(admit_as_leader(&state, &[&with_data(&frozen)]).unwrap_err().contains("immutable"));
+    frozen["metadata"]["finalizers"] = json!([]);
+    assert_eq!(admit_as_leader(&state, &[&frozen]).unwrap(), ["secrets"]);
+}
+
+#[test]
+fn leader_binds_a_claim_that_exceeds_later_limits_but_does_not_grow_it() {
+    let mut claim = manifest(&PERSISTENTVOLUMECLAIMS, "default", "data");
+    claim["spec"] = json!({"resources": {"requests": {"storage": "2Gi"}}});
+    let hard = json!({"requests.storage": "1Gi", "fast.storageclass.storage.k8s.io/requests.storage": "1Gi"});
+    let limits = range(&json!([{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]));
+    let state = snapshot(&[quota(&hard), limits, claim.clone()]);
+    claim["spec"]["volumeName"] = json!("disk");
+    assert_eq!(admit_as_leader(&state, &[&claim]).unwrap(), ["persistentvolumeclaims"]);
+    claim["spec"]["storageClassName"] = json!("fast");
+    let refusal = admit_as_leader(&state, &[&claim]).unwrap_err();
+    assert!(refusal.starts_with("cannot update persistentvolumeclaim data: exceeded quota"), "{refusal}");
+}
+
+#[test]
+fn quotas_of_the_default_classes_count_objects_that_name_no_class() {
+    let default = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+    let storage = json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "fast", "annotations": default},
+    });
+    let state = snapshot(&[storage, quota(&json!({"fast.storageclass.storage.k8s.io/persistentvolumeclaims": "0"}))]);
+    let claim = manifest(&PERSISTENTVOLUMECLAIMS, "default", "data");
+    assert!(admit(&state, &claim).unwrap_err().contains("exceeded quota"));
+
+    let priority = json!({
+        "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": "usual"},
+        "value": 10, "globalDefault": true,
+    });
+    let mut scoped = quota(&json!({"pods": "0"}));
+    let expression = json!({"scopeName": "PriorityClass", "operator": "In", "values": ["usual"]});
+    scoped["spec"]["scopeSelector"] = json!({"matchExpressions": [expression]});
+    assert!(admit(&snapshot(&[priority, scoped]), &pod("a", &json!({}))).unwrap_err().contains("exceeded quota"));
 }

@@ -167,3 +167,15 @@ fn each_type_of_unreadable_record_is_a_problem() {
         assert!(problem.hint.is_some());
     }
 }
+
+#[test]
+fn failed_measurement_is_a_problem_of_the_claim_while_its_node_repeats_it() {
+    let claim = claim(&json!({}));
+    for (age, is_listed) in [(600, true), (700, false)] {
+        let fields = json!({"type": "Warning", "reason": "VolumeNotMeasured", "message": "du has failed",
+            "lastTimestamp": ago(age), "involvedObject": {"uid": claim.uid()}});
+        let found = problems(&[claim.clone(), object("event", "data.1", &fields)]);
+        let listed = found.iter().any(|problem| problem.reason == "VolumeNotMeasured" && problem.object.name == "data");
+        assert_eq!(listed, is_listed, "{age} s: {found:?}");
+    }
+}

@@ -301,3 +301,37 @@ fn first_request_for_a_floating_address_wins_before_it_is_published() {
     let address: std::net::IpAddr = "192.0.2.5".parse().unwrap();
     assert_eq!((of("newer"), of("older")), (Ok(vec![address]), Err(FloatingAddressError::InUse(address))));
 }
+
+fn redirecting(mut ingress: Value, value: &str) -> Value {
+    ingress["metadata"]["annotations"]["nginx.ingress.kubernetes.io/from-to-www-redirect"] = json!(value);
+    ingress
+}
+
+#[test]
+fn alias_of_a_redirect_is_claimed_like_any_host() {
+    for (host, alias) in [("shop.test", "www.shop.test"), ("www.shop.test", "shop.test")] {
+        let mut world = World::new();
+        let site = ingress("shop/web", host, &["/"]);
+        let rival = ingress("lab/web", alias, &["/"]);
+        world.put(&redirecting(site.clone(), " True"));
+        assert_eq!(world.owner(alias), "shop");
+        assert!(world.refuser(&rival).is_some(), "{alias}");
+
+        world.put(&redirecting(site.clone(), "false"));
+        assert_eq!(world.refuser(&rival), None);
+        world.put(&rival);
+        assert!(world.refuser(&redirecting(site, "true")).is_some(), "{alias}");
+    }
+}
+
+#[test]
+fn alias_of_an_older_redirect_stays_with_the_namespace_that_named_it() {
+    let mut world = World::new();
+    let site = redirecting(ingress("shop/web", "shop.test", &["/"]), "true");
+    world.put_unrecorded(&site);
+    world.put_unrecorded(&ingress("lab/web", "www.shop.test", &["/"]));
+    assert_eq!(world.owner("www.shop.test"), "lab");
+    assert_eq!(world.refuser(&site), None);
+    world.put(&site);
+    assert_eq!(world.owner("www.shop.test"), "lab");
+}

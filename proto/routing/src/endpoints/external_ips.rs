@@ -29,6 +29,12 @@ use crate::{
     network_settings::NetworkSettings,
 };
 
+/// Maximum number of a Service's `externalIPs`.
+pub const MAX_EXTERNAL_IPS: usize = 256;
+
+/// Maximum product of a Service's ports and `externalIPs`.
+pub const MAX_EXTERNAL_PORTS: usize = 16 << 10;
+
 /// A port of a Service on one of its `externalIPs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExternalPort {
@@ -77,9 +83,14 @@ pub fn external_ports(service: &Object) -> Vec<ExternalPort> {
     if service.as_service().is_external_name() || service.as_service().is_headless() {
         return Vec::new();
     }
-    let listed = service.as_service().external_ips().iter().filter_map(Value::as_str);
-    let addresses = listed.filter_map(|text| text.parse::<IpAddr>().ok());
-    addresses.flat_map(|address| ports_on(service, address)).collect()
+    addresses(service).into_iter().flat_map(|address| ports_on(service, address)).collect()
+}
+
+/// Returns the `externalIPs` within the limits, which only a Service of an earlier release can exceed.
+pub(super) fn addresses(service: &Object) -> Vec<IpAddr> {
+    let listed = service.as_service().external_ips();
+    let limit = MAX_EXTERNAL_IPS.min(MAX_EXTERNAL_PORTS / service.as_service().ports().len().max(1));
+    listed.iter().take(limit).filter_map(|entry| entry.as_str()?.parse().ok()).collect()
 }
 
 fn ports_on(service: &Object, address: IpAddr) -> Vec<ExternalPort> {
@@ -160,11 +171,17 @@ fn check_port_holder(service: &Object, port: ExternalPort, snapshot: &Snapshot) 
     Err(ExternalIpError::InUse { port: port.number, namespace })
 }
 
+/// Returns whether a port is among a Service's [`external_ports`], without listing those of all addresses.
+fn requests(service: &Object, port: ExternalPort) -> bool {
+    let has_cluster_ip = !service.as_service().is_external_name() && !service.as_service().is_headless();
+    has_cluster_ip && addresses(service).contains(&port.address) && ports_on(service, port.address).contains(&port)
+}
+
 /// Returns the date of a Service's request. An edit that adds the port comes after all others, however
 /// old the Service is.
 fn claimed_at(service: &Object, port: ExternalPort, snapshot: &Snapshot) -> Revision {
     let stored = snapshot.find(&SERVICES, service.namespace(), service.name());
-    let requesting = stored.filter(|stored| external_ports(&stored.object).contains(&port));
+    let requesting = stored.filter(|stored| requests(&stored.object, port));
     requesting.map_or(Revision(u64::MAX), |stored| stored.created)
 }
 
@@ -181,12 +198,10 @@ fn check_pool_address(service: &Object, address: IpAddr, snapshot: &Snapshot) ->
 /// Fails if another namespace has the port. Among stored Services, the oldest has it.
 fn check_first_claimant(service: &Object, port: ExternalPort, snapshot: &Snapshot) -> Result<(), ExternalIpError> {
     let services = snapshot.with_address(&SERVICES, port.address);
-    let claims = |service: &Object| external_ports(service).contains(&port);
-    let since = claimed_at(service, port, snapshot);
     for other in services.into_iter().filter(|other| other.object.namespace() != service.namespace()) {
         let is_assigned =
             is_published(&other.object, port.address) && ports_on(&other.object, port.address).contains(&port);
-        if is_assigned || (other.created < since && claims(&other.object)) {
+        if is_assigned || (requests(&other.object, port) && other.created < claimed_at(service, port, snapshot)) {
             let namespace = other.object.namespace().unwrap_or_default().to_owned();
             return Err(ExternalIpError::InUse { port: port.number, namespace });
         }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a pod of another namespace is an endpoint only if that namespace allows it (CVE-2021-25740).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
     dual_stack::DualStack,
@@ -17,7 +17,7 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-use super::{Endpoint, PodPort, ServiceEndpoints, number};
+use super::{Endpoint, PodPort, ServiceEndpoints, endpoints_per_port, number};
 use crate::addresses::check_pod_address;
 
 /// The label that links an EndpointSlice to its Service.
@@ -39,6 +39,7 @@ pub(super) fn add_endpoints(
     dual_stack: &DualStack,
 ) {
     let (mut addresses, mut targets) = (BTreeSet::new(), BTreeSet::new());
+    let limit = endpoints_per_port(derived.ports.len());
     for slice in slices_of(snapshot, service).into_iter().map(|stored| &stored.object) {
         let mut endpoints: Vec<_> =
             slice.items(&["endpoints"]).iter().filter_map(|entry| parse(entry, snapshot, dual_stack)).collect();
@@ -46,15 +47,23 @@ pub(super) fn add_endpoints(
         endpoints.retain(|endpoint| {
             endpoint.node.is_empty() || check_pod_address(&derived.namespace, endpoint.address, snapshot).is_ok()
         });
+        let mut listed = BTreeSet::new();
+        endpoints.retain(|endpoint| listed.insert(endpoint.address));
+        if endpoints.len() > limit {
+            endpoints.sort_by_key(|endpoint| !endpoint.ready);
+        }
+        let mut numbers = BTreeMap::new();
+        for target in slice.items(&["ports"]) {
+            let name = target["name"].as_str().unwrap_or_default();
+            numbers.entry((name, protocol(target["protocol"].as_str()))).or_insert(number(target["port"].as_u64()));
+        }
         for (index, port) in derived.ports.iter_mut().enumerate() {
-            let target = slice.items(&["ports"]).iter().find(|target| {
-                target["name"].as_str().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
-                    && protocol(target["protocol"].as_str()) == Some(port.protocol)
-            });
-            let Some(target) = target.and_then(|target| number(target["port"].as_u64())) else { continue };
+            let target = numbers.get(&(port.name.as_deref().unwrap_or_default(), Some(port.protocol)));
+            let Some(target) = target.copied().flatten() else { continue };
+            let room = limit - port.endpoints.len();
             // An endpoint can be in two slices while it moves between them.
             let new = endpoints.iter().filter(|endpoint| targets.insert((index, endpoint.address, target)));
-            port.endpoints.extend(new.map(|endpoint| PodPort { endpoint: endpoint.clone(), port: target }));
+            port.endpoints.extend(new.take(room).map(|endpoint| PodPort { endpoint: endpoint.clone(), port: target }));
         }
         derived.pods.extend(endpoints.into_iter().filter(|endpoint| addresses.insert(endpoint.address)));
     }

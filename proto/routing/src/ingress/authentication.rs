@@ -3,7 +3,7 @@
 use quorate_objects::settings::{SettingError, invalid};
 
 use super::{
-    reader::{Reader, expression, header_value, own_object},
+    reader::{Reader, header_value, own_object},
     redirect::fixed_location,
 };
 
@@ -83,7 +83,7 @@ impl ClientCertificates {
         });
         let error_page = reader.optional("auth-tls-error-page", fixed_location);
         let pass_certificate = reader.is_on("auth-tls-pass-certificate-to-upstream");
-        let match_cn = reader.optional("auth-tls-match-cn", expression);
+        let match_cn = reader.expression("auth-tls-match-cn");
         Some(Self { secret: secret?, verify, depth: depth.unwrap_or(1), error_page, pass_certificate, match_cn })
     }
 }

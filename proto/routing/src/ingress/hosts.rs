@@ -30,15 +30,6 @@ pub fn listed_guests(ingress: &Object) -> Option<impl Iterator<Item = &str>> {
     ingress.annotation(SHARED_WITH).map(words)
 }
 
-/// Returns the name that `from-to-www-redirect` redirects to a host: the host with or without `www.`.
-#[must_use]
-pub fn www_alias(host: &str) -> Option<String> {
-    if host.is_empty() || host.starts_with('*') {
-        return None;
-    }
-    Some(host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned))
-}
-
 /// Returns whether `host` belongs to another namespace than that of `ingress`.
 #[must_use]
 pub fn is_foreign_host(snapshot: &Snapshot, ingress: &Object, host: &str) -> bool {

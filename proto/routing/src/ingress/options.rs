@@ -147,7 +147,22 @@ impl Options {
 
     /// Parses the valid annotations of an Ingress, and collects the errors of all others.
     pub(crate) fn survey(ingress: &Object) -> Survey<'_> {
-        let mut reader = Reader::new(ingress);
+        Self::survey_with(Reader::new(ingress))
+    }
+
+    /// Like [`Self::survey`], but compiles no regular expression. It suits a look at many Ingresses.
+    pub(crate) fn outline(ingress: &Object) -> Survey<'_> {
+        Self::survey_with(Reader { compiles: false, ..Reader::new(ingress) })
+    }
+
+    /// Like [`Self::parse`], but compiles no regular expression, and so overlooks a few faults in them.
+    #[must_use]
+    pub fn skim(ingress: &Object) -> Option<Self> {
+        let outline = Self::outline(ingress);
+        outline.fatal.is_empty().then_some(outline.options)
+    }
+
+    fn survey_with(mut reader: Reader<'_>) -> Survey<'_> {
         let mut options = Self::read(&mut reader);
         let Reader { unread, mut errors, .. } = reader;
         for (key, value) in unread {

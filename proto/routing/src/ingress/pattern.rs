@@ -1,18 +1,26 @@
 //! Regular expressions in the dialect of nginx (PCRE), with limits on their size and their steps.
 //!
 //! An expression without lookaround and backreferences is matched in linear time.
+//!
+//! Invariant: the size of an expression is known, and within its limit, before it is compiled.
 
-use std::ops::Range;
+mod size;
+
+use std::{ops::Range, sync::Arc};
 
 use fancy_regex::{CompileError, Expr, Regex, RegexBuilder};
 use thiserror::Error;
 
 /// Maximum length of an expression in bytes.
 const MAX_LEN: usize = 16 << 10;
-/// Maximum size of a compiled expression in bytes.
-const MAX_COMPILED_SIZE: usize = 1 << 20;
-/// Maximum total size of the large parts of one expression in bytes.
-const MAX_TOTAL_SIZE: usize = 8 << 20;
+/// Maximum size of a path's expression, in the units of [`size`].
+const MAX_PATH_SIZE: usize = 100_000;
+/// The same for an annotation's expression, which is compiled whenever the annotations are checked.
+const MAX_ANNOTATION_SIZE: usize = 20_000;
+/// Maximum memory for one compiled part of an expression, in bytes.
+const MAX_COMPILED_BYTES: usize = 1 << 20;
+/// Maximum memory for the states that matches add to one part, on one thread, in bytes.
+const MAX_CACHE_BYTES: usize = 64 << 10;
 /// Maximum number of times that one match may backtrack.
 const MAX_STEPS: usize = 100_000;
 /// Maximum length in bytes of a text for an expression with lookaround, which can scan the rest of the
@@ -24,7 +32,9 @@ const GROUPS: usize = 10;
 /// A compiled regular expression.
 #[derive(Debug, Clone)]
 pub struct Pattern {
-    regex: Regex,
+    regex: Arc<Regex>,
+    size: usize,
+    backtracks: bool,
     has_lookaround: bool,
 }
 
@@ -35,8 +45,11 @@ pub enum PatternError {
     #[error("it is longer than {MAX_LEN} bytes")]
     TooLong,
     /// The compiled expression is too large.
-    #[error("it exceeds its share of {MAX_COMPILED_SIZE} bytes when it is compiled; use fewer or smaller repetitions")]
+    #[error("it is too large when it is compiled; use fewer or smaller repetitions and Unicode classes")]
     TooLarge,
+    /// The expression calls one of its groups. Each call is compiled anew, so a few of them can take gigabytes.
+    #[error("it calls a group as a subroutine; write the group out instead")]
+    Subroutine,
     /// The text is malformed, or uses a feature that is not supported.
     #[error("{0}")]
     Syntax(String),
@@ -65,18 +78,24 @@ impl Pattern {
     }
 
     fn compile(text: &str, is_path: bool) -> Result<Self, PatternError> {
-        if text.len() > MAX_LEN {
-            return Err(PatternError::TooLong);
-        }
-        let translated = translate(text);
-        // The text is parsed by itself first, because `a)|(b` would escape from the anchor's group.
-        let tree = Expr::parse_tree(&translated).map_err(|error| describe(&error))?;
-        let has_lookaround = tree.expr.has_descendant_or_self(|part| matches!(part, Expr::LookAround(..)));
+        let Parsed { translated, tree, size } = Parsed::new(text, is_path)?;
+        let has_lookaround = tree.has_descendant_or_self(|part| matches!(part, Expr::LookAround(..)));
         let source = if is_path { format!("^(?:{translated})") } else { translated };
         let mut builder = RegexBuilder::new(&source);
-        builder.case_insensitive(is_path).backtrack_limit(MAX_STEPS).delegate_size_limit(part_size_limit(text));
+        builder.case_insensitive(is_path).backtrack_limit(MAX_STEPS);
+        builder.delegate_size_limit(MAX_COMPILED_BYTES).delegate_dfa_size_limit(MAX_CACHE_BYTES);
         let regex = builder.build().map_err(|error| describe(&error))?;
-        Ok(Self { regex, has_lookaround })
+        Ok(Self { regex: Arc::new(regex), size, backtracks: size::backtracks(&tree), has_lookaround })
+    }
+
+    /// Returns the most steps that a match against a text can take, roughly. A step takes nanoseconds.
+    #[must_use]
+    pub fn cost(&self, text: &str) -> usize {
+        let scan = self.size.saturating_mul(text.len());
+        if !self.backtracks {
+            return scan;
+        }
+        scan.saturating_add(text.len().saturating_mul(text.len())).saturating_add(MAX_STEPS)
     }
 
     /// Returns whether the expression matches a text.
@@ -103,12 +122,40 @@ impl Pattern {
     }
 }
 
-/// Returns the size limit for each compiled part of an expression. The library compiles the text around
-/// each lookaround or backreference separately, and has no limit for the sum. Only counted repetitions
-/// and Unicode classes make a part much larger than its text, so they share [`MAX_TOTAL_SIZE`].
-fn part_size_limit(text: &str) -> usize {
-    let large_parts: usize = ["{", r"\p", r"\P", r"\W"].into_iter().map(|start| text.matches(start).count()).sum();
-    MAX_COMPILED_SIZE.min(MAX_TOTAL_SIZE / large_parts.max(1))
+/// An expression that has passed the checks that need no compilation.
+struct Parsed {
+    translated: String,
+    tree: Expr,
+    size: usize,
+}
+
+impl Parsed {
+    fn new(text: &str, is_path: bool) -> Result<Self, PatternError> {
+        if text.len() > MAX_LEN {
+            return Err(PatternError::TooLong);
+        }
+        let translated = translate(text);
+        // The text is parsed by itself first, because `a)|(b` would escape from the anchor's group.
+        let tree = Expr::parse_tree(&translated).map_err(|error| describe(&error))?.expr;
+        if tree.has_descendant_or_self(|part| matches!(part, Expr::SubroutineCall(_))) {
+            return Err(PatternError::Subroutine);
+        }
+        let size = size::of(&tree);
+        if size > if is_path { MAX_PATH_SIZE } else { MAX_ANNOTATION_SIZE } {
+            return Err(PatternError::TooLarge);
+        }
+        Ok(Self { translated, tree, size })
+    }
+}
+
+/// Returns the size of a path's expression without compiling it. A few faults, such as `[z-a]`, go unnoticed.
+pub(crate) fn path_size(text: &str) -> Result<usize, PatternError> {
+    Parsed::new(text, true).map(|parsed| parsed.size)
+}
+
+/// Like [`path_size`], for an annotation's expression.
+pub(crate) fn annotation_size(text: &str) -> Result<usize, PatternError> {
+    Parsed::new(text, false).map(|parsed| parsed.size)
 }
 
 /// Reduces an error to its cause. Its position is left out, because it refers to the translated text.
@@ -315,6 +362,17 @@ mod tests {
         let part = "(?=(?:ab|cd){500})";
         assert!(Pattern::path(part).is_ok());
         assert_eq!(Pattern::path(&part.repeat(800)).unwrap_err(), PatternError::TooLarge);
+    }
+
+    #[test]
+    fn growth_is_refused_before_compilation() {
+        for call in [r"/(a\g<1>?\g<1>?\g<1>?)", r"/(?<n>a)\g<n>", r"/a\g<0>?"] {
+            assert_eq!(path_size(call), Err(PatternError::Subroutine), "{call}");
+        }
+        for large in [r"[\s\S]".repeat(100), r"(\pL{20}){20}".to_owned(), "(((){999}){999}){999}".to_owned()] {
+            assert_eq!(path_size(&large), Err(PatternError::TooLarge), "{large}");
+        }
+        assert!(path_size("/api/orders(/|$)(.*)").unwrap() < 250);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use quorate_objects::{
 };
 use thiserror::Error;
 
-use super::{NGINX_PREFIX, Pattern, PatternError, foreign::AccessControl};
+use super::{NGINX_PREFIX, Pattern, PatternError, foreign::AccessControl, pattern::annotation_size};
 use crate::network_settings::network;
 
 /// Maximum length of a value that goes into a header, in bytes.
@@ -50,6 +50,8 @@ pub(super) struct Reader<'a> {
     /// The keys and values that nothing has read yet.
     pub(super) unread: BTreeMap<&'a str, &'a str>,
     pub(super) errors: Vec<(&'a str, AnnotationError)>,
+    /// Whether regular expressions are checked by compiling them, and not only by parsing them.
+    pub(super) compiles: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -58,6 +60,7 @@ impl<'a> Reader<'a> {
             namespace: ingress.namespace().unwrap_or_default(),
             unread: ingress.strings(&["metadata", "annotations"]),
             errors: Vec::new(),
+            compiles: true,
         }
     }
 
@@ -95,6 +98,15 @@ impl<'a> Reader<'a> {
         parse: impl FnOnce(&'a str) -> Result<T, E>,
     ) -> Option<T> {
         self.read(name, |value| if value.is_empty() { Ok(None) } else { parse(value).map(Some) }).flatten()
+    }
+
+    /// Reads a regular expression that may match anywhere in a text.
+    pub(super) fn expression(&mut self, name: &str) -> Option<String> {
+        let compiles = self.compiles;
+        self.optional(name, |text| {
+            let checked = if compiles { Pattern::unanchored(text).map(drop) } else { annotation_size(text).map(drop) };
+            checked.map(|()| text.to_owned())
+        })
     }
 
     /// Returns whether an annotation is `true`.
@@ -162,11 +174,6 @@ pub(super) fn header_value(text: &str) -> Result<String, SettingError> {
         return Err(invalid("one line of at most 4096 bytes, without control characters", text));
     }
     Ok(text.to_owned())
-}
-
-/// Checks a regular expression that may match anywhere in a text.
-pub(super) fn expression(text: &str) -> Result<String, PatternError> {
-    Pattern::unanchored(text).map(|_| text.to_owned())
 }
 
 /// Parses `NAME` or `NAMESPACE/NAME` into the name of an object of the Ingress's own namespace.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use quorate_objects::settings::{SettingError, domain, invalid};
 
-use super::reader::{Reader, expression, header_value, networks, number, token};
+use super::reader::{Reader, header_value, networks, number, token};
 
 /// The cookie that keeps a client on one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl Canary {
         };
         if canary.header.is_some() {
             canary.header_value = reader.optional("canary-by-header-value", header_value);
-            canary.header_pattern = reader.optional("canary-by-header-pattern", expression);
+            canary.header_pattern = reader.expression("canary-by-header-pattern");
         }
         Some(canary)
     }

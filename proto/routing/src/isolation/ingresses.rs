@@ -1,6 +1,9 @@
 //! The violations of the built-in controller's Ingresses, and of the Services that they use.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use quorate_objects::{
     capability::Capability,
@@ -16,10 +19,14 @@ use crate::{
     addresses::{BackendAccessError, check_backend_address},
     endpoints::slices_of,
     ingress::{
-        self, AnnotationError, AuthHost, AuthUrl, NGINX_PREFIX, Options, Pattern,
+        self, AnnotationError, AuthHost, AuthUrl, MAX_TLS_ENTRIES_WITHOUT_HOSTS, NGINX_PREFIX, Options, Pattern,
+        PatternError,
         backend::{AuthServiceError, BackendError, external_name, resolve_auth_service, resolve_backend},
+        expressions,
         foreign::{self, Ignoring},
+        lacks_hosts, path_size,
     },
+    namespace_limits::{Limit, MAX_INGRESS_SIZE},
 };
 
 /// Maximum length of a path that a message repeats, in characters.
@@ -34,14 +41,19 @@ struct BackendReference<'a> {
     port: &'a Value,
 }
 
+/// Returns the distinct backends of an Ingress.
 fn backends(ingress: &Object) -> Vec<BackendReference<'_>> {
     let paths = ingress.items(&["spec", "rules"]).iter().flat_map(|rule| items(&rule["http"]["paths"]));
     let of_paths = paths.map(|path| ("spec.rules", &path["backend"]));
     let default = ingress.at(&["spec", "defaultBackend"]).map(|backend| ("spec.defaultBackend", backend));
     let mut found = Vec::new();
+    let mut seen = BTreeSet::new();
     for (field, backend) in of_paths.chain(default) {
-        if let Some(service) = backend["service"]["name"].as_str() {
-            found.push(BackendReference { field, service, port: &backend["service"]["port"] });
+        let port = &backend["service"]["port"];
+        if let Some(service) = backend["service"]["name"].as_str()
+            && seen.insert((field, service, port["number"].as_u64(), port["name"].as_str()))
+        {
+            found.push(BackendReference { field, service, port });
         }
     }
     found
@@ -52,7 +64,10 @@ fn backends(ingress: &Object) -> Vec<BackendReference<'_>> {
 pub fn manifest_violations(ingress: &Object) -> Vec<Violation> {
     let survey = Options::survey(ingress);
     let mut found = of_annotations(&survey.fatal);
-    found.extend(of_rules(ingress, &survey.options));
+    if expressions::total_size(ingress) > MAX_INGRESS_SIZE {
+        found.push(Limit::Expressions.into());
+    }
+    found.extend(of_rules(ingress, &survey.options, MAX_INGRESS_SIZE));
     found
 }
 
@@ -61,7 +76,7 @@ pub(crate) fn outdated_node_violations(ingress: &Object, snapshot: &Snapshot) ->
     if !ingress::is_builtin(ingress, snapshot) {
         return Vec::new();
     }
-    let options = Options::survey(ingress).options;
+    let options = Options::outline(ingress).options;
     let forward_auth = options.forward_auth.is_some().then_some("auth-url");
     let client_certificates = options.client_certificates.is_some().then_some("auth-tls-secret");
     let mut found = Vec::new();
@@ -89,14 +104,16 @@ fn of_annotations(errors: &[(&str, AnnotationError)]) -> Vec<Violation> {
 }
 
 /// Returns the paths and the backends whose requests the controller rejects.
-fn of_rules(ingress: &Object, options: &Options) -> Vec<Violation> {
+fn of_rules(ingress: &Object, options: &Options, mut compile_budget: usize) -> Vec<Violation> {
     let mut found = Vec::new();
+    let mut checked = BTreeSet::new();
     let resource =
         |field: &str| Violation::new(field, "has a `resource` backend, which is not supported", "use a Service");
     for entry in ingress.items(&["spec", "rules"]).iter().flat_map(|rule| items(&rule["http"]["paths"])) {
         let path = entry["path"].as_str().unwrap_or_default();
         if options.path_is_regex(entry["pathType"].as_str().unwrap_or_default())
-            && let Err(error) = Pattern::path(path)
+            && checked.insert(path)
+            && let Err(error) = check_path(path, &mut compile_budget)
         {
             let quoted: String = path.chars().take(MAX_QUOTED_PATH).collect();
             let message = format!("has the path `{quoted}`, which is not a supported regular expression: {error}");
@@ -110,7 +127,19 @@ fn of_rules(ingress: &Object, options: &Options) -> Vec<Violation> {
     if ingress.at(&["spec", "defaultBackend", "resource"]).is_some_and(Value::is_object) {
         found.push(resource("spec.defaultBackend"));
     }
+    if ingress.items(&["spec", "tls"]).iter().filter(|entry| lacks_hosts(entry)).count() > MAX_TLS_ENTRIES_WITHOUT_HOSTS
+    {
+        let message = format!("has more than {MAX_TLS_ENTRIES_WITHOUT_HOSTS} entries without `hosts`");
+        found.push(Violation::new("spec.tls", message, "list the hosts of each certificate"));
+    }
     found
+}
+
+/// Parses a regular expression, and compiles it if the budget has room for its size.
+fn check_path(path: &str, compile_budget: &mut usize) -> Result<(), PatternError> {
+    let Some(left) = compile_budget.checked_sub(path_size(path)?) else { return Ok(()) };
+    *compile_budget = left;
+    Pattern::path(path).map(drop)
 }
 
 /// Checks all that is known without DNS about the target of an `auth-url`.
@@ -130,13 +159,13 @@ fn check_auth_url(user: &str, url: &AuthUrl, snapshot: &Snapshot) -> Result<(), 
     }
 }
 
-pub(super) fn of_ingress(ingress: &Object, snapshot: &Snapshot) -> Vec<Violation> {
+pub(super) fn of_ingress(ingress: &Object, snapshot: &Snapshot, compile_budget: usize) -> Vec<Violation> {
     if !ingress::is_builtin(ingress, snapshot) {
         return Vec::new();
     }
     let survey = Options::survey(ingress);
     let mut found = of_annotations(&survey.fatal);
-    found.extend(of_rules(ingress, &survey.options));
+    found.extend(of_rules(ingress, &survey.options, compile_budget));
     if let Some(auth) = &survey.options.forward_auth
         && let Err(error) = check_auth_url(ingress.namespace().unwrap_or_default(), &auth.url, snapshot)
     {

@@ -100,6 +100,7 @@ fn settings(directory: &Path, index: usize) -> Result<Settings, BoxError> {
         frontend: None,
         view_filter: Some(is_needed_without_routing),
         ingress_arguments: Vec::new(),
+        owns_process: false,
     })
 }
 

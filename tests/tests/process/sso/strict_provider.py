@@ -2,6 +2,8 @@
 
 It requires PKCE, issues an ID token on refresh, and accepts each refresh token once. It approves a
 login at once, unless the file `deny` exists. It prints its issuer, and then each grant.
+
+Its tokens have the shape of Keycloak's. It saves the last ones in files that are named after their type.
 """
 
 import base64
@@ -28,7 +30,7 @@ def openssl(arguments: str) -> bytes:
 
 
 def sign(claims: Document) -> str:
-    message = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "EdDSA"}, claims])
+    message = ".".join(encode(json.dumps(part).encode()) for part in [{"alg": "EdDSA", "typ": "JWT"}, claims])
     pathlib.Path("message").write_text(message)
     return f"{message}.{encode(openssl('pkeyutl -sign -rawin -inkey sign.key -in message'))}"
 
@@ -75,8 +77,15 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return self.reply({"error": "invalid_grant"})
         now = int(time.time())
         user = {"email": "bob@example.test", "email_verified": True, "groups": "developers"}
-        claims = {"iss": issuer, "aud": ["other", "quorate"], "iat": now, "exp": now + 3600, **user}
-        self.reply({"id_token": sign(claims), "refresh_token": Handler.refresh_token})
+        client = {"aud": ["other", "quorate"], "azp": "quorate"}
+        claims = {"iss": issuer, "sub": "f3a1c9", "iat": now, "exp": now + 3600, **client, **user}
+        tokens = {
+            "id_token": sign({**claims, "typ": "ID"}),
+            "access_token": sign({**claims, "typ": "Bearer", "scope": "openid email"}),
+        }
+        for name, token in tokens.items():
+            pathlib.Path(name).write_text(token)
+        self.reply({**tokens, "token_type": "Bearer", "expires_in": 3600, "refresh_token": Handler.refresh_token})
 
     def reply(self, document: Document) -> None:
         body = json.dumps(document).encode()

@@ -39,7 +39,7 @@ async fn resolve(session: &Session<'_>, name: &str, pull: bool) -> Result<ImageD
     let query = ImageQuery { namespace: session.namespace().to_owned(), name: name.to_owned(), pull };
     let request = Request::Image(ImageRequest::Resolve(query));
     let progress = Progress::spinner(&format!("Resolving {name}"));
-    let report = |bytes: u64| progress.set_message(format!("{} MiB received", bytes >> 20));
+    let report = |bytes: u64| progress.set_message(&format!("{} MiB received", bytes >> 20));
     let mut attempt = 1;
     let response = loop {
         match wait_for_result(&session.client, &request, report).await {

@@ -8,11 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_client::{
-    error::CliError,
-    output::{escape_control_chars, progress::Progress},
-    session::Session,
-};
+use quorate_client::{error::CliError, output::progress::Progress, session::Session};
 use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, WORKLOAD_KINDS};
 use quorate_compose::{Condition, Dependency, Service};
 use quorate_objects::{
@@ -188,7 +184,7 @@ impl<'a> Tracker<'a> {
             Phase::Ready | Phase::Completed => (Reason::Timeout, "timed out waiting for it to complete"),
         };
         let because = match &self.state.problem {
-            Some(problem) => format!("{cause}: {}", escape_control_chars(problem)),
+            Some(problem) => format!("{cause}: {problem}"),
             None => cause.to_owned(),
         };
         let mut hint = inventory::explain(session, workload);
@@ -259,7 +255,7 @@ pub(super) async fn run(
             return Err(CliError::Api(errors));
         }
         progress.set_remaining(pending.len());
-        progress.set_message(pending.iter().map(|tracker| tracker.name()).collect::<Vec<_>>().join(", "));
+        progress.set_message(&pending.iter().map(|tracker| tracker.name()).collect::<Vec<_>>().join(", "));
 
         let startable: Vec<bool> = trackers.iter().map(|tracker| may_begin(tracker, &trackers)).collect();
         for (tracker, is_startable) in trackers.iter_mut().zip(startable) {
@@ -324,7 +320,7 @@ fn is_awaited(tracker: &Tracker<'_>, all: &[Tracker<'_>]) -> bool {
 fn report(session: &mut Session<'_>, service: &str, state: &State, previous: &State) -> Result<(), CliError> {
     match &state.problem {
         Some(problem) if previous.problem != state.problem => {
-            writeln!(session.console.err, "{service}: {}", escape_control_chars(problem))?;
+            writeln!(session.console.err, "{service}: {problem}")?;
         }
         None if state.phase != Phase::Starting && previous.phase != state.phase => {
             writeln!(session.console.out, "{service}: {}", state.phase.name())?;

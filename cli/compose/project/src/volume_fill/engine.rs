@@ -14,7 +14,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_client::output::escape_control_chars;
 use quorate_compose::{ClaimMount, ClaimOrigin, dns_label};
 use quorate_process::{Program, ProgramError};
 use quorate_proto::{
@@ -205,12 +204,8 @@ fn exit_error(verb: &str, status: ExitStatus, stderr: &str) -> ApiError {
 }
 
 fn engine_error(cause: &str) -> ApiError {
-    ApiError::new(
-        Reason::BadRequest,
-        "failed to read the volumes of the local Docker Engine",
-        escape_control_chars(cause),
-    )
-    .hint("run the command where `docker volume ls` lists the project's volumes")
+    ApiError::new(Reason::BadRequest, "failed to read the volumes of the local Docker Engine", cause)
+        .hint("run the command where `docker volume ls` lists the project's volumes")
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_client::output::escape_control_chars;
 use quorate_compose::{ClaimMount, ClaimOrigin, PROJECT_LABEL, ProjectId, SERVICE_LABEL, dns_label};
 pub(super) use quorate_objects::compose::{FILL_SOURCE, POPULATED};
 use quorate_objects::{
@@ -42,7 +41,7 @@ impl<'a> Target<'a> {
     pub(super) fn error(&self, cause: &str) -> ApiError {
         let because = format!("{}: {cause}", self.mount.location);
         let what = format!("failed to prepare volume {}", self.claim());
-        ApiError::new(Reason::Conflict, what, escape_control_chars(&because))
+        ApiError::new(Reason::Conflict, what, because)
     }
 
     /// Returns the steps that give the service a new, empty claim.

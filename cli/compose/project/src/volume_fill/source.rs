@@ -2,9 +2,7 @@
 
 use std::io::Write;
 
-use quorate_client::{
-    error::CliError, output::escape_control_chars, session::Session, terminal::blocking_io::chunk_channel,
-};
+use quorate_client::{error::CliError, session::Session, terminal::blocking_io::chunk_channel};
 use quorate_commands::{
     compose_state::inventory::service_of,
     volume_copy::transfer::{RemoteDirectory, Upload},
@@ -38,7 +36,7 @@ pub(crate) async fn ensure_directories_are_idle(project: &Project, local_node: O
             if prepare::runs(service, writer.service) {
                 let what = format!("failed to start service {}", service.name);
                 let because = format!("{} is in use by Docker: {}", writer.path, writer.container);
-                let error = ApiError::new(Reason::Conflict, what, escape_control_chars(&because));
+                let error = ApiError::new(Reason::Conflict, what, because);
                 errors.push(error.hint("run `docker compose stop` first"));
             }
         }

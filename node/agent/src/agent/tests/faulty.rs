@@ -21,9 +21,10 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use quorate_proto::rpc::streaming::TerminalSize;
 use quorate_runtime::{
-    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
-    DiskSpace, Image, Limits, LocalImage, LogOptions, PodRef, Port, ProbeHandler, ProbeResult, Process, ProcessId,
-    PullProgress, Runtime, RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage, Volume, simulated::Simulated,
+    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, CopyRights,
+    Credentials, DiskSpace, Image, Limits, LocalImage, LogOptions, PodRef, Port, ProbeHandler, ProbeResult, Process,
+    ProcessId, PullProgress, Runtime, RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage, Volume,
+    simulated::Simulated,
 };
 use tokio::sync::watch;
 
@@ -218,17 +219,19 @@ impl Runtime for FaultyRuntime {
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        self.delay("reading files", self.inner.read_files(id, path).await).await
+        self.delay("reading files", self.inner.read_files(id, path, rights).await).await
     }
 
     async fn write_files(
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
-        self.delay("writing files", self.inner.write_files(id, path, archive).await).await
+        self.delay("writing files", self.inner.write_files(id, path, rights, archive).await).await
     }
 
     async fn dial(&self, sandbox: &str, address: Ipv4Addr, port: u16) -> Result<Port, RuntimeError> {

@@ -457,3 +457,22 @@ async fn inventory_lists_pulled_images_and_stays_quiet() {
     assert!(!inventory.has_changed().unwrap());
     sim.running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_pulls_of_one_namespace_do_not_delay_another() {
+    let sim = sim();
+    sim.runtime.set_pull_time(Duration::from_secs(36_000));
+    for number in 0..10 {
+        let name = format!("slow-{number}");
+        let mut spec = pod(&name, "Always");
+        spec["nodeName"] = json!("n1");
+        let metadata = json!({"name": name, "namespace": "lab", "uid": name});
+        sim.store.put(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}));
+    }
+    // With the clock paused, the sleep ends only when every pull has started or waits for a slot.
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    sim.runtime.set_pull_time(Duration::from_secs(1));
+    sim.store.pod("web", pod("web:1", "Always"));
+    sim.store.until_ready("web").await;
+    sim.running.stop().await;
+}

@@ -79,6 +79,7 @@ async fn invalid_responses_count_as_engine_unavailable() {
             devices: vec![],
             seccomp: dir.path().join("seccomp"),
             logs: dir.path().join("log"),
+            copy_program: dir.path().join("copy-files"),
         };
         let runtime = Docker::new(config, Arc::new(FakeTls));
         // Treating the response as "no containers" or "no such image" would cause them to be

@@ -141,3 +141,9 @@ pub(super) fn container_id(store: &FakeStore, pod: &str) -> String {
 fn pull_process() {
     quorate_native::testing::serve_pull();
 }
+
+#[test]
+#[ignore = "the process of other tests' copies"]
+fn copy_process() {
+    quorate_runtime::host::copy::serve();
+}

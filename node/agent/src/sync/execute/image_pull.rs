@@ -12,10 +12,11 @@ use std::{
 };
 
 use quorate_objects::image::volume_pin_name;
+use quorate_offload::Slot;
 use quorate_proto::{limits::backoff::Backoff, rpc::image::TemplateImage};
 use quorate_runtime::{ContainerSpec, FailureCause, Image, PodRef, PullProgress, RuntimeError};
 use tokio::{
-    sync::{SemaphorePermit, watch},
+    sync::watch,
     time::{Instant, sleep},
 };
 
@@ -77,7 +78,7 @@ struct PullPermit<'a> {
     /// Time at which the wait for the permit started.
     queued_at: Instant,
     granted_at: Instant,
-    _permit: Option<SemaphorePermit<'a>>,
+    _permit: Slot<'a>,
 }
 
 impl ActionExecutor {
@@ -293,7 +294,7 @@ impl ActionExecutor {
         }
         self.record_pulling(request).await;
         let queued_at = Instant::now();
-        let permit = self.in_flight.pulls.acquire().await.ok();
+        let permit = self.in_flight.pulls.acquire(&request.pod.namespace).await;
         Ok(PullPermit { queued_at, granted_at: Instant::now(), _permit: permit })
     }
 

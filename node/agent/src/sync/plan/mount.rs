@@ -11,7 +11,7 @@ use crate::{
     pod::{BoundPod, env::PodLocation, observed::pod_ip, volume_names},
     status::inputs::{Waiting, WaitingReason},
     sync::{pod_state::PodState, runtime_spec},
-    volume::{error::MountError, replicated::PodMounts, token},
+    volume::{error::MountError, projected::Projector, replicated::PodMounts, token},
 };
 
 /// Whether a pod's containers can use its volumes.
@@ -109,7 +109,7 @@ pub(super) fn wait_for_new_volume(
     let paths = &memory.mounted.as_ref()?.paths;
     let name = volume_names(container).find(|name| !paths.contains_key(*name) && !bound.is_image_volume(name))?;
     let volume = bound.used_volumes().find(|volume| volume.name == name)?;
-    let why = match runtime_spec::resolve_volume(bound, snapshot, location, volume) {
+    let why = match runtime_spec::resolve_volume(&mut Projector::new(bound, snapshot, location), volume) {
         Ok(_) => memory.mount_waiting.clone().unwrap_or_else(|| Waiting::new(WaitingReason::ContainerCreating, "")),
         Err(error) => waiting_for(&error),
     };

@@ -6,7 +6,7 @@ use quorate_policy::pod_security::Violations;
 use thiserror::Error;
 
 use crate::{
-    pod::{run_as::NonRootError, source_error::SourceError},
+    pod::{expansion::ExpansionError, run_as::NonRootError, source_error::SourceError},
     status::inputs::{Waiting, WaitingReason},
 };
 
@@ -15,6 +15,8 @@ use crate::{
 pub(crate) enum ContainerConfigError {
     #[error(transparent)]
     Environment(#[from] SourceError),
+    #[error("an entry of {field} {limit}")]
+    TooLarge { field: &'static str, limit: ExpansionError },
     #[error(transparent)]
     NonRoot(#[from] NonRootError),
     #[error("the pod's container options are invalid: {0}")]

@@ -13,7 +13,10 @@ use quorate_runtime::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadO
 
 use super::error::ContainerConfigError;
 use crate::{
-    pod::{BoundPod, env},
+    pod::{
+        BoundPod,
+        expansion::{Allowance, Variables, undefined_variable},
+    },
     volume::persistent,
 };
 
@@ -31,7 +34,8 @@ impl PodVolumes<'_> {
     pub(super) fn mounts(
         &self,
         container: &Container,
-        variables: &BTreeMap<String, String>,
+        variables: &Variables,
+        allowance: &mut Allowance,
         has_level: bool,
     ) -> Result<Vec<Mount>, ContainerConfigError> {
         let mut mounts = Vec::new();
@@ -43,7 +47,7 @@ impl PodVolumes<'_> {
             let files = is_file_volume(volume);
             mounts.push(Mount {
                 source,
-                sub_path: resolve_sub_path(mount, variables)?,
+                sub_path: resolve_sub_path(mount, variables, allowance)?,
                 // A missing key of a ConfigMap or Secret must not become an empty directory.
                 create_sub_path: !files,
                 target: mount.mount_path.clone(),
@@ -68,11 +72,12 @@ impl PodVolumes<'_> {
     pub(super) fn image_mounts(
         &self,
         container: &Container,
-        variables: &BTreeMap<String, String>,
+        variables: &Variables,
+        allowance: &mut Allowance,
     ) -> Result<Vec<ImageMount>, ContainerConfigError> {
         let mut mounts = Vec::new();
         for mount in container.volume_mounts.iter().flatten().filter(|mount| self.bound.is_image_volume(&mount.name)) {
-            let sub_path = resolve_sub_path(mount, variables)?;
+            let sub_path = resolve_sub_path(mount, variables, allowance)?;
             mounts.push(ImageMount { image_id: String::new(), sub_path, target: mount.mount_path.clone() });
         }
         Ok(mounts)
@@ -159,18 +164,22 @@ const fn is_file_volume(volume: &core::Volume) -> bool {
 /// Returns a mount's subpath, which is empty for the whole volume.
 fn resolve_sub_path(
     mount: &core::VolumeMount,
-    variables: &BTreeMap<String, String>,
+    variables: &Variables,
+    allowance: &mut Allowance,
 ) -> Result<String, ContainerConfigError> {
-    let (sub_path, unknown) = match (&mount.sub_path, &mount.sub_path_expr) {
-        (_, Some(expression)) => env::expand_checked(expression, variables),
-        (path, None) => (path.clone().unwrap_or_default(), None),
+    let sub_path = match &mount.sub_path_expr {
+        Some(expression) => {
+            if let Some(name) = undefined_variable(expression, variables) {
+                return Err(ContainerConfigError::UndefinedVariable {
+                    mount_path: mount.mount_path.clone(),
+                    variable: name.to_owned(),
+                });
+            }
+            let too_large = |limit| ContainerConfigError::TooLarge { field: "`volumeMounts`", limit };
+            allowance.expand_argument(expression, variables).map_err(too_large)?
+        }
+        None => mount.sub_path.clone().unwrap_or_default(),
     };
-    if let Some(name) = unknown {
-        return Err(ContainerConfigError::UndefinedVariable {
-            mount_path: mount.mount_path.clone(),
-            variable: name.to_owned(),
-        });
-    }
     // Variable expansion can produce a path that validation would have rejected.
     if sub_path.starts_with('/') || sub_path.split('/').any(|name| name == "..") {
         return Err(ContainerConfigError::SubPathEscapes { sub_path, volume: mount.name.clone() });

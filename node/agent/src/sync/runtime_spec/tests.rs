@@ -390,3 +390,40 @@ fn container_selinux_options_replace_those_of_pod() {
     assert_eq!(label(json!(null)), SeLinuxLabel { type_: Some("web_t".into()), ..SeLinuxLabel::default() });
     assert_eq!(label(json!({"level": "s0"})), SeLinuxLabel { level: Some("s0".into()), ..SeLinuxLabel::default() });
 }
+
+#[test]
+fn every_expanded_field_has_the_limit() {
+    let repeated = "$(A)".repeat(200);
+    for (field, value, named) in [
+        ("command", json!([repeated]), "`command`"),
+        ("args", json!([repeated]), "`args`"),
+        ("readinessProbe", json!({"exec": {"command": [repeated]}}), "a probe's command"),
+        ("volumeMounts", json!([{"name": "data", "mountPath": "/m", "subPathExpr": repeated}]), "`volumeMounts`"),
+    ] {
+        let container = json!({"name": "c", "env": [{"name": "A", "value": "a".repeat(1000)}], field: value});
+        let spec = json!({"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]});
+        let error = build_spec(spec).unwrap_err();
+        assert!(error.starts_with(&format!("an entry of {named} is longer than 128 KiB")), "{error}");
+    }
+}
+
+#[test]
+fn volumes_share_one_limit_and_tokens_come_first() {
+    let metadata = json!({"name": "large", "namespace": "shop"});
+    let data = json!({"key": "x".repeat(1_000_000)});
+    let cluster = snapshot(&[json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data})]);
+    let pod = |copies: usize| {
+        let mut declared: Vec<Value> =
+            (0..copies).map(|copy| json!({"name": format!("v{copy}"), "configMap": {"name": "large"}})).collect();
+        let namespace = json!({"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}});
+        let sources = json!([{"serviceAccountToken": {"path": "token"}}, {"downwardAPI": {"items": [namespace]}}]);
+        declared.push(json!({"name": "token", "projected": {"sources": sources}}));
+        let mounts: Vec<Value> =
+            declared.iter().map(|volume| json!({"name": volume["name"], "mountPath": "/m"})).collect();
+        bound("web", json!({"containers": [{"name": "c", "volumeMounts": mounts}], "volumes": declared}))
+    };
+    assert_eq!(volumes(&pod(16), &cluster, location()).unwrap().len(), 17);
+    let error = volumes(&pod(17), &cluster, location()).unwrap_err().to_string();
+    assert!(error.contains("\"v16\"") && error.contains("16 MiB"), "{error}");
+    assert_eq!(available_volumes(&pod(17), &cluster, location())[0].name, "token");
+}

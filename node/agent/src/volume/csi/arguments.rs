@@ -79,9 +79,9 @@ pub(super) fn secrets(snapshot: &Snapshot, secret: Option<&CsiSecret>) -> Result
     if snapshot.find(&SECRETS, Some(namespace), name).is_none() {
         return Err(failed("it does not exist; create it".to_owned()));
     }
-    let entries = env::secret(snapshot, namespace, name, None).map_err(|error| failed(error.to_string()))?;
+    let entries = env::secret(snapshot, namespace, name).map_err(|error| failed(error.to_string()))?;
     let mut secrets = Strings::new();
-    for (key, value) in entries.unwrap_or_default() {
+    for (key, value) in entries {
         let Ok(text) = String::from_utf8(value) else {
             return Err(failed(format!("the value of {key} is not UTF-8, which CSI requires")));
         };
@@ -103,12 +103,8 @@ pub(super) fn publish_secrets(snapshot: &Snapshot, volume: &CsiVolume) -> Result
     if stored.and_then(|stored| stored.object.text(&["type"])) != Some(driver) {
         return Err(failed(format!("it must exist and have the type {driver}")));
     }
-    let entries = env::secret(snapshot, namespace, name, None).map_err(|error| failed(error.to_string()))?;
-    Ok(entries
-        .unwrap_or_default()
-        .into_iter()
-        .map(|(key, value)| (key, data_encoding::BASE64.encode(&value)))
-        .collect())
+    let entries = env::secret(snapshot, namespace, name).map_err(|error| failed(error.to_string()))?;
+    Ok(entries.into_iter().map(|(key, value)| (key, data_encoding::BASE64.encode(&value))).collect())
 }
 
 /// Returns the volume's attributes, with the pod's identity and tokens if the driver asks for them.

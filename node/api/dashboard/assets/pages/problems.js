@@ -36,6 +36,24 @@ function row({ object, reason, severity, cause, hint, since }, explained) {
     isOpen && explanation(object, reason));
 }
 
+/**
+ * Returns up to `limit` problems in their order, as `select_fairly` of `proto/src/rpc/problem.rs` chooses them.
+ * @param {Problem[]} problems @param {number} limit
+ */
+function selectFairly(problems, limit) {
+  const counts = /** @type {Map<string | undefined, number>} */ (new Map());
+  const ranked = problems.map((problem) => {
+    const { kind, namespace } = problem.object;
+    if (!namespace && (kind === "Cluster" || kind === "Node")) return { problem, turn: 0 };
+    const turn = (counts.get(namespace) ?? 0) + 1;
+    counts.set(namespace, turn);
+    return { problem, turn };
+  });
+  ranked.sort((one, other) => one.turn - other.turn);
+  const chosen = new Set(ranked.slice(0, limit).map(({ problem }) => problem));
+  return problems.filter((problem) => chosen.has(problem));
+}
+
 /** @param {Problem[]} problems */
 function problemCard(problems) {
   const state = use("problems", () => ({ explained: /** @type {Set<string>} */ (new Set()), limit: LISTED }));
@@ -43,7 +61,7 @@ function problemCard(problems) {
   const hasErrors = problems.some(({ severity }) => severity !== "warning");
   return h("section.card.problems", { key: "problems", class: hasErrors ? "bad" : "busy" },
     h("header", null, icon("alert"), h("h2", null, count(problems.length, "problem"))),
-    h("ul", null, problems.slice(0, state.limit).map((problem) => row(problem, state.explained))),
+    h("ul", null, selectFairly(problems, state.limit).map((problem) => row(problem, state.explained))),
     hidden > 0 && h("footer.pager", null, button(`Show more (${hidden})`, () => (state.limit += MORE), "small")));
 }
 

@@ -57,7 +57,7 @@ impl AutoscalerClient {
         Box::pin(async move {
             let server = self.adapter(if query.subject == MetricSubject::External { &EXTERNAL } else { &CUSTOM })?;
             let path = self.metric_path(&server, query).await?;
-            let list: ValueList = self.call(&server, Method::GET, &path, Bytes::new()).await?;
+            let list: ValueList = self.call(&query.namespace, &server, Method::GET, &path, Bytes::new()).await?;
             let items = list.items.unwrap_or_default();
             if matches!(query.subject, MetricSubject::Object(_)) && items.len() > 1 {
                 return Err(RequestError::Malformed(format!("it has {} values for one object", items.len())));

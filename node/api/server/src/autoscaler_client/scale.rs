@@ -99,7 +99,9 @@ impl AutoscalerClient {
     /// Returns the `Scale` object of a target.
     async fn get(&self, endpoint: &Endpoint, target: &ObjectReference) -> Result<Value, RequestError> {
         let (kind, kinds) = match endpoint {
-            Endpoint::Aggregated { server, path } => return self.call(server, Method::GET, path, Bytes::new()).await,
+            Endpoint::Aggregated { server, path } => {
+                return self.call(&target.namespace, server, Method::GET, path, Bytes::new()).await;
+            }
             Endpoint::Custom { kind, kinds } => (kind, kinds),
         };
         let user = self.authorize(&attributes("get", kind, target)).await?;
@@ -128,7 +130,8 @@ impl AutoscalerClient {
                 if let Value::Object(fields) = &mut scale {
                     fields.insert("spec".to_owned(), json!({"replicas": replicas}));
                 }
-                return match self.call::<Value>(server, Method::PUT, path, Bytes::from(scale.to_string())).await {
+                let body = Bytes::from(scale.to_string());
+                return match self.call::<Value>(&target.namespace, server, Method::PUT, path, body).await {
                     Err(RequestError::Status { code, .. }) if code == StatusCode::CONFLICT.as_u16() => {
                         Err(RequestError::Conflict)
                     }

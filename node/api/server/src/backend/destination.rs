@@ -19,6 +19,8 @@ pub struct Destination {
     pub server_name: String,
     /// The protection of the connection.
     pub security: Security,
+    /// Whether a tenant has chosen the host, which is then subject to the address policy.
+    pub is_chosen_by_tenant: bool,
 }
 
 /// The protection of an outbound connection.

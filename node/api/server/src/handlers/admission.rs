@@ -1,7 +1,7 @@
 //! Passes writes and pod connections through the cluster's admission webhooks and policies.
 
 use quorate_objects::{
-    kinds::{PODS, RESOURCEQUOTAS, Registry},
+    kinds::{INGRESSES, Kind, PODS, RESOURCEQUOTAS, Registry},
     object::Object,
     snapshot::Snapshot,
 };
@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::{Shared, write::IdOrigin};
 use crate::{
     backend::Caller,
+    custom_resources::Header,
     dynamic_admission::{Attributes, Operation, Reviewer, Rules},
     errors::{ErrorSubject, StatusError, Verb},
     pipeline::{self, RequestContext, WritePlan, mutation::Mutation},
@@ -27,6 +28,23 @@ use crate::{
 };
 
 const SCALE: &str = "scale";
+
+/// The size of a request body, in bytes, from which planning may take milliseconds.
+const LARGE_BODY: usize = 32 << 10;
+
+/// Returns whether a write can take long to plan: it is large, or may have regular expressions.
+fn is_long(write: &WriteRequest) -> bool {
+    match &write.operation {
+        WriteOperation::Create(body) | WriteOperation::Replace(body) | WriteOperation::Apply(body) => {
+            body.0.len() >= LARGE_BODY
+                || serde_json::from_slice::<Header>(&body.0).is_ok_and(|header| header.kind == INGRESSES.kind)
+        }
+        WriteOperation::Patch(object, patch) => {
+            patch.body.0.len() >= LARGE_BODY || Kind::from_name(&object.kind) == Some(&INGRESSES)
+        }
+        _ => false,
+    }
+}
 
 impl Shared {
     /// Plans a write that the caller may make and that all webhooks and policies allow.
@@ -58,7 +76,8 @@ impl Shared {
         let (mut mutated, mut warnings) = (None, Vec::new());
         if rules.can_mutate() {
             let pending = RequestContext { mutation: Mutation::Pending, ..context };
-            let candidate = offload_if(self.runs_user_schema, || pipeline::plan(write, snapshot, &pending))?;
+            let candidate =
+                offload_if(self.runs_user_schema || is_long(write), || pipeline::plan(write, snapshot, &pending))?;
             let (subject, mut request) = attributes(caller, write, &candidate.object, snapshot, kinds)?;
             let before = request.object.clone();
             warnings = Box::pin(reviewer.mutate(&mut request)).await.map_err(|denial| denial.into_error(&subject))?;
@@ -81,7 +100,9 @@ impl Shared {
     ) -> Result<WritePlan, StatusError> {
         // Admission counts all objects that a quota covers.
         let has_quotas = snapshot.list(&RESOURCEQUOTAS).next().is_some();
-        let plan = offload_if(has_quotas || self.runs_user_schema, || pipeline::plan(write, snapshot, context))?;
+        let plan = offload_if(has_quotas || self.runs_user_schema || is_long(write), || {
+            pipeline::plan(write, snapshot, context)
+        })?;
         self.access.authorize_outcome(caller, plan.change, &plan.object, snapshot)?;
         Ok(plan)
     }

@@ -166,7 +166,9 @@ impl Dialer for Shared {
         // The host's resolver does not know the names of Services.
         if let Some(reference) = service_named(&destination.host, &snapshot) {
             let service = Destination::service(&snapshot, &reference, destination.security.clone());
-            destination.host = service.map_err(io::Error::other)?.host;
+            let service = service.map_err(io::Error::other)?;
+            destination.host = service.host;
+            destination.is_chosen_by_tenant = service.is_chosen_by_tenant;
         }
         self.cluster.dial(&destination).await
     }

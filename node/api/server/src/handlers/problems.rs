@@ -16,7 +16,7 @@ use quorate_proto::{
     kv::txn::Document,
     rpc::{
         Response,
-        problem::{Problem, ProblemList, Subject},
+        problem::{Problem, ProblemList, Subject, select_fairly},
     },
 };
 
@@ -68,19 +68,20 @@ impl<'a> Reader<'a> {
     }
 
     fn select(&mut self, problems: &[Problem], namespace: Option<&str>) -> ProblemList {
-        let mut list = ProblemList::default();
+        let mut visible = Vec::new();
         for problem in problems {
             let own_namespace = problem.object.namespace.as_deref();
             let is_requested = namespace.is_none() || own_namespace.is_none() || own_namespace == namespace;
-            if !is_requested || !self.may_see(problem) {
-                continue;
-            }
-            if list.problems.len() < MAX_LISTED {
-                list.problems.push(self.redact(problem));
-            } else {
-                list.omitted += 1;
+            if is_requested && self.may_see(problem) {
+                visible.push(problem);
             }
         }
+        let listed = select_fairly(&visible, MAX_LISTED);
+        let mut list = ProblemList {
+            omitted: visible.len() - listed.len(),
+            problems: listed.into_iter().map(|problem| self.redact(problem)).collect(),
+            unchecked: Vec::new(),
+        };
         if problems.iter().any(|problem| problem.reason == NO_QUORUM) {
             list.unchecked.push("changes since the responding node lost its quorum".to_owned());
         }
@@ -207,6 +208,7 @@ mod tests {
 
         let all = Reader::new(&root, &snapshot, "x").select(&problems, None);
         assert_eq!((all.problems.len(), all.omitted, all.unchecked.len()), (MAX_LISTED, 2, 0));
+        assert_eq!(all.problems[MAX_LISTED - 2..], problems[MAX_LISTED..], "only the flooding namespace loses entries");
         let shop = Reader::new(&root, &snapshot, "x").select(&problems, Some("shop"));
         assert_eq!(shop.problems, problems[MAX_LISTED..]);
     }

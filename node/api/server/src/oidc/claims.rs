@@ -17,6 +17,15 @@ const NOT_BEFORE_LEEWAY_SECONDS: i64 = 300;
 /// Maximum size of a user or group name in bytes, without its prefix.
 const MAX_NAME_SIZE: usize = 1024;
 
+/// The explicit media types that denote an ID token. Most providers declare just `JWT`, or nothing.
+const ID_TOKEN_MEDIA_TYPES: [&str; 2] = ["id_token+jwt", "id+jwt"];
+
+/// The claims in which Keycloak and Cognito name the type of a token.
+const TYPE_CLAIMS: [&str; 2] = ["typ", "token_use"];
+
+/// The values of [`TYPE_CLAIMS`] that an ID token may have, in any case.
+const ID_TOKEN_TYPES: [&str; 3] = ["id", "id_token", "jwt"];
+
 /// Verifies a token and returns the user that it identifies.
 pub(crate) fn verify(
     token: &str,
@@ -32,8 +41,10 @@ pub(crate) fn verify(
     let algorithm = token.algorithm()?;
     let key = keys.iter().find(|key| key.has_signed(&token, algorithm)).ok_or(TokenError::Signature)?;
 
+    check_type(&token)?;
     let expires = check_times(&token, wall)?;
-    check_audience(&token.claims, &rules.client_id)?;
+    check_audience(&token.claims, rules)?;
+    check_subject(&token.claims)?;
     check_required_claims(&token.claims, rules)?;
     Ok(IdToken {
         username: username(&token.claims, rules)?,
@@ -44,11 +55,35 @@ pub(crate) fn verify(
     })
 }
 
-/// Checks `exp` and `nbf`. Returns the expiry.
+/// Refuses the other tokens that a provider signs with the same key, often for the same audience.
+fn check_type(token: &Jwt<'_>) -> Result<(), TokenError> {
+    // Such as `at+jwt` for an access token (RFC 9068), or `logout+jwt`.
+    let declared = token.media_type().unwrap_or_default().to_ascii_lowercase();
+    let subtype = declared.strip_prefix("application/").unwrap_or(&declared);
+    if subtype.ends_with("+jwt") && !ID_TOKEN_MEDIA_TYPES.contains(&subtype) {
+        return Err(TokenError::NotAnIdToken(format!("its header has the type `{}`", printable(subtype))));
+    }
+    for claim in TYPE_CLAIMS {
+        let Some(value) = token.claims.get(claim).and_then(Value::as_str) else { continue };
+        if !ID_TOKEN_TYPES.iter().any(|accepted| value.eq_ignore_ascii_case(accepted)) {
+            return Err(TokenError::NotAnIdToken(format!("its claim `{claim}` is `{}`", printable(value))));
+        }
+    }
+    // A logout token need not declare its type, but it always has this claim.
+    if token.claims.contains_key("events") {
+        return Err(TokenError::NotAnIdToken("it has the claim `events` of a logout token".to_owned()));
+    }
+    Ok(())
+}
+
+/// Checks `exp`, `iat` and `nbf`. Returns the expiry.
 fn check_times(token: &Jwt<'_>, wall: Timestamp) -> Result<i64, TokenError> {
     let expires = token.time("exp")?.ok_or_else(|| invalid_claim("exp", "a number"))?;
     if expires <= wall.as_second() {
         return Err(TokenError::Expired);
+    }
+    if token.time("iat")?.is_none() {
+        return Err(invalid_claim("iat", "a number"));
     }
     if token.time("nbf")?.is_some_and(|start| start > wall.as_second() + NOT_BEFORE_LEEWAY_SECONDS) {
         return Err(TokenError::NotYetValid);
@@ -56,9 +91,26 @@ fn check_times(token: &Jwt<'_>, wall: Timestamp) -> Result<i64, TokenError> {
     Ok(expires)
 }
 
-fn check_audience(claims: &Map<String, Value>, client_id: &str) -> Result<(), TokenError> {
+/// Checks that the token is meant for the cluster's client, and was issued to it.
+fn check_audience(claims: &Map<String, Value>, rules: &ClaimRules) -> Result<(), TokenError> {
     let audiences = claims.get("aud").and_then(strings).unwrap_or_default();
-    if audiences.contains(&client_id) { Ok(()) } else { Err(TokenError::Audience(client_id.to_owned())) }
+    if !audiences.contains(&rules.client_id.as_str()) {
+        return Err(TokenError::Audience(rules.client_id.clone()));
+    }
+    let Some(party) = claims.get("azp").filter(|party| !party.is_null()) else {
+        // Any of the other audiences may have requested the token.
+        let has_others = audiences.iter().any(|audience| *audience != rules.client_id);
+        return if has_others { Err(TokenError::NoAuthorizedParty) } else { Ok(()) };
+    };
+    let party = party.as_str().ok_or_else(|| invalid_claim("azp", "a string"))?;
+    // An administrator who requires another client's `azp` trusts that client.
+    let trusted = rules.required_claims.get("azp").unwrap_or(&rules.client_id);
+    if party == trusted { Ok(()) } else { Err(TokenError::AuthorizedParty(printable(party))) }
+}
+
+fn check_subject(claims: &Map<String, Value>) -> Result<(), TokenError> {
+    let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
+    if subject.is_empty() { Err(invalid_claim("sub", "a string that is not empty")) } else { Ok(()) }
 }
 
 fn check_required_claims(claims: &Map<String, Value>, rules: &ClaimRules) -> Result<(), TokenError> {

@@ -9,7 +9,7 @@ const MAX_PRINTED_CHARS: usize = 300;
 /// Makes foreign text safe for a terminal, a log or a page. Control characters, and those that
 /// reorder or hide text, are replaced.
 #[must_use]
-pub fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let replace = |letter: char| match letter {
         '\t' | '\n' | '\r' => ' ',
         ' '..='~' => letter,
@@ -44,6 +44,12 @@ pub(crate) enum TokenError {
     Signature,
     #[error("the ID token is not meant for the client `{0}`")]
     Audience(String),
+    #[error("the bearer token is not an ID token: {0}")]
+    NotAnIdToken(String),
+    #[error("the ID token was issued to another client: its claim `azp` is `{0}`")]
+    AuthorizedParty(String),
+    #[error("the ID token has several audiences, but no claim `azp` that names its client")]
+    NoAuthorizedParty,
     #[error("the ID token has expired")]
     Expired,
     #[error("the ID token is not valid yet")]
@@ -68,6 +74,10 @@ impl From<TokenError> for ApiError {
             }
             TokenError::Signature => {
                 "run `quorate login`; if that fails too, `quorate status` shows whether the cluster can fetch the keys"
+            }
+            TokenError::NotAnIdToken(_) => "send the `id_token` of the provider's response, or run `quorate login`",
+            TokenError::AuthorizedParty(_) | TokenError::NoAuthorizedParty => {
+                "request the token as the client in `oidc-client-id`, or run `quorate login`"
             }
             TokenError::NotYetValid => "compare the clocks of the identity provider and the nodes",
             TokenError::TooLarge { .. } => "have the identity provider put fewer groups into the token",

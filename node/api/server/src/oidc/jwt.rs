@@ -78,6 +78,11 @@ impl<'a> Jwt<'a> {
         Algorithm::from_name(name).ok_or_else(|| TokenError::Algorithm(printable(name)))
     }
 
+    /// Returns the media type that the header declares.
+    pub(crate) fn media_type(&self) -> Option<&str> {
+        self.header.get("typ")?.as_str()
+    }
+
     /// Returns the ID of the key that the token claims to be signed with.
     pub(crate) fn key_id(&self) -> Option<&str> {
         self.header.get("kid")?.as_str()

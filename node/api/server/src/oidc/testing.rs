@@ -110,7 +110,7 @@ impl TestSigner {
     }
 
     pub(crate) fn sign(&self, claims: &Value) -> String {
-        self.sign_with_header(&json!({"alg": self.algorithm, "kid": "k1"}), claims)
+        self.sign_with_header(&json!({"alg": self.algorithm, "kid": "k1", "typ": "JWT"}), claims)
     }
 
     pub(crate) fn sign_with_header(&self, header: &Value, claims: &Value) -> String {

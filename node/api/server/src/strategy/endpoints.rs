@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use quorate_objects::object::Object;
+use quorate_proto::address_scope::{LoopbackAccess, check_destination};
 use serde_json::Value;
 
 use super::Strategy;
@@ -113,11 +114,13 @@ fn backend_address(text: &str, family: Option<&str>) -> Result<(), SyntaxError> 
     if let Some(family) = family.filter(|family| (*family == "IPv4") != address.is_ipv4()) {
         return Err(SyntaxError::AddressFamily { family: truncate(family), address });
     }
-    let is_link_local = match address.to_canonical() {
-        IpAddr::V4(address) => address.is_link_local() || address.octets()[..3] == [224, 0, 0],
-        IpAddr::V6(address) => address.is_unicast_link_local() || address.segments()[0] & 0xff0f == 0xff02,
+    let is_local = match address.to_canonical() {
+        // Kubernetes accepts the multicast groups that reach beyond the link.
+        IpAddr::V4(group) if group.is_multicast() => group.octets()[..3] == [224, 0, 0],
+        IpAddr::V6(group) if group.is_multicast() => group.segments()[0] & 0xff0f == 0xff02,
+        _ => check_destination(address, LoopbackAccess::Denied).is_err(),
     };
-    if is_link_local || address.to_canonical().is_loopback() || address.to_canonical().is_unspecified() {
+    if is_local {
         return Err(SyntaxError::LocalAddress(address));
     }
     Ok(())

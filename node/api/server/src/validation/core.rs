@@ -10,7 +10,10 @@ use quorate_objects::{
     },
     object::Object,
 };
-use quorate_routing::network_settings::is_routable;
+use quorate_routing::{
+    endpoints::{MAX_EXTERNAL_IPS, MAX_EXTERNAL_PORTS},
+    network_settings::is_routable,
+};
 use serde_json::Value;
 
 use super::{NODE_PORTS, field::Field, labels, names, rules};
@@ -51,6 +54,12 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
     traffic_settings(spec, errors);
     let headless = spec.cluster_ip.as_deref() == Some("None");
     let ports = spec.ports.as_deref().unwrap_or_default();
+    if external_ips.len() > MAX_EXTERNAL_IPS || external_ips.len() * ports.len() > MAX_EXTERNAL_PORTS {
+        let message = format!(
+            "must have at most {MAX_EXTERNAL_IPS} entries, and at most {MAX_EXTERNAL_PORTS} when multiplied by the ports"
+        );
+        errors.push(FieldError::too_many("spec.externalIPs", message));
+    }
     if service_type == "ExternalName" {
         match spec.external_name.as_deref().map(|name| names::subdomain(name.trim_end_matches('.'))) {
             None => {

@@ -19,6 +19,12 @@ use crate::errors::{FieldError, FieldReason, truncate};
 /// Maximum number of nameservers per pod, as in Kubernetes. Resolvers ignore any more.
 const MAX_NAMESERVERS: usize = 3;
 
+/// Maximum number of a pod's containers and init containers, and again of its ephemeral containers.
+const MAX_CONTAINERS: usize = 256;
+
+/// Maximum number of a pod's volumes. Each is compared with the mounts of all containers.
+const MAX_VOLUMES: usize = 1024;
+
 pub(crate) fn object(pod: &Pod, errors: &mut Vec<FieldError>) {
     pod_storage::ephemeral_claim_names(pod, errors);
     match &pod.spec {
@@ -30,6 +36,14 @@ pub(crate) fn object(pod: &Pod, errors: &mut Vec<FieldError>) {
 pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
     if spec.containers.is_empty() {
         errors.push(FieldError::required(&format!("{path}.containers"), "must have at least one container"));
+    }
+    if spec.containers.len() + spec.init_containers.as_ref().map_or(0, Vec::len) > MAX_CONTAINERS {
+        let message = format!("must have at most {MAX_CONTAINERS} entries, including the init containers");
+        errors.push(FieldError::too_many(&format!("{path}.containers"), message));
+    }
+    if spec.volumes.as_ref().is_some_and(|volumes| volumes.len() > MAX_VOLUMES) {
+        errors
+            .push(FieldError::too_many(&format!("{path}.volumes"), format!("must have at most {MAX_VOLUMES} entries")));
     }
     let volumes = volumes(&format!("{path}.volumes"), spec.volumes.as_deref().unwrap_or_default(), errors);
     let mut seen = BTreeSet::new();
@@ -116,6 +130,7 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
 pub(crate) fn ephemeral_containers(pod: &Field<'_>) {
     let names = |list: &str| pod.each(list).iter().filter_map(|item| item.get("name").text()).collect::<BTreeSet<_>>();
     let (volumes, targets) = (names("spec.volumes"), &names("spec.containers") | &names("spec.initContainers"));
+    pod.get("spec.ephemeralContainers").max_len(MAX_CONTAINERS);
     pod.unique("spec.ephemeralContainers", "name");
     for added in pod.each("spec.ephemeralContainers") {
         added.typed(|path, typed: &Container, errors| container::container(path, typed, false, &volumes, errors));

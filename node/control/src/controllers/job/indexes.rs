@@ -29,16 +29,13 @@ impl Indexes {
     }
 
     fn add(&mut self, mut first: u32, mut last: u32) {
-        self.0.retain(|range| {
-            let touches = range.0 <= last.saturating_add(1) && first <= range.1.saturating_add(1);
-            if touches {
-                first = first.min(range.0);
-                last = last.max(range.1);
-            }
-            !touches
-        });
-        let at = self.0.partition_point(|range| range.0 < first);
-        self.0.insert(at, (first, last));
+        let start = self.0.partition_point(|range| range.1.saturating_add(1) < first);
+        let end = self.0.partition_point(|range| range.0 <= last.saturating_add(1));
+        for touched in &self.0[start..end] {
+            first = first.min(touched.0);
+            last = last.max(touched.1);
+        }
+        self.0.splice(start..end, [(first, last)]);
     }
 
     /// Returns whether the set contains an index.

@@ -5,13 +5,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{object::Object, snapshot::Stored};
+use quorate_objects::{kinds::PODS, object::Object, snapshot::Stored};
 use quorate_proto::{
     clock::{Timestamp, time_between},
     kv::txn::Txn,
 };
 
-use super::spec::Spec;
+use super::{MAX_PODS_PER_STEP, spec::Spec};
 use crate::{
     decision::ReconcileContext,
     object::pod::{available_in, delete_pod},
@@ -41,7 +41,8 @@ pub(super) fn parse(set: &Object, pod: &str) -> Option<usize> {
     Some(number)
 }
 
-/// Returns the desired ordinals and the ordinals of surplus pods, both in ascending order.
+/// Returns the desired ordinals and the ordinals of surplus pods, both in ascending order. Of those
+/// without a pod, it returns only as many as one decision can create, so `replicas` costs no memory.
 pub(super) fn desired_and_surplus<'a>(
     set: &Object,
     spec: &Spec,
@@ -59,9 +60,23 @@ pub(super) fn desired_and_surplus<'a>(
         created: None,
         deleted: false,
     };
-    let numbers = spec.start..spec.start.saturating_add(spec.replicas);
-    let ordinals = numbers.map(|number| ordinal(number, present.remove(&number))).collect();
-    (ordinals, present.into_iter().map(|(number, pod)| ordinal(number, Some(pod))).collect())
+    let desired = spec.start..spec.start.saturating_add(spec.replicas);
+    let mut ordinals = Vec::new();
+    let mut vacancies = 0;
+    for number in desired.clone() {
+        if vacancies == MAX_PODS_PER_STEP {
+            break;
+        }
+        let next = ordinal(number, present.remove(&number));
+        // A pod of another owner may have the name.
+        vacancies +=
+            usize::from(next.pod.is_none() && state.objects.find(&PODS, set.namespace(), &next.name).is_none());
+        ordinals.push(next);
+    }
+    let remaining = present.into_iter().map(|(number, pod)| ordinal(number, Some(pod)));
+    let (higher, surplus): (Vec<_>, Vec<_>) = remaining.partition(|ordinal| desired.contains(&ordinal.number));
+    ordinals.extend(higher);
+    (ordinals, surplus)
 }
 
 /// Describes what an ordered scale-down is waiting for. As in Kubernetes, an unavailable pod is

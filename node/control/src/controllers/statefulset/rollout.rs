@@ -30,9 +30,11 @@ pub(super) fn pods_to_replace(
     decision: &mut Decision,
 ) -> Vec<usize> {
     let Some(RollingUpdate { partition, unavailable }) = spec.rolling else { return Vec::new() };
-    let mut down = ordinals.iter().filter(|ordinal| !ordinal.is_available()).count();
+    let mut down = spec.replicas - ordinals.iter().filter(|ordinal| ordinal.is_available()).count();
     let (mut unhealthy, mut blocked, mut to_delete) = (false, false, Vec::new());
-    for (index, ordinal) in ordinals.iter().enumerate().skip(partition).rev() {
+    for (index, ordinal) in
+        ordinals.iter().enumerate().rev().filter(|(_, ordinal)| ordinal.number - spec.start >= partition)
+    {
         let available = ordinal.is_available();
         match ordinal.revision() {
             // A terminating pod blocks the rest. A pod that was never created may be waiting for
@@ -66,5 +68,5 @@ pub(super) fn has_reached(ordinals: &[Ordinal<'_>], index: usize, spec: &Spec, l
     let unhealthy = existing.clone().filter(|ordinal| !ordinal.is_available()).count();
     let in_turn = unhealthy < unavailable && existing.all(|ordinal| ordinal.revision() == Some(latest));
     let early = unhealthy == 0 && !after.any(Ordinal::is_terminating);
-    index >= partition && (in_turn || early)
+    ordinals[index].number - spec.start >= partition && (in_turn || early)
 }

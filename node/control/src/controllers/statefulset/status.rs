@@ -24,8 +24,8 @@ pub(super) struct Counts {
 
 impl Counts {
     /// Counts the pods as they will be after the decision.
-    pub(super) fn new(ordinals: &[Ordinal<'_>], surplus: &[Ordinal<'_>], latest: &str) -> Self {
-        let mut counts = Self { desired: ordinals.len(), ..Self::default() };
+    pub(super) fn new(desired: usize, ordinals: &[Ordinal<'_>], surplus: &[Ordinal<'_>], latest: &str) -> Self {
+        let mut counts = Self { desired, ..Self::default() };
         for ordinal in ordinals.iter().chain(surplus) {
             counts.present += usize::from(ordinal.pod.is_some() || ordinal.revision().is_some());
             counts.ready += usize::from(ordinal.active().is_some_and(|pod| pod.as_pod().is_ready()));

@@ -2,8 +2,12 @@
 
 use std::mem;
 
-use quorate_objects::compose::{FILL_SOURCE, POPULATED};
-use quorate_proto::rpc::volume::Phase;
+use quorate_objects::{
+    compose::{FILL_SOURCE, POPULATED},
+    snapshot::{Snapshot, Stored},
+};
+use quorate_policy::admission::admit_writes;
+use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
     backup_target::BackupTarget,
     persistent_volume,
@@ -47,12 +51,28 @@ pub(super) fn moved_volumes(change: &mut Change<'_>) -> Result<(), Obstacle> {
     Ok(())
 }
 
+/// Checks that the quotas of a class have room for the claims of a migration. A commit that admission
+/// refused would wait with the pods stopped.
+///
+/// # Errors
+/// Fails if a quota is exceeded.
+pub(super) fn check_class_quotas(objects: &Snapshot, claims: &[&Stored], class: &str) -> Result<(), Obstacle> {
+    let mut txn = Txn::new();
+    for claim in claims {
+        let mut migrated = claim.object.clone();
+        migrated.set_storage_class_name(class);
+        txn = txn.put(claim.key.clone(), migrated.to_document());
+    }
+    admit_writes(txn, objects).map(drop).map_err(|refusal| Obstacle::Fail(refusal.to_string()))
+}
+
 /// Makes the replicated copies of a migration authoritative. No node adopts the directory of a volume that
 /// has a slot, so it need not be listed as stale.
 ///
 /// # Errors
-/// Fails if the node was deleted.
+/// Fails if the node was deleted, or a quota of the class has filled up.
 pub(super) fn migrated_volumes(change: &mut Change<'_>, class: &str) -> Result<(), Obstacle> {
+    check_class_quotas(change.objects, &change.claims(), class)?;
     let node = change.node(change.operation.node.as_ref())?;
     change.expect(node);
     for volume in change.volumes() {

@@ -19,7 +19,7 @@ use quorate_storage::{
 
 use super::{
     change::{CANCELLED, Change, Obstacle, objects_of},
-    ending, limits, placement,
+    commit, ending, limits, placement,
     replicas::{self, Replication},
     running::{NODE_TIMEOUT, refuse_adopted_data},
 };
@@ -116,6 +116,7 @@ fn start_migration(
     wait_for_locks(change, reserved)?;
     let node = create::common_node(change.objects, &claims)?;
     create::check_migration(change.objects, &claims, &node.object, class)?;
+    commit::check_class_quotas(change.objects, &change.required_claims()?, class)?;
     create::check_imports(&claims)?;
     create::check_replaceable_pods(change.objects, &claims, force)?;
     take_turn(change, node, Some(NODE_TIMEOUT), all)?;

@@ -19,10 +19,10 @@ use parking_lot::Mutex;
 use quorate_native::Native;
 use quorate_proto::{clock::Instant, rpc::streaming::TerminalSize};
 use quorate_runtime::{
-    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, Credentials,
-    DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, PodRef, Port, ProbeHandler,
-    ProbeResult, Process, ProcessId, PullProgress, Runtime, RuntimeError, RuntimeInfo, SandboxSpec, StorageUsage,
-    Volume, VolumeExtent, VolumeStats,
+    Archive, ArchivedImage, AvailableResources, Command, Container, ContainerSpec, ContainerStats, CopyRights,
+    Credentials, DiskSpace, FreezerState, Image, LayerSelection, Limits, LocalImage, LogOptions, PodRef, Port,
+    ProbeHandler, ProbeResult, Process, ProcessId, PullProgress, Runtime, RuntimeError, RuntimeInfo, SandboxSpec,
+    StorageUsage, Volume, VolumeExtent, VolumeStats,
 };
 use tokio::sync::watch;
 
@@ -144,6 +144,10 @@ macro_rules! implement_runtime {
                 }
             }
 
+            fn parallel_pulls(&self) -> usize {
+                quorate_runtime::PARALLEL_PULLS
+            }
+
             fn machine_oom_kills(&self) -> Option<u64> {
                 self.if_open()?.machine_oom_kills()
             }
@@ -195,7 +199,7 @@ implement_runtime! {
     fn exec(id: &str, command: &Command) -> Process;
     fn attach(id: &str, stdin: bool) -> Process;
     fn resize(process: &ProcessId, size: TerminalSize) -> ();
-    fn read_files(id: &str, path: &str) -> ByteStream;
-    fn write_files(id: &str, path: &str, archive: BoxStream<'static, io::Result<Bytes>>) -> ();
+    fn read_files(id: &str, path: &str, rights: CopyRights) -> ByteStream;
+    fn write_files(id: &str, path: &str, rights: CopyRights, archive: BoxStream<'static, io::Result<Bytes>>) -> ();
     fn dial(sandbox: &str, address: Ipv4Addr, port: u16) -> Port;
 }

@@ -29,16 +29,15 @@ use serde_json::{Map, json};
 use thiserror::Error;
 use tokio::net::TcpStream;
 
-use crate::leader::{LeaderTasks, RETRY_DELAY};
-
-/// The annotation of the Secrets that this controller writes. Its value identifies the issuer.
-pub(super) const ISSUED_BY: &str = "quorate.dev/issued-by";
+use crate::{
+    certificate_secret::{ISSUED_BY, SecretRefusal, TLS_TYPE},
+    leader::{LeaderTasks, RETRY_DELAY, tenant_writes::TenantWriteError},
+};
 
 /// The Secret with the Ingress CA. Users may create it to supply their own.
 const AUTHORITY_SECRET: &str = "quorate-ingress-ca";
 /// The key of the account's Secret with its credentials.
 const CREDENTIALS: &str = "account.json";
-const TLS_TYPE: &str = "kubernetes.io/tls";
 /// A write is retried, because a discarded ACME certificate still counts against rate limits.
 pub(super) const WRITE_ATTEMPTS: usize = 5;
 
@@ -57,8 +56,8 @@ pub(super) enum IssueError {
     Generate(#[from] IdentityError),
     #[error("the Secret {NAMESPACE}/{AUTHORITY_SECRET} cannot sign; delete it to generate a new CA")]
     Authority(#[source] IdentityError),
-    #[error("the Secret {0} was not created by `quorate.dev/tls` and is not replaced; delete it or use another name")]
-    ForeignSecret(String),
+    #[error(transparent)]
+    Refused(#[from] SecretRefusal),
     #[error("the namespace {0} is missing or terminating")]
     Namespace(String),
     #[error("the Secret's name is invalid; correct `secretName`")]
@@ -108,32 +107,51 @@ pub(super) fn acme_client(leader: &LeaderTasks, settings: &NetworkSettings) -> C
     Client::new(connector, normalize_pem(settings.acme_ca.as_bytes()), proxy, Arc::clone(&leader.clock))
 }
 
-/// Obtains a certificate and stores it in the requested Secret.
+/// A certificate that has been obtained for a Secret.
+pub(super) struct IssuedCertificate {
+    pub certificate: WebCertificate,
+    /// The root, if the issuer is the cluster's Ingress CA.
+    authority: Option<String>,
+    /// The value of [`ISSUED_BY`].
+    pub issuer_id: String,
+}
+
+/// Obtains a certificate.
 pub(super) async fn issue(
     leader: &LeaderTasks,
     issuer: Issuer,
     request: &CertificateRequest,
     replaces: Option<&str>,
     client: &Client,
-) -> Result<WebCertificate, IssueError> {
-    // Both checks precede the order, which counts against rate limits.
-    SECRETS.key(Some(&request.namespace), &request.secret)?;
+) -> Result<IssuedCertificate, IssueError> {
+    // This precedes the order, which counts against rate limits.
     require_namespace(&leader.objects.latest(), &request.namespace)?;
-    let (certificate, authority, id) = match issuer {
+    match issuer {
         Issuer::Acme => {
-            let id = issuer_id(&leader.objects.latest(), issuer);
-            (Box::pin(order(leader, request, replaces, client)).await?, None, id)
+            let issuer_id = issuer_id(&leader.objects.latest(), issuer);
+            let certificate = Box::pin(order(leader, request, replaces, client)).await?;
+            Ok(IssuedCertificate { certificate, authority: None, issuer_id })
         }
         Issuer::ClusterCa => {
             let authority = authority(leader).await?;
             let issued = authority.issue(&request.hosts, leader.clock.wall(), &*leader.random);
-            (issued.map_err(IssueError::Authority)?, Some(authority.chain), issuer_id(&leader.objects.latest(), issuer))
+            let certificate = issued.map_err(IssueError::Authority)?;
+            let issuer_id = issuer_id(&leader.objects.latest(), issuer);
+            Ok(IssuedCertificate { certificate, authority: Some(authority.chain), issuer_id })
         }
-    };
+    }
+}
+
+/// Stores a certificate in the requested Secret.
+pub(super) async fn store(
+    leader: &LeaderTasks,
+    request: &CertificateRequest,
+    issued: &IssuedCertificate,
+) -> Result<(), IssueError> {
+    let IssuedCertificate { certificate, authority, issuer_id } = issued;
     let mut data = vec![("tls.crt", certificate.chain.as_bytes()), ("tls.key", certificate.key.as_bytes())];
     data.extend(authority.as_ref().map(|authority| ("ca.crt", authority.as_bytes())));
-    write_secret(leader, (&request.namespace, &request.secret), TLS_TYPE, &id, &data).await?;
-    Ok(certificate)
+    write_secret(leader, (&request.namespace, &request.secret), TLS_TYPE, issuer_id, &data).await
 }
 
 /// Orders a certificate from the ACME server, with a new account if the server has lost the stored one.
@@ -221,7 +239,7 @@ async fn write_secret(
         let stored = snapshot.get(&key);
         let mut secret = match stored {
             Some(stored) if stored.object.annotation(ISSUED_BY).is_some() => stored.object.clone(),
-            Some(_) => return Err(IssueError::ForeignSecret(format!("{namespace}/{name}"))),
+            Some(_) => return Err(SecretRefusal::Foreign(format!("{namespace}/{name}")).into()),
             None => Object::from_value(json!({
                 "apiVersion": "v1", "kind": "Secret", "type": secret_type,
                 "metadata": {
@@ -234,8 +252,14 @@ async fn write_secret(
         secret.merge(&json!({"metadata": {"annotations": {ISSUED_BY: issued_by}, "generation": generation}}));
         secret.set(&["data"], data.clone());
         let txn = require_namespace(&snapshot, namespace)?.expect(key.clone(), stored.map(|stored| stored.modified));
-        if let Err(error) = leader.commit(vec![txn.put(key.clone(), secret.to_document())]).await {
-            tracing::debug!(%key, because = error.because, "failed to write a certificate's Secret");
+        match leader.commit_for_tenant(txn.put(key.clone(), secret.to_document()), &snapshot).await {
+            Ok(()) => {}
+            Err(TenantWriteError::Refused(refusal)) => {
+                return Err(SecretRefusal::Admission { secret: format!("{namespace}/{name}"), refusal }.into());
+            }
+            Err(TenantWriteError::Failed(error)) => {
+                tracing::debug!(%key, because = error.because, "failed to write a certificate's Secret");
+            }
         }
         // A stale transaction and an unknown outcome both show in the snapshot.
         if leader.objects.latest().get(&key).is_some_and(|stored| stored.object.at(&["data"]) == secret.at(&["data"])) {

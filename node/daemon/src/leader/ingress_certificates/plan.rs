@@ -23,7 +23,8 @@ use quorate_routing::{
     issuance_failure::{self, IssuanceFailure},
 };
 
-use super::issuance::{ISSUED_BY, IssueError, issuer_id, settings_id};
+use super::issuance::{issuer_id, settings_id};
+use crate::certificate_secret::{ISSUED_BY, SecretChecker};
 
 /// How far the clock of an ACME server may be ahead of the cluster's. Not every CA backdates.
 const ACME_CLOCK_SKEW_SECONDS: i64 = 300;
@@ -43,6 +44,8 @@ pub(super) struct DueCertificate {
 #[derive(Default)]
 pub(super) struct Plan {
     pub due: Vec<DueCertificate>,
+    /// The requests whose Secret must not be written.
+    pub blocked: Vec<CertificateRequest>,
     /// Time until the next renewal, or `None` if no certificate is current.
     pub next_renewal: Option<Duration>,
     /// The ARI identifiers of the valid certificates.
@@ -63,15 +66,16 @@ impl Plan {
         let mut plan = Self { reasons: refused.into(), ..Self::default() };
         // The Ingresses and Secret names whose recorded failure stays.
         let mut unresolved = BTreeSet::new();
+        let mut secrets = SecretChecker::new(snapshot);
         for request in requests {
             let Some(oldest_ingress) = request.ingresses.first().cloned() else { continue };
-            let secret =
-                snapshot.find(&SECRETS, Some(&request.namespace), &request.secret).map(|stored| &stored.object);
-            if secret.is_some_and(|secret| secret.annotation(ISSUED_BY).is_none()) {
-                let reason = IssueError::ForeignSecret(format!("{}/{}", request.namespace, request.secret));
-                plan.reasons.extend(request.ingresses.into_iter().map(|ingress| (ingress, reason.to_string())));
+            if let Err(refusal) = secrets.check(&request) {
+                plan.reasons.extend(request.ingresses.iter().map(|ingress| (ingress.clone(), refusal.to_string())));
+                plan.blocked.push(request);
                 continue;
             }
+            let secret =
+                snapshot.find(&SECRETS, Some(&request.namespace), &request.secret).map(|stored| &stored.object);
             let secret = secret.filter(|secret| secret.annotation(ISSUED_BY) == Some(id.as_str()));
             let value = |key: &str| secret.and_then(|secret| secret_value(secret, key)).unwrap_or_default();
             let chain = value("tls.crt");

@@ -2,10 +2,11 @@
 //!
 //! The timers for opening and resolving are in memory, so a new leader restarts them.
 //!
-//! Invariant: the state is bounded, and no namespace can displace the problems of the cluster and
-//! its nodes.
+//! Invariant: the state is bounded, and no namespace can displace the problems of the cluster, of its
+//! nodes or of another namespace.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -15,6 +16,7 @@ use quorate_problems::CLUSTER_KIND;
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     ids::ClusterId,
+    limits::fair_queue::in_turns,
     rpc::problem::{Problem, Severity, Subject},
 };
 
@@ -37,7 +39,7 @@ const BURST: i64 = 5;
 const MIN_GAP_SECONDS: i64 = 30;
 
 // With these limits, the largest state fits in one object.
-const MAX_OPEN_CLUSTER_SCOPED: usize = 50;
+const MAX_OPEN_OF_CLUSTER_AND_NODES: usize = 50;
 const MAX_OPEN_PER_NAMESPACE: usize = 25;
 const MAX_OPEN_NAMESPACED: usize = 150;
 const MAX_RESOLVED: usize = 50;
@@ -97,7 +99,7 @@ impl Sighting {
 /// Counts the problems that are tracked one by one.
 #[derive(Default)]
 struct Quota<'a> {
-    cluster_scoped: usize,
+    cluster_and_nodes: usize,
     namespaced: usize,
     by_namespace: BTreeMap<&'a str, usize>,
 }
@@ -105,10 +107,12 @@ struct Quota<'a> {
 impl<'a> Quota<'a> {
     /// Counts a problem if there is room for it, and returns whether there was.
     fn admit(&mut self, problem: &'a Problem) -> bool {
-        let Some(namespace) = problem.object.namespace.as_deref() else {
-            self.cluster_scoped += 1;
-            return self.cluster_scoped <= MAX_OPEN_CLUSTER_SCOPED;
-        };
+        if problem.object.is_cluster_or_node() {
+            self.cluster_and_nodes += 1;
+            return self.cluster_and_nodes <= MAX_OPEN_OF_CLUSTER_AND_NODES;
+        }
+        // Other objects without a namespace, such as the volumes of claims, together count as one namespace.
+        let namespace = problem.object.namespace.as_deref().unwrap_or_default();
         let in_namespace = self.by_namespace.entry(namespace).or_default();
         let has_room = *in_namespace < MAX_OPEN_PER_NAMESPACE && self.namespaced < MAX_OPEN_NAMESPACED;
         if has_room {
@@ -186,7 +190,7 @@ impl Tracker {
         }
         let mut tracked = BTreeMap::new();
         let mut excess = 0_usize;
-        for problem in problems {
+        for problem in in_turns(problems, |problem| problem.object.namespace.clone()) {
             let key = ProblemKey::new(problem);
             if open.contains(&key) || quota.admit(problem) {
                 tracked.insert(key, shortened(problem));
@@ -258,13 +262,20 @@ impl Tracker {
     }
 
     /// Enforces the limit on resolved problems. Those that a receiver has yet to hear of go last, and
-    /// are counted for it.
+    /// are counted for it. The namespace with the most loses its own first.
     fn forget_oldest_resolved(&mut self) {
         let records = &mut self.state.records;
         let resolved = records.iter().filter(|record| record.resolved.is_some()).count();
         for _ in MAX_RESOLVED..resolved {
             let candidates = records.iter().enumerate().filter(|(_, record)| record.resolved.is_some());
-            let oldest = candidates.min_by_key(|(_, record)| (!record.owed.is_empty(), record.resolved));
+            let mut counts = BTreeMap::<Option<&str>, usize>::new();
+            for (_, record) in candidates.clone().filter(|(_, record)| !record.owed.is_empty()) {
+                *counts.entry(record.problem.object.namespace.as_deref()).or_default() += 1;
+            }
+            let oldest = candidates.min_by_key(|(_, record)| {
+                let owed_in_namespace = counts.get(&record.problem.object.namespace.as_deref()).copied();
+                (!record.owed.is_empty(), Reverse(owed_in_namespace), record.resolved)
+            });
             let Some((index, _)) = oldest else { return };
             for name in records.remove(index).owed {
                 let receiver = self.state.receivers.entry(name).or_default();
@@ -284,14 +295,8 @@ impl Tracker {
         if is_too_soon || is_burst_used || self.state.pending(name) == 0 {
             return None;
         }
-        let mut records: Vec<Record> =
-            self.state.records.iter().filter(|record| record.owed.contains(name)).cloned().collect();
-        // A chat message has room for only the first ones. A node's problem often causes the rest.
-        records.sort_by_key(|record| {
-            let is_namespaced = record.problem.object.namespace.is_some();
-            (record.resolved.is_some(), is_namespaced, record.problem.severity)
-        });
-        Some(Report { records, dropped: receiver.dropped })
+        let owed = self.state.records.iter().filter(|record| record.owed.contains(name));
+        Some(Report { records: by_importance(owed.cloned().collect()), dropped: receiver.dropped })
     }
 
     /// Records that a receiver has confirmed the report that was due since the last observation.
@@ -312,6 +317,20 @@ impl Tracker {
             receiver.test = Some(result);
         }
     }
+}
+
+/// Orders the records of a message, because a chat has room for only the first ones. New problems precede
+/// resolved ones. In each part, those of nodes come first, since they often cause the rest, and then the
+/// namespaces take turns.
+fn by_importance(mut records: Vec<Record>) -> Vec<Record> {
+    records.sort_by_key(|record| {
+        let is_namespaced = record.problem.object.namespace.is_some();
+        (record.resolved.is_some(), is_namespaced, record.problem.severity)
+    });
+    let in_turns = in_turns(records, |record| (record.resolved.is_some(), record.problem.object.namespace.clone()));
+    let mut records: Vec<Record> = in_turns.collect();
+    records.sort_by_key(|record| (record.resolved.is_some(), !record.problem.object.is_cluster_or_node()));
+    records
 }
 
 /// Returns the seconds until a receiver has its whole burst again. Each message adds one interval.

@@ -21,6 +21,7 @@ use quorate_ingress::{Config, process::DaemonClock};
 use quorate_mesh::IngressTls;
 
 use super::tls::MeshTls;
+use crate::backstop::{self, Guarded};
 
 /// Maximum number of client connections.
 const MAX_CONNECTIONS: u64 = 16_384;
@@ -40,6 +41,7 @@ pub fn run(directory: PathBuf) -> io::Result<()> {
     // With a second descriptor, the daemon would not notice the end of the connection.
     dup2_stdin(File::open("/dev/null")?)?;
 
+    let _clean_exit = backstop::install(Guarded::IngressProxy, &directory);
     let (open_files, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let clock = Arc::new(DaemonClock::new(Arc::new(SystemClock::start())));
     let config = Config {

@@ -18,7 +18,7 @@ use quorate_objects::{
     kinds::SECRETS,
     object::Object,
     settings::{NAMESPACE, parse_once},
-    snapshot::Snapshot,
+    snapshot::{Snapshot, covering_wildcard},
 };
 use quorate_routing::network_settings::NetworkSettings;
 use thiserror::Error;
@@ -47,6 +47,12 @@ pub enum DnsSettingsError {
         /// The fault.
         source: EntryError,
     },
+    /// The certificate of a wildcard would be valid for a domain whose entry does not list the namespace.
+    #[error(
+        "{0} covers a DNS-01 domain that does not list this namespace; list the hosts instead, or add the namespace \
+         to that entry of the Secret that `acme-dns-secret` names"
+    )]
+    CoversOtherDomain(String),
 }
 
 /// A fault of one domain's entry.
@@ -147,7 +153,8 @@ impl DnsSettings {
     /// Returns the settings of the longest domain that contains `host`, if `namespace` may use them.
     ///
     /// # Errors
-    /// Fails if that domain's entry is invalid, or the Secret is missing.
+    /// Fails if that domain's entry is invalid, the Secret is missing, or `host` is a wildcard that
+    /// covers a domain which `namespace` may not use.
     pub fn select(&self, namespace: &str, host: &str) -> Result<Option<&DnsDomain>, DnsSettingsError> {
         if let Some(name) = &self.missing_secret {
             return Err(DnsSettingsError::MissingSecret(name.clone()));
@@ -155,8 +162,16 @@ impl DnsSettings {
         let mut suffixes = std::iter::successors(Some(host), |&name| name.split_once('.').map(|(_, parent)| parent));
         let Some(entry) = suffixes.find_map(|suffix| self.domains.get(suffix)) else { return Ok(None) };
         let domain = entry.as_ref().map_err(DnsSettingsError::clone)?;
-        let is_allowed = domain.namespaces.iter().any(|allowed| allowed == "*" || allowed == namespace);
-        Ok(is_allowed.then_some(domain))
+        if !domain.lists(namespace) {
+            return Ok(None);
+        }
+        for (name, entry) in &self.domains {
+            let is_covered = host.starts_with('*') && covering_wildcard(name).as_deref() == Some(host);
+            if is_covered && !entry.as_ref().map_err(DnsSettingsError::clone)?.lists(namespace) {
+                return Err(DnsSettingsError::CoversOtherDomain(host.to_owned()));
+            }
+        }
+        Ok(Some(domain))
     }
 
     /// Returns the first fault, whether or not a certificate depends on it.
@@ -168,6 +183,10 @@ impl DnsSettings {
 }
 
 impl DnsDomain {
+    fn lists(&self, namespace: &str) -> bool {
+        self.namespaces.iter().any(|allowed| allowed == "*" || allowed == namespace)
+    }
+
     pub(super) fn parse(domain: &str, value: &[u8]) -> Result<Self, EntryError> {
         let mut lines = Lines::parse(std::str::from_utf8(value).or(Err(EntryError::Encoding))?)?;
         let alias = lines.optional("alias").map(|alias| dns_name("alias", alias)).transpose()?;
@@ -324,13 +343,27 @@ mod tests {
         settings.domains.insert("shop.test".to_owned(), Ok(DnsDomain::parse("shop.test", ENTRY.as_bytes()).unwrap()));
         settings.domains.insert("lab.shop.test".to_owned(), Err(broken.clone()));
         let is_selected = |namespace: &str, host: &str| settings.select(namespace, host).map(|domain| domain.is_some());
-        for host in ["shop.test", "*.shop.test", "a.b.shop.test"] {
+        for host in ["shop.test", "*.eu.shop.test", "a.b.shop.test"] {
             assert_eq!(is_selected("blog", host), Ok(true), "{host}");
             assert_eq!(is_selected("other", host), Ok(false), "{host}");
         }
         assert_eq!(is_selected("shop", "workshop.test"), Ok(false));
         assert_eq!(is_selected("shop", "www.lab.shop.test"), Err(broken.clone()));
+        assert_eq!(is_selected("shop", "*.shop.test"), Err(broken.clone()), "it is valid for lab.shop.test");
         assert_eq!(settings.first_error(), Some(broken));
+    }
+
+    #[test]
+    fn wildcard_needs_the_consent_of_each_domain_that_it_covers() {
+        let mut settings = DnsSettings::default();
+        for (domain, namespaces) in [("shop.test", "shop, blog"), ("pay.shop.test", "shop"), ("a.b.shop.test", "lab")] {
+            let entry = ENTRY.replace("shop, blog", namespaces);
+            settings.domains.insert(domain.to_owned(), Ok(DnsDomain::parse(domain, entry.as_bytes()).unwrap()));
+        }
+        let is_selected = |namespace: &str| settings.select(namespace, "*.shop.test").map(|domain| domain.is_some());
+        assert_eq!(is_selected("shop"), Ok(true));
+        assert_eq!(is_selected("blog"), Err(DnsSettingsError::CoversOtherDomain("*.shop.test".to_owned())));
+        assert_eq!(is_selected("lab"), Ok(false));
     }
 
     proptest! {

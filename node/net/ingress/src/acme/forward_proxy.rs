@@ -4,17 +4,10 @@
 
 use std::{io, net::IpAddr};
 
-use data_encoding::BASE64;
-use ipnet::IpNet;
+use quorate_http::forward_proxy::{is_exempt, parse_url, request_tunnel};
 use thiserror::Error;
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
-use url::{Url, form_urlencoded};
-
-/// Maximum size of the proxy's response in bytes.
-const MAX_RESPONSE: usize = 16 << 10;
+use tokio::net::TcpStream;
+use url::Url;
 
 /// A failure to open a tunnel.
 #[derive(Debug, Error)]
@@ -53,7 +46,7 @@ impl ProxySettings {
         Self {
             configured,
             from_environment: first_set(["HTTPS_PROXY", "https_proxy"]),
-            exemptions: first_set(["NO_PROXY", "no_proxy"]).unwrap_or_default().to_ascii_lowercase(),
+            exemptions: first_set(["NO_PROXY", "no_proxy"]).unwrap_or_default(),
         }
     }
 
@@ -63,12 +56,10 @@ impl ProxySettings {
         // A machine's proxy leads to the internet, so it is not meant for a CA in the local network.
         let from_environment = self.from_environment.as_deref().filter(|_| !is_local(&host));
         let Some(proxy) = self.configured.as_deref().or(from_environment) else { return Ok(None) };
-        if self.exemptions.split([',', ' ']).any(|exemption| exempts(exemption, &host)) {
+        if is_exempt(&self.exemptions, &host, None) {
             return Ok(None);
         }
-        let proxy = proxy.trim();
-        let url = if proxy.contains("://") { Url::parse(proxy) } else { Url::parse(&format!("http://{proxy}")) };
-        url.ok().filter(|url| url.scheme() == "http").map(Some).ok_or(ProxyError::InvalidUrl)
+        parse_url(proxy).filter(|url| url.scheme() == "http").map(Some).ok_or(ProxyError::InvalidUrl)
     }
 }
 
@@ -80,57 +71,21 @@ fn is_local(host: &str) -> bool {
     }
 }
 
-/// Returns whether an entry of `NO_PROXY` covers a host.
-fn exempts(exemption: &str, host: &str) -> bool {
-    if let Ok(network) = exemption.parse::<IpNet>() {
-        return host.parse::<IpAddr>().is_ok_and(|address| network.contains(&address));
-    }
-    let domain = exemption.trim_start_matches(['*', '.']);
-    let is_subdomain = !domain.is_empty() && host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
-    exemption == "*" || host == domain || is_subdomain
-}
-
 /// Connects to `target`, which is a host and a port, through a proxy.
 pub(super) async fn open_tunnel(proxy: &Url, target: &str) -> Result<TcpStream, ProxyError> {
     let host = proxy.host_str().ok_or(ProxyError::InvalidUrl)?;
     let address = format!("{host}:{}", proxy.port().unwrap_or(80));
-    let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n");
-    if !proxy.username().is_empty() {
-        let user = percent_decode(proxy.username());
-        let password = percent_decode(proxy.password().unwrap_or_default());
-        let credentials = BASE64.encode(format!("{user}:{password}").as_bytes());
-        request.push_str(&format!("Proxy-Authorization: Basic {credentials}\r\n"));
-    }
-    request.push_str("\r\n");
-    match exchange(&address, &request).await {
+    let exchange = async {
+        let mut stream = TcpStream::connect(&address).await?;
+        let status = request_tunnel(&mut stream, proxy, target).await?;
+        io::Result::Ok((stream, status))
+    };
+    let exchanged = exchange.await;
+    match exchanged {
         Ok((stream, 200..=299)) => Ok(stream),
         Ok((_, status)) => Err(ProxyError::Refused { proxy: address, target: target.to_owned(), status }),
         Err(source) => Err(ProxyError::Connection(address, source)),
     }
-}
-
-/// Sends a request, and returns the connection with the response's status.
-async fn exchange(address: &str, request: &str) -> io::Result<(TcpStream, u16)> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(request.as_bytes()).await?;
-    // A buffered read could consume the first bytes of the tunnel.
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") && !head.ends_with(b"\n\n") {
-        if head.len() == MAX_RESPONSE {
-            return Err(io::Error::other(format!("its response exceeds {MAX_RESPONSE} bytes")));
-        }
-        head.push(stream.read_u8().await?);
-    }
-    let mut headers = [httparse::EMPTY_HEADER; 64];
-    let mut response = httparse::Response::new(&mut headers);
-    response.parse(&head).map_err(io::Error::other)?;
-    Ok((stream, response.code.unwrap_or_default()))
-}
-
-fn percent_decode(text: &str) -> String {
-    // These characters have a meaning in a form, but not in a user name or password.
-    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
-    form_urlencoded::parse(escaped.as_bytes()).map(|(name, _)| name.into_owned()).collect()
 }
 
 #[cfg(test)]
@@ -154,10 +109,5 @@ mod tests {
         for host in ["corp.test", "CA.corp.test", "192.0.2.7", "10.0.0.1", "::1", "localhost"] {
             assert_eq!(selected(None, host), None, "{host}");
         }
-    }
-
-    #[test]
-    fn password_is_decoded() {
-        assert_eq!(percent_decode("a+b&c=%40"), "a+b&c=@");
     }
 }

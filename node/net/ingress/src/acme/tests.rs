@@ -52,6 +52,12 @@ pub(crate) struct State {
     hosts: Vec<String>,
     /// The status of each authorization whose challenge has been tried, by index.
     outcomes: BTreeMap<usize, &'static str>,
+    /// The authorizations whose outcome is that of HTTP-01.
+    tried_over_http: BTreeSet<usize>,
+    /// Whether the hosts have the address of the cluster.
+    reaches_cluster: bool,
+    /// Whether all authorizations are valid without a challenge.
+    is_preauthorized: bool,
     txt_records: Vec<String>,
     is_finalized: bool,
 }
@@ -97,6 +103,20 @@ impl State {
                 self.is_finalized |= resource == "finalize";
                 (200, self.order())
             }
+            "authorization" if payload["status"] == "deactivated" => {
+                let index: usize = argument.parse().unwrap();
+                let mut authorization = self.authorization(index);
+                authorization["status"] = json!("deactivated");
+                self.outcomes.remove(&index);
+                self.tried_over_http.remove(&index);
+                (200, authorization)
+            }
+            "http-challenge" => {
+                let index: usize = argument.parse().unwrap();
+                self.outcomes.insert(index, if self.reaches_cluster { "valid" } else { "invalid" });
+                self.tried_over_http.insert(index);
+                (200, self.authorization(index)["challenges"][1].clone())
+            }
             "authorization" => (200, self.authorization(argument.parse().unwrap())),
             "challenge" => {
                 let index: usize = argument.parse().unwrap();
@@ -134,14 +154,20 @@ impl State {
         })
     }
 
+    /// Like Let's Encrypt, the mock reuses the authorizations of earlier orders.
     fn authorization(&self, index: usize) -> Value {
         let host = &self.hosts[index];
         let status = self.outcomes.get(&index).copied().unwrap_or("pending");
-        let url = format!("{}/challenge/{index}", self.base);
+        let challenge = |name: &str, path: &str, is_tried: bool| {
+            let url = format!("{}/{path}/{index}", self.base);
+            let status = if is_tried { status } else { "pending" };
+            json!({"type": name, "url": url, "token": format!("token{index}"), "status": status})
+        };
+        let is_http = self.tried_over_http.contains(&index);
         json!({
             "identifier": {"type": "dns", "value": host.trim_start_matches("*.")},
-            "wildcard": host.starts_with('*'), "status": status,
-            "challenges": [{"type": "dns-01", "url": url, "token": format!("token{index}"), "status": status}],
+            "wildcard": host.starts_with('*'), "status": if self.is_preauthorized { "valid" } else { status },
+            "challenges": [challenge("dns-01", "challenge", !is_http), challenge("http-01", "http-challenge", is_http)],
         })
     }
 }
@@ -264,4 +290,41 @@ async fn ambiguous_refusal_means_a_lost_account_only_if_the_key_is_unknown() {
     assert!(matches!(authority.renew(&account, "right").await, Err(AcmeError::Request(_))));
     authority.state().has_lost_account = true;
     assert!(matches!(authority.renew(&account, "right").await, Err(AcmeError::AccountLost(_))));
+}
+
+/// Orders a certificate for a namespace that no DNS-01 domain lists.
+async fn order_without_dns(account: &Account) -> Result<String, AcmeError> {
+    let hosts = BTreeSet::from(["shop.test".to_owned()]);
+    let dns_domains = BTreeMap::new();
+    let request = OrderRequest { hosts: &hosts, dns_domains: &dns_domains, signing_request: b"csr", replaces: None };
+    account.order(request).await
+}
+
+#[tokio::test]
+async fn host_without_dns_settings_passes_http_in_each_order() {
+    let authority = MockAuthority::start().await;
+    let account = authority.register().await;
+    authority.state().outcomes.insert(0, "valid");
+    let after_dns = order_without_dns(&account).await;
+    assert!(matches!(after_dns, Err(AcmeError::Validation { .. })), "{after_dns:?}");
+    assert!(!authority.state().is_finalized);
+
+    // The host was validated over HTTP, and has since moved away from the cluster.
+    authority.state().outcomes.insert(0, "valid");
+    let after_http = order_without_dns(&account).await;
+    assert!(matches!(after_http, Err(AcmeError::Validation { .. })), "{after_http:?}");
+
+    authority.state().outcomes.insert(0, "valid");
+    authority.state().reaches_cluster = true;
+    assert!(order_without_dns(&account).await.unwrap().contains("chain"));
+}
+
+#[tokio::test]
+async fn standing_authorization_is_kept_and_serves_only_listed_namespaces() {
+    let authority = MockAuthority::start().await;
+    let account = authority.register().await;
+    authority.state().is_preauthorized = true;
+    assert!(matches!(order_without_dns(&account).await, Err(AcmeError::Unproven(host)) if host == "shop.test"));
+    assert!(!authority.state().log.iter().any(|line| line.contains("deactivated")));
+    assert!(authority.renew(&account, "right").await.unwrap().contains("chain"));
 }

@@ -125,7 +125,10 @@ impl Site {
 
     async fn start(&self) -> (ProxyThread, Feed) {
         let (proxy, mut feed) = self.spawn().await;
-        assert_eq!(feed.commit(self.objects.clone(), Revision(7), Timestamp::UNIX_EPOCH).await.unwrap(), []);
+        assert_eq!(
+            feed.commit(self.objects.clone(), Revision(7), Timestamp::UNIX_EPOCH).await.unwrap().blocked_ports,
+            []
+        );
         (proxy, feed)
     }
 
@@ -315,10 +318,13 @@ async fn blocked_port_is_reported_until_it_is_free() {
     let site = Site::new().await;
     let other_program = StdTcpListener::bind(site.address).unwrap();
     let (proxy, mut feed) = site.spawn().await;
-    let blocked = feed.commit(site.objects.clone(), Revision(7), Timestamp::UNIX_EPOCH).await.unwrap();
-    assert_eq!(blocked.iter().map(|port| port.number).collect::<Vec<_>>(), [site.address.port()]);
+    let status = feed.commit(site.objects.clone(), Revision(7), Timestamp::UNIX_EPOCH).await.unwrap();
+    assert_eq!(status.blocked_ports.iter().map(|port| port.number).collect::<Vec<_>>(), [site.address.port()]);
     drop(other_program);
-    wait_until(async || feed.commit(Vec::new(), Revision(7), Timestamp::UNIX_EPOCH).await.unwrap().is_empty()).await;
+    wait_until(async || {
+        feed.commit(Vec::new(), Revision(7), Timestamp::UNIX_EPOCH).await.unwrap().blocked_ports.is_empty()
+    })
+    .await;
     site.assert_serves().await;
     site.stop(proxy).await;
 }

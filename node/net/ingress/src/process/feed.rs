@@ -6,7 +6,7 @@ use quorate_proto::{clock::Timestamp, kv::txn::Revision};
 use tokio::net::UnixStream;
 
 use super::protocol::{
-    BlockedPort, Channel, FeedMessage, Greeting, Instance, ObjectChange, Report, Request, decode, encode, to_json,
+    Channel, FeedMessage, Greeting, Instance, ObjectChange, ProxyStatus, Report, Request, decode, encode, to_json,
 };
 use crate::metrics;
 
@@ -45,7 +45,6 @@ impl Connection {
 
 impl Feed {
     /// Applies changes atomically, sets the proxy's time, and adds its metrics to this process's.
-    /// Returns the ports that it cannot bind.
     ///
     /// # Errors
     /// Fails if the proxy exits or hangs.
@@ -54,14 +53,14 @@ impl Feed {
         changes: Vec<ObjectChange>,
         revision: Revision,
         wall: Timestamp,
-    ) -> io::Result<Vec<BlockedPort>> {
+    ) -> io::Result<ProxyStatus> {
         for change in changes {
             self.0.send(encode(&FeedMessage::Change(change))?).await?;
         }
         self.0.send(encode(&FeedMessage::Commit { revision, wall_millis: wall.as_millisecond() })?).await?;
         let report: Report = decode(&self.0.response().await?)?;
         metrics::add(report.counts);
-        Ok(report.blocked_ports)
+        Ok(report.status)
     }
 
     /// Waits until the proxy has gone away. Cancel safe.

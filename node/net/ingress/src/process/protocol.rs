@@ -11,6 +11,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt as _, StreamExt as _};
+use quorate_objects::backstop::Notices;
 use quorate_proto::{
     codec::{self, cap},
     kv::{
@@ -78,9 +79,18 @@ pub(crate) enum FeedMessage {
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
-    pub blocked_ports: Vec<BlockedPort>,
+    pub status: ProxyStatus,
     /// The requests since the previous report.
     pub counts: Counts,
+}
+
+/// What a proxy does not serve, although it should.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ProxyStatus {
+    /// The ports that it cannot bind.
+    pub blocked_ports: Vec<BlockedPort>,
+    /// What it leaves out because of its crashes.
+    pub notices: Notices,
 }
 
 /// A port that the proxy cannot bind.

@@ -1,8 +1,8 @@
 //! The conditions that rules put on the normalized path of a request.
 
-use quorate_routing::ingress::{Options, Pattern, PatternError, StepLimitExceeded};
+use quorate_routing::ingress::{Pattern, StepLimitExceeded};
 
-use crate::path;
+use crate::{matching, path};
 
 /// A condition on the normalized path.
 pub(crate) enum Matcher {
@@ -19,24 +19,32 @@ pub(crate) enum Matcher {
         is_whole_segments: bool,
         /// Whether the prefix is only the literal start of a regular expression.
         is_truncated: bool,
+        /// Whether the expression may be valid, and was refused for its cost.
+        is_over_limit: bool,
     },
     /// Any path, for a default backend.
     Default,
 }
 
 impl Matcher {
-    /// Parses a rule's path. As in ingress-nginx, a regular expression is case-insensitive and
-    /// anchored at the start.
-    pub(crate) fn new(path: &str, path_type: &str, options: &Options) -> Result<Self, PatternError> {
-        if options.path_is_regex(path_type) {
-            return Pattern::path(path).map(Self::Regex);
-        }
+    /// Returns the condition of a path that is no regular expression.
+    pub(crate) fn literal(path: &str, path_type: &str) -> Self {
         let path = path::normalize(path).unwrap_or(path.into());
-        Ok(match path_type {
+        match path_type {
             "Exact" => Self::Exact(path.into_owned()),
             "Prefix" => Self::Segments(path.trim_end_matches('/').to_owned()),
             _ => Self::Start(path.into_owned()),
-        })
+        }
+    }
+
+    /// Matches at least the requests of a rule that exceeds a limit. The rule keeps its precedence: an
+    /// earlier release may have enforced its access control, which must not pass to a shorter, open path.
+    pub(crate) fn over_limit(path: &str, path_type: &str, is_regex: bool) -> Self {
+        let mut matcher = Self::approximate(path, path_type, is_regex);
+        if let Self::Approximate { is_over_limit, .. } = &mut matcher {
+            *is_over_limit = true;
+        }
+        matcher
     }
 
     /// Matches at least the requests of a rule whose expression or annotations are invalid. Without
@@ -46,9 +54,6 @@ impl Matcher {
         if path_type == "Exact" {
             return Self::Exact(path::normalize(path).unwrap_or(path.into()).into_owned());
         }
-        if is_regex && let Ok(pattern) = Pattern::path(path) {
-            return Self::Regex(pattern);
-        }
         let literal = literal_start(path);
         let is_truncated = literal.len() < path.len();
         let prefix = path::normalize(literal).unwrap_or(literal.into());
@@ -56,6 +61,7 @@ impl Matcher {
             prefix: prefix.trim_end_matches('/').to_owned(),
             is_whole_segments: path_type == "Prefix" && !is_regex && !is_truncated,
             is_truncated,
+            is_over_limit: false,
         }
     }
 
@@ -78,7 +84,7 @@ impl Matcher {
     /// Returns the text of each group of a regular expression. A group that took no part is empty.
     pub(crate) fn groups<'a>(&self, path: &'a str) -> Result<Vec<&'a str>, StepLimitExceeded> {
         let Self::Regex(pattern) = self else { return Ok(Vec::new()) };
-        let ranges = pattern.captures(path)?.unwrap_or_default();
+        let ranges = matching::run([pattern], path, || pattern.captures(path))?.unwrap_or_default();
         Ok(ranges.into_iter().map(|range| range.and_then(|range| path.get(range)).unwrap_or_default()).collect())
     }
 }

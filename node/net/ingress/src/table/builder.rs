@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
 use quorate_objects::{
-    kinds::SECRETS,
-    object::Object,
+    backstop::{self, Component},
+    kinds::{INGRESSES, SECRETS},
+    object::{Object, www_alias},
     settings,
     snapshot::{Snapshot, covering_wildcard},
 };
@@ -12,8 +13,9 @@ use quorate_routing::{
     ingress::{
         BackendProtocol, Options, builtin_ingresses,
         foreign::host_wide_restriction,
-        hosts::{Ownership, Rank, www_alias},
+        hosts::{Ownership, Rank},
     },
+    namespace_limits::Limit,
     network_settings::NetworkSettings,
 };
 
@@ -32,13 +34,20 @@ pub(super) struct Source<'a> {
     pub object: &'a Object,
     /// `namespace/name`.
     pub name: Arc<str>,
-    /// `None` if an annotation is invalid.
+    /// `None` if an annotation is invalid, or if the Ingress is over the limit.
     pub options: Option<Options>,
+    /// Whether its regular expressions exceed a limit. None of them is compiled then.
+    pub is_over_limit: bool,
     /// The check that its own annotations describe, if it can be enforced.
     pub client_check: Option<Arc<ClientCheck>>,
 }
 
 impl<'a> Source<'a> {
+    fn unparsed(object: &'a Object) -> Self {
+        let name = format!("{}/{}", object.namespace().unwrap_or_default(), object.name()).into();
+        Self { object, name, options: None, is_over_limit: false, client_check: None }
+    }
+
     pub(super) fn namespace(&self) -> &'a str {
         self.object.namespace().unwrap_or_default()
     }
@@ -77,6 +86,8 @@ pub(super) struct Builder<'a> {
     pub previous: &'a Table,
     pub tls: &'a dyn Tls,
     pub owners: HostOwners<'a>,
+    /// The namespaces and names of the Ingresses whose regular expressions exceed a limit.
+    over_limit: BTreeSet<(Option<&'a str>, &'a str)>,
 }
 
 impl<'a> Builder<'a> {
@@ -85,33 +96,57 @@ impl<'a> Builder<'a> {
         let thumbprint = account.and_then(|account| secret_value(&account.object, acme::THUMBPRINT));
         let thumbprint = thumbprint.and_then(|thumbprint| String::from_utf8(thumbprint).ok());
         let table = Table { thumbprint, settings: NetworkSettings::read(snapshot), ..Table::default() };
-        Self { table, snapshot, previous, tls, owners: HostOwners::new(snapshot) }
+        let over_limit = Limit::Expressions.exceeded_by(snapshot, None).into_iter();
+        let over_limit = over_limit.map(|stored| (stored.key.namespace(), stored.key.name())).collect();
+        Self { table, snapshot, previous, tls, owners: HostOwners::new(snapshot), over_limit }
     }
 
     pub(super) fn build(mut self) -> Table {
-        let ingresses = builtin_ingresses(self.snapshot);
-        let mut sources: Vec<Source<'_>> = ingresses.into_iter().map(|ingress| self.parse(ingress)).collect();
+        let (mut sources, mut skipped) = (Vec::new(), Vec::new());
+        for ingress in builtin_ingresses(self.snapshot) {
+            match self.working_on(ingress, |builder| builder.parse(ingress)) {
+                Some(source) => sources.push(source),
+                None => skipped.push(Source::unparsed(ingress)),
+            }
+        }
         self.add_default_certificate();
         // The policy of a route depends on the client certificates that any Ingress asks for on its host.
         for source in &mut sources {
-            self.add_certificates(source);
-            if !source.is_canary() {
-                source.client_check = self.add_client_check(source);
-            }
+            self.working_on(source.object, |builder| {
+                builder.add_certificates(source);
+                if !source.is_canary() {
+                    source.client_check = builder.add_client_check(source);
+                }
+            });
         }
         for source in sources.iter().filter(|source| !source.is_canary()) {
-            self.add_routes(source);
+            self.working_on(source.object, |builder| builder.add_routes(source));
         }
         // These steps look at the routes of other Ingresses.
         for source in &sources {
-            if source.is_canary() {
-                self.add_canary(source);
-            } else {
-                self.deny_unenforced_hosts(source);
-                self.add_www_redirects(source);
+            self.working_on(source.object, |builder| {
+                if source.is_canary() {
+                    builder.add_canary(source);
+                } else {
+                    builder.deny_unenforced_hosts(source);
+                    builder.add_www_redirects(source);
+                }
+            });
+        }
+        // A skipped Ingress may guard a path that a route beside it would otherwise serve to anyone.
+        for source in &skipped {
+            self.report(source, "it has crashed the proxy, so its namespace serves no path on its hosts");
+            for host in source.hosts() {
+                self.deny_routes(source, host);
             }
         }
         self.finish()
+    }
+
+    /// Runs a step for one Ingress. Returns `None` if the backstop skips that Ingress.
+    fn working_on<T>(&mut self, ingress: &Object, step: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let stored = self.snapshot.find(&INGRESSES, ingress.namespace(), ingress.name())?;
+        backstop::run_on(Component::IngressTable, stored, || step(self))
     }
 
     pub(super) fn report(&mut self, source: &Source<'_>, problem: impl Display) {
@@ -142,8 +177,12 @@ impl<'a> Builder<'a> {
     }
 
     fn parse(&mut self, object: &'a Object) -> Source<'a> {
-        let name = format!("{}/{}", object.namespace().unwrap_or_default(), object.name()).into();
-        let mut source = Source { object, name, options: None, client_check: None };
+        let mut source = Source::unparsed(object);
+        source.is_over_limit = self.over_limit.contains(&(object.namespace(), object.name()));
+        if source.is_over_limit {
+            self.report(&source, Limit::Expressions.consequence());
+            return source;
+        }
         match Options::parse(object) {
             Ok(options) => source.options = Some(options),
             Err((key, error)) => self.report(&source, format!("its annotation {key} {error}")),
@@ -170,12 +209,17 @@ impl<'a> Builder<'a> {
                 source,
                 format!("its annotation {key} covers whole hosts, so its namespace serves no path on `{host}`"),
             );
-            let Some(site) = self.table.sites.get_mut(host) else { continue };
-            for route in &mut site.routes {
-                if route.namespace() == source.namespace() && !route.is_solver {
-                    route.target = None;
-                    route.is_restricted = true;
-                }
+            self.deny_routes(source, host);
+        }
+    }
+
+    /// Rejects the requests of all routes that the namespace of an Ingress has on a host.
+    fn deny_routes(&mut self, source: &Source<'_>, host: &str) {
+        let Some(site) = self.table.sites.get_mut(host) else { return };
+        for route in &mut site.routes {
+            if route.namespace() == source.namespace() && !route.is_solver {
+                route.target = None;
+                route.is_restricted = true;
             }
         }
     }
@@ -187,12 +231,11 @@ impl<'a> Builder<'a> {
         }
         for host in source.hosts() {
             let Some(alias) = www_alias(host) else { continue };
-            let ownership = Ownership::of(self.snapshot, &alias);
-            let is_foreign = ownership.as_ref().is_some_and(|ownership| ownership.namespace() != source.namespace());
-            if is_foreign || !self.owners.owns(source.object, host) {
+            if !self.owners.owns(source.object, &alias) || !self.owners.owns(source.object, host) {
                 self.report(source, format!("{alias} is not redirected to {host}: another namespace owns one of them"));
                 continue;
             }
+            let ownership = Ownership::of(self.snapshot, &alias);
             let mut routes = self.table.sites.get(&alias).into_iter().flat_map(|site| &site.routes);
             let has_rules = routes.any(|route| !route.is_solver && route.rank(ownership.as_ref()).is_some());
             if has_rules {

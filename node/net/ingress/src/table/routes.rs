@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use quorate_objects::snapshot::Claimable;
-use quorate_routing::ingress::{BackendProtocol, Options};
+use quorate_routing::ingress::{BackendProtocol, Options, Pattern, PatternError, may_use_regex};
 use serde_json::Value;
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
     policies::solver_policy,
 };
 use crate::{
-    canary::CanaryTarget,
+    canary::{CanarySettings, CanaryTarget},
     hosts,
     route::{Matcher, Policy, Route, Target},
     upstream::Backend,
@@ -30,18 +30,29 @@ struct Rule<'a> {
     backend: &'a Value,
 }
 
+/// What all rules of an Ingress have in common. It is derived once, because they can be thousands.
+struct Shared {
+    may_use_regex: bool,
+    /// The policy of its rules for HTTP-01 challenges. `None` if its annotations are invalid.
+    solver_policy: Option<Arc<Policy>>,
+}
+
 impl Builder<'_> {
     pub(super) fn add_routes(&mut self, source: &Source<'_>) {
         let rules = self.rules(source);
         let policies = self.policies(source, rules.iter().map(|rule| rule.host));
         let has_app_root = source.options.as_ref().is_some_and(|options| options.app_root.is_some());
+        let shared = Shared {
+            may_use_regex: may_use_regex(source.object),
+            solver_policy: source.options.as_ref().map(solver_policy),
+        };
         let mut hosts_without_root = source.hosts();
         for rule in rules {
             let policy = policies.get(rule.host);
-            self.add_route(source, rule, policy);
+            self.add_route(source, &shared, rule, policy);
             // As in ingress-nginx, `app-root` applies even if no path of the Ingress matches `/`.
             if has_app_root && policy.is_some() && hosts_without_root.remove(rule.host) {
-                self.add_route(source, Rule { path: "/", path_type: Some("Exact"), ..rule }, policy);
+                self.add_route(source, &shared, Rule { path: "/", path_type: Some("Exact"), ..rule }, policy);
             }
         }
     }
@@ -50,10 +61,15 @@ impl Builder<'_> {
     /// own, so a faulty canary receives nothing and the main rules keep working.
     pub(super) fn add_canary(&mut self, source: &Source<'_>) {
         let Some(options) = &source.options else { return };
+        let Some(canary) = &options.canary else { return };
+        let settings = match CanarySettings::new(canary) {
+            Ok(settings) => Arc::new(settings),
+            Err(error) => return self.report(source, error),
+        };
         for rule in self.rules(source) {
             // On the empty host, a default backend only repeats those of the named hosts.
             let is_repeated = rule.path_type.is_none() && rule.host.is_empty() && !source.hosts().is_empty();
-            let is_added = self.add_canary_rule(source, options, rule).is_some();
+            let is_added = self.add_canary_rule(source, options, &settings, rule).is_some();
             if !is_added && !is_repeated {
                 let Rule { host, path, .. } = rule;
                 self.report(source, format!("its canary for `{host}{path}` receives no requests"));
@@ -62,8 +78,13 @@ impl Builder<'_> {
     }
 
     /// Returns `None` if the rule has no main rule that can take a canary.
-    fn add_canary_rule(&mut self, source: &Source<'_>, options: &Options, rule: Rule<'_>) -> Option<()> {
-        let settings = options.canary.as_ref()?;
+    fn add_canary_rule(
+        &mut self,
+        source: &Source<'_>,
+        options: &Options,
+        settings: &Arc<CanarySettings>,
+        rule: Rule<'_>,
+    ) -> Option<()> {
         let main = self.main_target(source, rule).filter(|main| main.canary.is_none())?;
         let policy = Arc::clone(&main.policy);
         if options.restricts_access() && !policy.is_restricted() {
@@ -74,7 +95,7 @@ impl Builder<'_> {
         let protocol = if has_protocol { options.backend_protocol } else { policy.options.backend_protocol };
         let backend = self.service_backend(source, rule.backend, protocol)?;
         let affinity = options.affinity.clone().or_else(|| policy.options.affinity.clone());
-        let canary = CanaryTarget::new(settings, backend, affinity).map_err(|error| self.report(source, error)).ok()?;
+        let canary = CanaryTarget::new(Arc::clone(settings), backend, affinity);
         self.main_target(source, rule)?.canary = Some(canary);
         Some(())
     }
@@ -117,9 +138,9 @@ impl Builder<'_> {
     }
 
     /// Adds the route of a rule. It rejects its requests if there is no `policy`.
-    fn add_route(&mut self, source: &Source<'_>, rule: Rule<'_>, policy: Option<&Arc<Policy>>) {
+    fn add_route(&mut self, source: &Source<'_>, shared: &Shared, rule: Rule<'_>, policy: Option<&Arc<Policy>>) {
         let options = source.options.as_ref();
-        let solver = options.filter(|_| hosts::challenge_token(rule.path).is_some()).map(solver_policy);
+        let solver = shared.solver_policy.clone().filter(|_| hosts::challenge_token(rule.path).is_some());
         let is_solver = solver.is_some();
         let mut policy = solver.or_else(|| policy.cloned());
         let is_restricted = match &policy {
@@ -130,20 +151,24 @@ impl Builder<'_> {
         let matcher = match (rule.path_type, options) {
             (None, _) => Matcher::Default,
             _ if is_solver => Matcher::Exact(rule.path.to_owned()),
-            (Some(path_type), Some(options)) => match Matcher::new(rule.path, path_type, options) {
-                Ok(matcher) => matcher,
-                Err(error) => {
-                    let path = rule.path;
-                    self.report(source, format!("its path `{path}` is not a supported regular expression: {error}"));
-                    policy = None;
-                    Matcher::approximate(path, path_type, true)
-                }
-            },
-            (Some(path_type), None) => {
-                let uses_regex =
-                    source.annotation("use-regex").is_some_and(|value| !value.eq_ignore_ascii_case("false"));
-                Matcher::approximate(rule.path, path_type, uses_regex || source.annotation("rewrite-target").is_some())
+            (Some(path_type), _) if source.is_over_limit => {
+                Matcher::over_limit(rule.path, path_type, shared.may_use_regex)
             }
+            (Some(path_type), Some(options)) if !options.path_is_regex(path_type) => {
+                Matcher::literal(rule.path, path_type)
+            }
+            (Some(path_type), None) if path_type == "Exact" || !shared.may_use_regex => {
+                Matcher::approximate(rule.path, path_type, false)
+            }
+            (Some(path_type), _) => self.expression(rule).unwrap_or_else(|error| {
+                let path = rule.path;
+                self.report(source, format!("its path `{path}` is not a supported regular expression: {error}"));
+                policy = None;
+                match error {
+                    PatternError::TooLarge | PatternError::Subroutine => Matcher::over_limit(path, path_type, true),
+                    PatternError::TooLong | PatternError::Syntax(_) => Matcher::approximate(path, path_type, true),
+                }
+            }),
         };
         let target = policy.and_then(|policy| {
             let backend = self.service_backend(source, rule.backend, policy.options.backend_protocol)?;
@@ -154,6 +179,7 @@ impl Builder<'_> {
         let item = if is_fallback { Claimable::DefaultBackend } else { Claimable::Host(rule.host) };
         let route = Route {
             ingress: Arc::clone(&source.name),
+            namespace: Arc::from(source.namespace()),
             claim: self.owners.claim(source.object, item),
             path: rule.path.to_owned(),
             matcher,
@@ -163,6 +189,14 @@ impl Builder<'_> {
             is_solver,
         };
         self.site(rule.host).routes.push(route);
+    }
+
+    /// Returns the matcher of a path that is a regular expression. Each text is compiled once.
+    fn expression(&mut self, rule: Rule<'_>) -> Result<Matcher, PatternError> {
+        let compile = || self.previous.patterns.get(rule.path).cloned().unwrap_or_else(|| Pattern::path(rule.path));
+        let pattern = self.table.patterns.entry(rule.path.to_owned()).or_insert_with(compile).clone()?;
+        self.site(rule.host).patterns.push(pattern.clone());
+        Ok(Matcher::Regex(pattern))
     }
 
     fn service_backend(

@@ -20,6 +20,7 @@ impl Fixture {
         let txn = record_claims(Txn::new().put(key.clone(), object.to_document()), &self.snapshot, &key, &object);
         self.snapshot.commit(&txn.unwrap()).unwrap();
         self.router.update(&self.snapshot, "n1", &Plaintext);
+        self.server.proxy.table.store(Arc::clone(&self.router.table));
     }
 
     /// Returns the Ingress whose route serves a request, or `404`.
@@ -185,5 +186,17 @@ async fn claiming_the_host_of_an_auth_service_does_not_intercept_its_checks() {
         fixture.claim(site(claimant, &[], "login.example", "/"));
         let mut keys = fixture.router.table.backends.keys();
         assert_eq!(keys.any(|key| matches!(key.destination, Destination::Host { .. })), is_resolved_by_dns);
+    }
+}
+
+#[tokio::test]
+async fn alias_of_a_redirect_gives_another_namespace_neither_traffic_nor_a_certificate() {
+    for host in ["www.shop.test", "*.shop.test"] {
+        let mut fixture = Fixture::start().await;
+        fixture.claim(site("shop/web", &[("from-to-www-redirect", "true")], "shop.test", "/"));
+        fixture.claim(site("lab/web", &[(TLS_ISSUER, "cluster-ca")], host, "/"));
+        assert_eq!(fixture.served_by("www.shop.test", "/"), "404", "{host}");
+        assert_eq!(fixture.get("www.shop.test", "/").await, "308", "{host}");
+        assert!(requests(&fixture.snapshot, Issuer::ClusterCa).0.is_empty(), "{host}");
     }
 }

@@ -409,3 +409,23 @@ fn tls_secret(namespace: &str) -> Value {
     secret["data"]["tls.key"] = json!(BASE64.encode(b"key"));
     secret
 }
+
+#[tokio::test]
+async fn ingress_over_the_limit_keeps_its_requests_from_open_paths() {
+    let mut fixture = with_backends().await;
+    fixture.put(ingress(
+        "open",
+        &[],
+        &[["shop.test", "Prefix", "/api/v1", "a"], ["shop.test", "Prefix", "/shop", "a"]],
+    ));
+    let large: Vec<String> = (0..5).map(|index| format!("/large{index}(a{{100}}){{100}}")).collect();
+    let mut rules = vec![["shop.test", "ImplementationSpecific", "/api/v[0-9]+/admin", "b"]];
+    rules.extend(large.iter().map(|path| ["shop.test", "ImplementationSpecific", path, "b"]));
+    fixture.put(ingress("admin", &[REGEX, PRIVATE], &rules));
+    assert_eq!(fixture.get("shop.test", "/api/v1/admin").await, "503");
+    assert_eq!(fixture.get("shop.test", "/shop").await, "a /shop");
+
+    fixture.put(ingress("admin", &[REGEX, PRIVATE], &rules[..5]));
+    assert_eq!(fixture.get("shop.test", "/api/v1/admin").await, "403");
+    assert_eq!(fixture.get("shop.test", "/api/v1/items").await, "a /api/v1/items");
+}

@@ -10,27 +10,37 @@ type Pattern = (&'static [&'static str], FailureCause);
 
 const DISK_FULL: Pattern = (&["no space left"], FailureCause::DiskFull);
 
+/// The lowercase substrings of which a pull's error must contain one, the cause that they indicate, and
+/// the message that replaces the engine's.
+type PullPattern = (&'static [&'static str], Option<FailureCause>, &'static str);
+
 /// Network errors precede the registry's responses, because they can contain the same words, as in
 /// `dial tcp: connect: permission denied`.
-const PULL: &[Pattern] = &[
-    DISK_FULL,
-    (&["connection refused"], FailureCause::RegistryUnreachable),
-    (&["no such host"], FailureCause::RegistryUnreachable),
-    (&["dial tcp"], FailureCause::RegistryUnreachable),
-    (&["client.timeout"], FailureCause::RegistryUnreachable),
-    (&["handshake timeout"], FailureCause::RegistryUnreachable),
-    (&["i/o timeout"], FailureCause::RegistryUnreachable),
-    (&["deadline exceeded"], FailureCause::RegistryUnreachable),
-    (&["no matching manifest"], FailureCause::PlatformNotFound),
-    (&["no match for platform"], FailureCause::PlatformNotFound),
-    (&["manifest unknown"], FailureCause::ImageNotFound),
-    (&["not found"], FailureCause::ImageNotFound),
-    (&["no basic auth"], FailureCause::CredentialsMissing),
-    (&["unauthorized"], FailureCause::CredentialsRejected),
-    (&["denied"], FailureCause::PullAccessDenied),
-    (&["http response to https"], FailureCause::RegistryWithoutTls),
-    (&["certificate"], FailureCause::RegistryCertificate),
+const PULL: &[PullPattern] = &[
+    (DISK_FULL.0, Some(FailureCause::DiskFull), "no space left on device"),
+    (&["connection refused"], Some(FailureCause::RegistryUnreachable), "connection refused by the registry"),
+    (&["no such host"], Some(FailureCause::RegistryUnreachable), "the registry's name does not resolve: no such host"),
+    (
+        &["client.timeout", "handshake timeout", "i/o timeout", "deadline exceeded"],
+        Some(FailureCause::RegistryUnreachable),
+        "the connection to the registry timed out",
+    ),
+    (&["dial tcp"], Some(FailureCause::RegistryUnreachable), "failed to connect to the registry"),
+    (
+        &["no matching manifest", "no match for platform"],
+        Some(FailureCause::PlatformNotFound),
+        "no matching manifest for this node's platform",
+    ),
+    (&["manifest unknown", "not found"], Some(FailureCause::ImageNotFound), "not found: manifest unknown"),
+    (&["no basic auth"], Some(FailureCause::CredentialsMissing), "no basic auth credentials"),
+    (&["unauthorized"], Some(FailureCause::CredentialsRejected), "unauthorized: authentication is required"),
+    (&["denied"], Some(FailureCause::PullAccessDenied), "pull access denied, or the repository does not exist"),
+    (&["http response to https"], Some(FailureCause::RegistryWithoutTls), "the registry answered HTTPS with HTTP"),
+    (&["certificate"], Some(FailureCause::RegistryCertificate), "the registry's certificate is not trusted"),
+    (&["toomanyrequests", "too many requests"], None, "the registry's rate limit is exceeded"),
 ];
+
+const UNKNOWN_PULL_ERROR: &str = "the Docker Engine failed to pull the image: its message is in the node's log";
 
 const CONTAINER: &[Pattern] = &[
     (&["exec: \"", "permission denied"], FailureCause::CommandNotExecutable),
@@ -66,10 +76,16 @@ pub(super) fn is_image_damage(error: &RuntimeError) -> bool {
 }
 
 /// Classifies the error of an image pull. The engine uses status 404 for several causes.
+///
+/// The result has none of the engine's text. That quotes whatever a server has answered, and the
+/// image's name or its registry can make the engine ask a private service of the node.
 pub(super) fn pull_error(error: RuntimeError) -> RuntimeError {
-    match &error {
-        RuntimeError::Rejected(message) | RuntimeError::NotFound(message) => diagnose(message, PULL).unwrap_or(error),
-        _ => error,
+    let (RuntimeError::Rejected(message) | RuntimeError::NotFound(message)) = &error else { return error };
+    let lowercase = message.to_lowercase();
+    match PULL.iter().find(|(parts, ..)| parts.iter().any(|part| lowercase.contains(part))) {
+        Some((_, Some(cause), message)) => RuntimeError::diagnosed(*cause, *message),
+        Some((_, None, message)) => RuntimeError::Rejected((*message).to_owned()),
+        None => RuntimeError::Rejected(UNKNOWN_PULL_ERROR.to_owned()),
     }
 }
 
@@ -142,7 +158,17 @@ mod tests {
             [RuntimeError::Rejected("something new".into()), RuntimeError::NotFound("no command specified".into())];
         for error in errors {
             assert_eq!(container_error(error.clone()), error);
-            assert_eq!(pull_error(error.clone()), error);
+        }
+    }
+
+    #[test]
+    fn pull_error_does_not_quote_the_engine() {
+        let known = PULL.iter().flat_map(|(parts, ..)| parts.iter().copied());
+        for words in known.chain(["error parsing HTTP 403 response body"]) {
+            let message = format!("{words}: \"private-text\"");
+            for error in [RuntimeError::Rejected(message.clone()), RuntimeError::NotFound(message)] {
+                assert!(!pull_error(error).to_string().contains("private-text"), "{words}");
+            }
         }
     }
 
@@ -171,8 +197,7 @@ mod tests {
     #[test]
     fn pull_error_with_status_404_gets_a_cause() {
         let denied = "pull access denied for shop-web, repository does not exist or may require 'docker login'";
-        let expected = RuntimeError::diagnosed(FailureCause::PullAccessDenied, denied);
-        assert_eq!(pull_error(RuntimeError::NotFound(denied.to_owned())), expected);
+        assert_eq!(pull_error(RuntimeError::NotFound(denied.to_owned())).cause(), Some(FailureCause::PullAccessDenied));
     }
 
     #[test]

@@ -20,6 +20,7 @@ use quorate_runtime::{
     ProbeFailure, ProbeResult, RuntimeError,
     host::command::{ProbeOutput, kill},
 };
+use tokio::io::AsyncWriteExt as _;
 
 use crate::docker::{
     Docker, QUERY_TIMEOUT,
@@ -36,6 +37,8 @@ impl Docker {
         within: Duration,
     ) -> Result<ProbeResult, RuntimeError> {
         let config = ExecConfig {
+            // The engine would otherwise pass the command the node's `/dev/null`.
+            attach_stdin: Some(true),
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             cmd: Some(command.to_vec()),
@@ -54,7 +57,9 @@ impl Docker {
         let client = self.client().await?.with_timeout(QUERY_TIMEOUT);
         let mut written = ProbeOutput::default();
         let ended = async {
-            if let StartExecResults::Attached { mut output, .. } = started {
+            if let StartExecResults::Attached { mut output, mut input } = started {
+                // This fails only if the command has ended and the engine has closed the connection.
+                let _ = input.shutdown().await;
                 while let Some(Ok(part)) = output.next().await {
                     written.append(&part.into_bytes());
                 }

@@ -11,6 +11,7 @@ pub(super) mod ledger;
 pub(crate) mod ownership_tag;
 mod partial;
 mod pull_progress;
+mod registry_address;
 mod verify;
 
 use std::{collections::BTreeSet, io, path::Path, time::Duration};
@@ -25,7 +26,10 @@ use bollard::{
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
 use quorate_image::archive::{self, ArchivedImage};
 use quorate_proto::{error, rpc::image::ImageName};
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 use tokio_util::{
     io::{StreamReader, SyncIoBridge},
     task::TaskTracker,
@@ -84,6 +88,7 @@ impl Docker {
         credentials: &[Credentials],
         progress_sender: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError> {
+        registry_address::check(reference)?;
         let transfer = self.begin_transfer().await?;
         let pulled = Box::pin(self.pull_intact(reference, credentials, progress_sender, &transfer)).await;
         self.end_transfer(transfer).await;
@@ -167,11 +172,21 @@ impl Docker {
         let options = CreateImageOptionsBuilder::new().from_image(&convert::tagged(reference)).build();
         let client = self.client().await?;
         let mut progress = client.create_image(Some(options), None, credentials.map(convert::login)).boxed();
+        let mut advanced_at = Instant::now();
         loop {
             let idle_timeout = layers.idle_timeout();
-            match tokio::time::timeout(idle_timeout, progress.next()).await {
-                Ok(Some(Ok(step))) => _ = progress_sender.send_replace(layers.update(&step)),
-                Ok(Some(Err(error))) => return Err(diagnose::pull_error(self.map_error(&error, "pulling an image"))),
+            match tokio::time::timeout_at(advanced_at + idle_timeout, progress.next()).await {
+                Ok(Some(Ok(step))) => {
+                    progress_sender.send_replace(layers.update(&step));
+                    if layers.has_advanced(&step) {
+                        advanced_at = Instant::now();
+                    }
+                }
+                Ok(Some(Err(error))) => {
+                    let error = self.map_error(&error, "pulling an image");
+                    tracing::warn!(image = reference, error = error.to_string(), "the Docker Engine failed to pull");
+                    return Err(diagnose::pull_error(error));
+                }
                 Ok(None) if layers.downloaded_all() => return Ok(LayerOrigin::Trusted),
                 Ok(None) => return Ok(LayerOrigin::Unknown),
                 Err(_) => return Err(timeout(&format!("waiting for pull progress of {reference}"), idle_timeout)),

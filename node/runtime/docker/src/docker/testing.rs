@@ -75,6 +75,7 @@ impl TestEngine {
             devices: vec![dir.path().join("cdi")],
             seccomp: dir.path().join("seccomp"),
             logs: dir.path().join("log"),
+            copy_program: quorate_runtime::testing::copy::program(dir.path()),
         };
         let runtime = Arc::new(docker(config.clone()));
         let busybox = std::fs::read(BUSYBOX).expect("the Debian package busybox-static is needed");

@@ -47,6 +47,7 @@ fn mock_config(dir: &Path) -> Config {
         devices: vec![],
         seccomp: dir.join("seccomp"),
         logs: dir.join("log"),
+        copy_program: dir.join("copy-files"),
     }
 }
 

@@ -55,6 +55,12 @@ pub(super) fn v2_directory(groups: &[ProcessCGroup], mounts: &[MountInfo]) -> Op
     find_directory(group, mounts, |mount| mount.fs_type == "cgroup2")
 }
 
+/// Returns the directories of a process's cgroups in all mounted hierarchies that have controllers.
+pub(super) fn directories(groups: &[ProcessCGroup], mounts: &[MountInfo]) -> Vec<PathBuf> {
+    let v1 = groups.iter().filter_map(|group| v1_directory(group.controllers.first()?, groups, mounts));
+    v1.chain(v2_directory(groups, mounts)).collect()
+}
+
 fn find_directory(
     group: &ProcessCGroup,
     mounts: &[MountInfo],

@@ -22,7 +22,9 @@ pub fn run<'a>(
     tls: &'a dyn Tls,
 ) -> BoxFuture<'a, ProbeResult> {
     Box::pin(async move {
-        let target = |host: &Option<String>| host.clone().unwrap_or_else(|| address.to_string());
+        // Pod Security takes an empty host for the pod's own address, and forbids any other.
+        let target =
+            |host: &Option<String>| host.clone().filter(|host| !host.is_empty()).unwrap_or_else(|| address.to_string());
         let attempt = async {
             match check {
                 ProbeHandler::Http { tls: encrypted, host, port, path, headers, any_status } => {
@@ -78,6 +80,13 @@ mod tests {
         let why = run(Ipv4Addr::LOCALHOST, &check("till"), WAIT, &FakeTls).await.unwrap_err();
         assert_eq!(why.to_string(), "error: health rpc probe failed: the call ended with status 5: unknown service");
         server.abort();
+    }
+
+    #[tokio::test]
+    async fn empty_host_is_the_pod() {
+        let (_listener, port) = listen().await;
+        let check = ProbeHandler::Tcp { host: Some(String::new()), port };
+        assert_eq!(run(Ipv4Addr::LOCALHOST, &check, WAIT, &FakeTls).await.unwrap(), None);
     }
 
     #[tokio::test]

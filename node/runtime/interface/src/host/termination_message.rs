@@ -29,10 +29,20 @@ pub fn log_options() -> LogOptions {
     LogOptions { tail: Some(MAX_LOG_LINES), ..LogOptions::default() }
 }
 
+/// Returns the directory of a pod's message files.
+fn directory(dir: &Path, uid: &str) -> io::Result<PathBuf> {
+    // Volume names never start with a dot.
+    Ok(volume::pod_dir(dir, uid)?.join(".ended"))
+}
+
 /// Returns the path of one attempt's message file.
 fn path(dir: &Path, uid: &str, name: &str, attempt: u32) -> io::Result<PathBuf> {
-    // Volume names never start with a dot.
-    Ok(volume::pod_dir(dir, uid)?.join(".ended").join(format!("{}-{attempt}", volume::component(name)?)))
+    Ok(directory(dir, uid)?.join(format!("{}-{attempt}", volume::component(name)?)))
+}
+
+/// Returns the disk usage of a pod's message files, including those of containers that have exited.
+pub fn usage(dir: &Path, uid: &str) -> io::Result<u64> {
+    volume::disk_usage::directory_usage(directory(dir, uid)?)
 }
 
 /// Creates an empty message file that any container user can write.
@@ -114,6 +124,17 @@ mod tests {
         let left = |attempt| read(dir.path(), "u", "web", attempt);
         assert_eq!([2, 3, 4].map(left), ["", "why", "why"]);
         assert_eq!(fs::read_dir(dir.path().join("pods/u/.ended")).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn usage_has_the_files_of_all_attempts() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(usage(dir.path(), "u").unwrap(), 0);
+        for attempt in 0..2 {
+            let container = ContainerSpec { name: "web".into(), uid: "u".into(), attempt, ..ContainerSpec::default() };
+            fs::write(create(dir.path(), &container).unwrap(), vec![1; 1 << 20]).unwrap();
+        }
+        assert!(usage(dir.path(), "u").unwrap() >= 2 << 20);
     }
 
     #[test]

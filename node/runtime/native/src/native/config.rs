@@ -47,6 +47,8 @@ pub struct Config {
     pub logs: PathBuf,
     /// Directories with CDI specifications.
     pub devices: Vec<PathBuf>,
+    /// The running `quorate` binary, whose hidden command `copy-files` copies as a container's user.
+    pub copy_program: PathBuf,
     /// How images are pulled.
     pub pulls: PullConfig,
 }

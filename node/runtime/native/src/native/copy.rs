@@ -3,23 +3,26 @@
 //! Invariant: archives are streamed and never buffered completely. Files that are written to the
 //! mounts of a stopped container are on disk when the upload ends.
 
-mod thread;
-pub(super) mod view;
+mod view;
 
 use std::{io, path::Path};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
-use quorate_proto::error::chain;
 use quorate_runtime::{
-    RuntimeError,
-    host::{blocking, upload_stream},
+    CopyRights, RuntimeError,
+    host::{
+        blocking,
+        container_root::run_isolated,
+        copy::{extraction_error, path_error},
+        upload_stream,
+    },
 };
-use quorate_tar::{UnpackError, container::extract_into, pack::Source};
+use quorate_tar::{container::extract_into, pack::Source};
 use rustix::fs::OFlags;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
-use self::view::View;
+use self::view::{Bundle, NodeFiles, View, create_files_as_root_of};
 use super::{Native, error::Context as _};
 
 impl Native {
@@ -27,69 +30,76 @@ impl Native {
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        let view = self.view(id).await?;
-        let path = view.absolute(path);
-        let (view, source) = blocking(move || {
-            let source = Source::find(&view.root, &path).map_err(|error| path_error(&path, &error))?;
-            Ok((view, source))
-        })
-        .await?;
-        let archive = upload_stream::produce(move |output| {
-            // The view keeps the mounts below the source attached.
-            let _view = view;
-            source.pack(output).map(drop)
-        });
-        Ok(archive.map_err(|error| RuntimeError::Rejected(format!("failed to read {error}"))).boxed())
+        match self.view(id, path, rights).await? {
+            (View::User(files), path) => files.download(&self.config.copy_program, path).await,
+            (View::Node(files), path) => download_as_node(files, path).await,
+        }
     }
 
     pub(super) async fn upload_files(
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
-        let view = self.view(id).await?;
-        let path = view.absolute(path);
-        let input = SyncIoBridge::new(StreamReader::new(archive));
-        blocking(move || {
-            view.root.locate(path.as_bytes(), OFlags::DIRECTORY).map_err(|errno| path_error(&path, &errno.into()))?;
-            let extracted = thread::run_isolated(|| {
-                thread::create_files_as_root_of(view.root.id_map)?;
-                Ok(extract_into(&view.root, &path, input, view.owner))
-            });
-            extracted.context("write files as the container's root")?.map_err(|error| extraction_error(&error))?;
-            view.sync(Path::new(&path))
-        })
-        .await
+        match self.view(id, path, rights).await? {
+            (View::User(files), path) => files.upload(&self.config.copy_program, path, archive).await,
+            (View::Node(files), path) => upload_as_node(files, path, archive).await,
+        }
     }
 
-    async fn view(&self, id: &str) -> Result<View, RuntimeError> {
-        self.with_container(id, |containers, id| {
+    /// Returns a container's files, and `path` as an absolute path.
+    async fn view(&self, id: &str, path: &str, rights: CopyRights) -> Result<(View, String), RuntimeError> {
+        let path = path.to_owned();
+        self.with_container(id, move |containers, id| {
             let entry = containers.get(id)?;
-            let bundle = containers.config.bundle(id);
-            match containers.main_pid(&entry) {
-                Ok(pid) => View::of_running(id, &bundle, pid),
-                Err(RuntimeError::Rejected(_)) => View::of_stopped(id, &bundle),
-                Err(error) => Err(error),
-            }
+            let bundle = Bundle::read(&containers.config.bundle(id))?;
+            let path = bundle.absolute(&path);
+            let view = match containers.main_pid(&entry) {
+                Ok(pid) => View::of_running(id, &bundle, pid)?,
+                Err(RuntimeError::Rejected(_)) => View::of_stopped(id, bundle, rights)?,
+                Err(error) => return Err(error),
+            };
+            Ok((view, path))
         })
         .await
     }
 }
 
-fn path_error(path: &str, error: &io::Error) -> RuntimeError {
-    match error.kind() {
-        io::ErrorKind::NotFound => RuntimeError::NotFound(format!("{path:?} does not exist in the container")),
-        _ => RuntimeError::Rejected(format!("failed to open {path:?} in the container: {error}")),
-    }
+async fn download_as_node(
+    files: NodeFiles,
+    path: String,
+) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
+    let (files, source) = blocking(move || {
+        let source = Source::find(&files.root, &path).map_err(|error| path_error(&path, &error))?;
+        Ok((files, source))
+    })
+    .await?;
+    let archive = upload_stream::produce(move |output| {
+        // This keeps the mounts below the source attached.
+        let _files = files;
+        source.pack(output).map(drop)
+    });
+    Ok(archive.map_err(|error| RuntimeError::Rejected(format!("failed to read {error}"))).boxed())
 }
 
-/// Replaces the messages that speak of an image's layer.
-fn extraction_error(error: &UnpackError) -> RuntimeError {
-    RuntimeError::Rejected(match error {
-        UnpackError::Read(source) => format!("failed to receive the archive: {}", chain(source)),
-        UnpackError::Format { offset, source } => format!("the archive is invalid at byte {offset}: {source}"),
-        other => chain(other),
+async fn upload_as_node(
+    files: NodeFiles,
+    path: String,
+    archive: BoxStream<'static, io::Result<Bytes>>,
+) -> Result<(), RuntimeError> {
+    let input = SyncIoBridge::new(StreamReader::new(archive));
+    blocking(move || {
+        files.root.locate(path.as_bytes(), OFlags::DIRECTORY).map_err(|errno| path_error(&path, &errno.into()))?;
+        let extracted = run_isolated(|| {
+            create_files_as_root_of(files.root.id_map)?;
+            Ok(extract_into(&files.root, &path, input, None))
+        });
+        extracted.context("write files as the container's root")?.map_err(|error| extraction_error(&error))?;
+        files.sync(Path::new(&path))
     })
+    .await
 }

@@ -225,6 +225,8 @@ impl Containers {
     /// Runs the OCI runtime's `create`, unless an attachment or an earlier daemon has done so.
     fn ensure_process(&self, entry: &Entry, workload: &Workload, monitor: &Monitor) -> Result<(), RuntimeError> {
         let id = &entry.record.id;
+        // A monitor of an earlier release uses a pipe only if asked for stdin, which is then closed from here.
+        let must_close_stdin = !monitor.always_pipes_stdin() && !workload.stdin && !workload.terminal;
         let container = ContainerConfig {
             id: id.clone(),
             runtime: workload.runtime.clone(),
@@ -235,18 +237,26 @@ impl Containers {
             rotation: LogRotation::default(),
             memory_cgroup: Some(self.cgroups.directory("memory", &entry.record.cgroup())),
             terminal: workload.terminal,
-            stdin: workload.stdin,
-            stdin_once: workload.stdin_once,
+            stdin: workload.stdin || must_close_stdin,
+            stdin_once: workload.stdin_once || must_close_stdin,
         };
         if container.record.exists() {
-            return self.wait_while(id, ContainerState::Creating);
+            self.wait_while(id, ContainerState::Creating)?;
+        } else {
+            monitor.create(&container).map_err(monitor_failure)?;
+            let uncompiled_filter = entry.state.lock().uncompiled_filter.take();
+            if let Some(key) = uncompiled_filter {
+                self.seccomp_cache.learn(key, &self.config.state_root(&workload.runtime).join(id));
+            }
         }
-        monitor.create(&container).map_err(monitor_failure)?;
-        let uncompiled_filter = entry.state.lock().uncompiled_filter.take();
-        if let Some(key) = uncompiled_filter {
-            self.seccomp_cache.learn(key, &self.config.state_root(&workload.runtime).join(id));
+        if !must_close_stdin {
+            return Ok(());
         }
-        Ok(())
+        match monitor.attach(id, true).and_then(|(mut input, _output)| input.close()) {
+            // An earlier daemon has started the container, and it has exited.
+            Err(MonitorError::Failed { kind: FailureKind::NotFound, .. }) => Ok(()),
+            closed => closed.map_err(monitor_failure),
+        }
     }
 
     fn wait_while(&self, id: &str, state: ContainerState) -> Result<(), RuntimeError> {

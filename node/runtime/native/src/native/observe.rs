@@ -21,7 +21,7 @@ use super::{
     cgroup::pause_name,
     containers::{Containers, Entry, State, Survivors},
     error::Context as _,
-    logs, mounts,
+    logs, mounts, pod_files,
     record::{End, KILLED_CODE, Kind, Record, Status, Workload},
     root,
 };
@@ -249,9 +249,16 @@ impl Containers {
     pub(super) fn usage(&self, uid: &str) -> Result<StorageUsage, RuntimeError> {
         let volumes = disk_usage::volume_usage(&self.config.dir, uid)
             .context(format_args!("measure the volumes of pod {uid}"))?;
-        let mut usage = StorageUsage { volumes, ..StorageUsage::default() };
+        let message_files = termination_message::usage(&self.config.dir, uid)
+            .context(format_args!("measure the termination messages of pod {uid}"))?;
+        let mut usage = StorageUsage { volumes, message_files, ..StorageUsage::default() };
         for entry in self.all().iter().filter(|entry| entry.record.pod.uid == uid) {
-            let (id, Kind::Workload(workload)) = (&entry.record.id, &entry.record.kind) else { continue };
+            let id = &entry.record.id;
+            let Kind::Workload(workload) = &entry.record.kind else {
+                usage.etc_files += pod_files::usage(&self.config.bundle(id))
+                    .context(format_args!("measure the files in /etc of pod {uid}"))?;
+                continue;
+            };
             if self.is_running(entry) {
                 let mut bytes = disk_usage::log_usage(&self.config.log(id)).unwrap_or(0);
                 for directory in [root::UPPER, mounts::ANONYMOUS_VOLUMES] {

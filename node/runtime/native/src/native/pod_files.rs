@@ -11,7 +11,7 @@ use std::{
 use nix::mount::{MsFlags, mount};
 use quorate_runtime::{
     SandboxSpec,
-    host::{etc_hosts, node_file, resolv_conf},
+    host::{etc_hosts, node_file, resolv_conf, volume::disk_usage},
 };
 
 use super::config::Config;
@@ -42,6 +42,11 @@ pub(super) fn create(
     fs::create_dir(&shared_memory)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     Ok(mount(Some("shm"), &shared_memory, Some("tmpfs"), flags, Some("mode=1777,size=64m"))?)
+}
+
+/// Returns the disk usage of the files in a sandbox's directory. The shared memory counts as memory.
+pub(super) fn usage(directory: &Path) -> io::Result<u64> {
+    ETC_FILES.into_iter().map(|name| disk_usage::directory_usage(directory.join(name))).sum()
 }
 
 fn hosts(config: &Config, sandbox: &SandboxSpec, address: Option<Ipv4Addr>) -> io::Result<String> {

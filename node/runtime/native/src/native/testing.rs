@@ -125,6 +125,7 @@ impl TestNode {
             seccomp: dir.path().join("seccomp"),
             logs: dir.path().join("log"),
             devices: vec![dir.path().join("cdi")],
+            copy_program: quorate_runtime::testing::copy::program(dir.path()),
             pulls: pull_config(dir.path()),
         };
         fs::create_dir(&config.dir).unwrap();

@@ -15,3 +15,9 @@ const IDLE: &str = "exec busybox sleep 600";
 fn pull_process() {
     serve_pull();
 }
+
+#[test]
+#[ignore = "the process of other tests' copies"]
+fn copy_process() {
+    quorate_runtime::host::copy::serve();
+}

@@ -29,6 +29,7 @@ fn mirrors_have_their_own_settings_and_paths() {
         falls_back_to_http: false,
         ca_file: ca_file.map(PathBuf::from),
         is_mirror: true,
+        is_unrestricted: true,
     };
     let expected = [
         mirror("cache.example.com", "library/web", Transport::Https, Some("/etc/quorate/certs/ca.pem")),

@@ -95,7 +95,7 @@ async fn content_that_differs_from_its_digest_is_refused() {
     let changed = faulty_layer(|_, _| Reply::new(200, Layer::named("b").blob));
     node.fails(&changed.image_name(), Cause::Other, "expected content with digest").await;
     let longer = faulty_layer(|_, _| Reply::new(200, vec![0; 5000]));
-    node.fails(&longer.image_name(), Cause::Other, "5000 bytes, but the manifest implies 2048").await;
+    node.fails(&longer.image_name(), Cause::Other, "not the 2048 bytes that the manifest implies").await;
     let endless = faulty_layer(|_, reply| reply.ending(Ending::Endless));
     node.fails(&endless.image_name(), Cause::Other, "not of its declared size of 2048 bytes").await;
 
@@ -111,18 +111,17 @@ async fn content_that_differs_from_its_digest_is_refused() {
 
     let other_manifest = Server::registry(&image, |_, reply| reply);
     let pinned = format!("{}@{}", other_manifest.image_name(), digest_of(&Image::with_files(&["b"]).manifest));
-    node.fails(&pinned, Cause::Other, "Invalid digest").await;
+    node.fails(&pinned, Cause::Other, "a manifest that does not have the digest sha256:").await;
 }
 
 #[tokio::test]
 async fn oversized_responses_name_the_limit() {
     let node = Node::new();
     let large = faulty_manifest(|| Reply::new(200, vec![b' '; 5 << 20]));
-    node.fails(&large.image_name(), Cause::Other, "the limit is 4194304").await;
     let endless_manifest = faulty_manifest(|| Reply::new(200, "").ending(Ending::Endless));
     let endless_error = faulty_manifest(|| Reply::new(500, "").ending(Ending::Endless));
     let endless_blob_error = faulty_layer(|_, _| Reply::new(404, "").ending(Ending::Endless));
-    for registry in [endless_manifest, endless_error, endless_blob_error] {
+    for registry in [large, endless_manifest, endless_error, endless_blob_error] {
         node.fails(&registry.image_name(), Cause::Other, "a token or an error is 4194304 bytes").await;
     }
 
@@ -138,11 +137,11 @@ async fn responses_have_the_causes_that_they_have_with_docker() {
     type Answer = fn() -> Reply;
     let cases: [(Answer, Cause, &str); 8] = [
         (|| Reply::error(404, "MANIFEST_UNKNOWN"), Cause::NotFound, "not found: manifest_unknown"),
-        (|| Reply::new(404, "<html>\n\x1b[1mNo"), Cause::NotFound, "not found: <html> [1mNo"),
+        (|| Reply::new(404, "<html>\n\x1b[1mNo"), Cause::NotFound, "not found: status 404"),
         (|| Reply::error(401, "UNAUTHORIZED"), Cause::LoginMissing, "authentication is required"),
         (|| Reply::error(403, "DENIED"), Cause::AccessDenied, "access is denied"),
         (|| Reply::error(429, "TOOMANYREQUESTS"), Cause::Other, "the rate limit is exceeded"),
-        (|| Reply::new(502, "bad ".repeat(100_000)), Cause::Other, "status 502: bad"),
+        (|| Reply::new(502, "bad ".repeat(100_000)), Cause::Other, "the server failed: status 502"),
         (|| Reply::new(200, "<html>"), Cause::Other, "failed to parse the manifest"),
         (|| Reply::new(200, r#"{"schemaVersion": 1}"#), Cause::Other, "schema version 1"),
     ];

@@ -9,6 +9,13 @@ use data_encoding::BASE64;
 use serde_json::json;
 
 use super::*;
+use crate::token::jwt;
+
+/// Returns a token in the format of real token servers.
+fn token(user: &str, generation: usize) -> String {
+    let grant = json!({"type": "repository", "name": "shop/web", "actions": ["pull"]});
+    jwt(&json!({"sub": user, "jti": generation, "access": [grant]}))
+}
 
 fn basic(username: &str, password: &str) -> String {
     format!("Basic {}", BASE64.encode(format!("{username}:{password}").as_bytes()))
@@ -31,13 +38,13 @@ impl TokenRegistry {
                 Some(given) => ["owner", "guest"].into_iter().find(|user| basic(user, "secret") == given),
             };
             let Some(user) = user else { return Reply::new(401, "wrong password") };
-            Reply::new(200, json!({"access_token": format!("{user}-{}", issued.load(Ordering::SeqCst))}).to_string())
+            Reply::new(200, json!({"access_token": token(user, issued.load(Ordering::SeqCst))}).to_string())
         });
         let challenge = format!("Bearer realm=\"http://{}/token\",service=\"test\"", tokens.address);
         let image = Image::with_files(&["a"]);
         let config = image.id.to_string();
         let registry = Server::registry(&image, move |call, reply| {
-            let valid = format!("Bearer {reader}-{}", generation.load(Ordering::SeqCst));
+            let valid = format!("Bearer {}", token(reader, generation.load(Ordering::SeqCst)));
             if call.header("authorization") != Some(&valid) {
                 return Reply::error(401, "UNAUTHORIZED").header("WWW-Authenticate", &challenge);
             }
@@ -56,7 +63,7 @@ async fn logins_are_tried_in_order_and_an_expired_token_is_renewed() {
     node.fails(&name, Cause::AccessDenied, "access is denied").await;
     node.add_login("owner", "wrong");
     node.add_login("guest", "secret");
-    node.fails(&name, Cause::LoginRejected, "the token server refused: wrong password").await;
+    node.fails(&name, Cause::LoginRejected, "the token server refused: status 401").await;
 
     let earlier = private.tokens.calls("").len();
     node.add_login("owner", "secret");

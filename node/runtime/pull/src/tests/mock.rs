@@ -63,7 +63,8 @@ impl Reply {
     }
 
     pub(super) fn error(status: u16, code: &str) -> Self {
-        Self::new(status, json!({"errors": [{"code": code, "message": code.to_lowercase()}]}).to_string())
+        let document = json!({"errors": [{"code": code, "message": code.to_lowercase()}]});
+        Self::new(status, document.to_string()).header("Docker-Distribution-Api-Version", "registry/2.0")
     }
 
     pub(super) fn header(self, name: &str, value: &str) -> Self {

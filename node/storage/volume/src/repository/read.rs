@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use futures_util::future::BoxFuture;
 use quorate_process::{Program, one_line};
 use serde::Deserialize;
 use tokio::{
@@ -11,7 +12,6 @@ use tokio::{
 };
 
 use super::{Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, UNOBSERVED_TIMEOUT, command::Limit};
-use crate::BoxFuture;
 
 /// The shortest time between two measurements of a running restore.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use futures_util::future::BoxFuture;
 use quorate_proto::rpc::volume::Progress;
 use serde::Deserialize;
 use tokio::{io::AsyncRead, net::unix::pipe, time::sleep};
@@ -10,7 +11,7 @@ use super::{
     COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, cache,
     command::{Call, Limit},
 };
-use crate::{BoxFuture, error::VolumeError, space::Space};
+use crate::{error::VolumeError, space::Space};
 
 /// The free space that the cache must leave. It is less than the reserve of copies, so that a node
 /// whose disk is nearly full can still be backed up.

@@ -1,12 +1,17 @@
 //! Validation of the events that a worker or a witness reports, and the events for refusals (pure).
 //!
-//! Invariant: such a node's event names that node as its source, and is about its Node or about a pod
-//! that is bound to it.
+//! Invariant: such a node's event names that node as its source, and is about its Node, a pod that is
+//! bound to it, or the claim of one of its volumes.
 
 use std::collections::BTreeMap;
 
-use quorate_objects::{kinds::PODS, object::Object, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS},
+    object::Object,
+    snapshot::Snapshot,
+};
 use quorate_proto::kv::{key::Key, txn::Document};
+use quorate_storage::{persistent_volume, volume_space::UNMEASURED_REASON};
 use serde_json::{Value, json};
 
 use super::Refusal;
@@ -37,6 +42,14 @@ pub(super) fn rebuild(
     let involved = |field: &str| event["involvedObject"][field].as_str().unwrap_or_default();
     let about = match involved("kind") {
         "Node" => Some(node),
+        "PersistentVolumeClaim" if event["reason"] == UNMEASURED_REASON => {
+            let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(involved("namespace")), involved("name"));
+            let is_on_node = |claim: &&Object| {
+                let mut volumes = persistent_volume::on_node(snapshot, node);
+                volumes.any(|volume| volume.object.as_volume().claim_ref().uid() == Some(claim.uid()))
+            };
+            claim.map(|claim| &claim.object).filter(is_on_node)
+        }
         _ => {
             let pod = snapshot.find(&PODS, Some(involved("namespace")), involved("name")).map(|pod| &pod.object);
             pod.filter(|pod| pod.uid() == involved("uid") && pod.as_pod().node_name() == Some(node.name()))

@@ -79,7 +79,7 @@ fn key_that_names_an_algorithm_verifies_no_other() {
 fn claims_are_checked() {
     let now = wall().as_second();
     for (changes, expected) in [
-        (json!({"aud": ["other", "quorate"], "exp": now as f64 + 1.5, "nbf": now + 300}), ""),
+        (json!({"aud": ["other", "quorate"], "azp": "quorate", "exp": now as f64 + 1.5, "nbf": now + 300}), ""),
         (json!({"email_verified": true}), ""),
         (json!({"email_verified": "true"}), ""),
         (json!({"iss": format!("{ISSUER}/")}), "its issuer is `https://id.test/`"),
@@ -87,6 +87,15 @@ fn claims_are_checked() {
         (json!({"aud": "other"}), "not meant for the client `quorate`"),
         (json!({"aud": []}), "not meant for the client"),
         (json!({"aud": null}), "not meant for the client"),
+        (json!({"aud": ["quorate"]}), ""),
+        (json!({"aud": ["other", "quorate"]}), "several audiences, but no claim `azp`"),
+        (json!({"aud": ["other", "quorate"], "azp": "other"}), "its claim `azp` is `other`"),
+        (json!({"azp": "other"}), "issued to another client"),
+        (json!({"azp": ["quorate"]}), "the claim `azp` of the ID token must be a string"),
+        (json!({"sub": null}), "the claim `sub` of the ID token must be a string"),
+        (json!({"sub": ""}), "the claim `sub`"),
+        (json!({"sub": 7}), "the claim `sub`"),
+        (json!({"iat": null}), "the claim `iat` of the ID token must be a number"),
         (json!({"exp": now}), "has expired"),
         (json!({"exp": null}), "the claim `exp` of the ID token must be a number"),
         (json!({"nbf": "0"}), "the claim `nbf` of the ID token must be a number"),
@@ -106,6 +115,63 @@ fn claims_are_checked() {
         let message = verify_claims(&changes, &rules()).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(message.contains(expected) && message.is_empty() == expected.is_empty(), "{changes}: {message}");
     }
+}
+
+/// Verifies a token whose header has the type `typ`, if any.
+fn verify_typed(typ: Option<&str>, changes: &Value) -> Result<IdToken, TokenError> {
+    let signer = TestSigner::generate("EdDSA");
+    let mut header = json!({"alg": "EdDSA", "kid": "k1"});
+    json_patch::merge(&mut header, &json!({"typ": typ}));
+    verify(&signer.sign_with_header(&header, &claims(changes)), &rules(), &signer.keys(), wall())
+}
+
+#[test]
+fn id_tokens_in_the_shapes_of_common_providers_are_accepted() {
+    for (provider, typ, changes) in [
+        ("Keycloak", Some("JWT"), json!({"typ": "ID", "azp": "quorate", "sid": "s", "at_hash": "h", "acr": "1"})),
+        ("Dex", None, json!({"at_hash": "h", "federated_claims": {"connector_id": "ldap"}, "sub": "C".repeat(300)})),
+        ("Dex, with a peer", None, json!({"aud": ["peer", "quorate"], "azp": "quorate"})),
+        ("Google", Some("JWT"), json!({"azp": "quorate", "hd": "example.org", "email_verified": true})),
+        ("Entra", Some("JWT"), json!({"ver": "2.0", "tid": "t", "oid": "o", "nbf": 0, "roles": ["reader"]})),
+        ("Okta", None, json!({"ver": 1, "jti": "ID.x", "amr": ["pwd"], "idp": "i", "auth_time": 1})),
+        ("Auth0", Some("JWT"), json!({"sub": "auth0|7", "sid": "s", "nonce": "n"})),
+        ("Authentik", Some("JWT"), json!({"acr": "goauthentik.io/providers/oauth2/default", "auth_time": 1})),
+        ("Cognito", None, json!({"token_use": "id", "event_id": "e", "email_verified": "true"})),
+        ("Zitadel", Some("JWT"), json!({"aud": ["quorate", "project"], "azp": "quorate", "client_id": "quorate"})),
+        ("GitHub Actions", Some("JWT"), json!({"sub": "repo:a/b:ref:refs/heads/main", "event_name": "push"})),
+        ("an explicit type", Some("application/id_token+jwt"), json!({})),
+    ] {
+        assert_eq!(verify_typed(typ, &changes).map(drop), Ok(()), "{provider}");
+    }
+}
+
+#[test]
+fn other_tokens_of_the_provider_are_refused() {
+    let logout = json!({"events": {"http://schemas.openid.net/event/backchannel-logout": {}}});
+    for (typ, changes) in [
+        (Some("at+jwt"), json!({"client_id": "quorate"})),
+        (Some("application/AT+JWT"), json!({})),
+        (Some("application/okta-internal-at+jwt"), json!({})),
+        (Some("logout+jwt"), json!({})),
+        (Some("secevent+jwt"), json!({})),
+        (Some("token-introspection+jwt"), json!({})),
+        (Some("JWT"), logout.clone()),
+        (None, logout),
+        (Some("JWT"), json!({"typ": "Bearer", "azp": "quorate"})),
+        (Some("JWT"), json!({"typ": "Refresh"})),
+        (Some("JWT"), json!({"typ": "Logout"})),
+        (None, json!({"token_use": "access"})),
+    ] {
+        assert!(matches!(verify_typed(typ, &changes), Err(TokenError::NotAnIdToken(_))), "{typ:?} {changes}");
+    }
+}
+
+#[test]
+fn required_azp_selects_the_trusted_client() {
+    let rules = ClaimRules { required_claims: [("azp".to_owned(), "peer".to_owned())].into(), ..rules() };
+    assert!(verify_claims(&json!({"azp": "peer"}), &rules).is_ok());
+    assert_eq!(verify_claims(&json!({"azp": "other"}), &rules), Err(TokenError::AuthorizedParty("other".to_owned())));
+    assert!(verify_claims(&json!({"azp": "peer", "aud": "peer"}), &rules).is_err());
 }
 
 #[test]

@@ -180,7 +180,7 @@ fn access_control_warning(snapshot: &Snapshot, guest: &Object, host: &str, owner
 
 fn restricts_access(ingress: &Object) -> bool {
     // An Ingress with invalid options rejects all of its requests.
-    let Ok(options) = Options::parse(ingress) else { return true };
+    let Some(options) = Options::skim(ingress) else { return true };
     options.restricts_access()
 }
 

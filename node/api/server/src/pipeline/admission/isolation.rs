@@ -183,6 +183,28 @@ mod tests {
     }
 
     #[test]
+    fn ingress_over_the_limit_is_refused_but_a_stored_one_can_be_deleted() {
+        let mut manifest = annotated_ingress("use-regex", "true", "/");
+        let paths = &mut manifest["spec"]["rules"][0]["http"]["paths"];
+        let backend = paths[0]["backend"].clone();
+        let entry =
+            |index| json!({"path": format!("/{index}(a{{100}}){{100}}"), "pathType": "Prefix", "backend": backend});
+        *paths = (0..100).map(entry).collect();
+        manifest["metadata"]["finalizers"] = json!(["example.com/cleanup"]);
+
+        let mut world = TestCluster::new();
+        world.apply(&builtin_class()).unwrap();
+        let error = world.create(&manifest).unwrap_err();
+        assert!(error.because.contains("limit on the size of regular expressions"), "{error:?}");
+
+        manifest["metadata"]["namespace"] = json!("default");
+        world.put(manifest);
+        world.delete("ingress", "web", None).unwrap();
+        world.patch("ingress", "web", &json!({"metadata": {"finalizers": null}})).unwrap();
+        assert!(world.get("ingress", "web").is_none());
+    }
+
+    #[test]
     fn invalid_annotation_that_release_0_2_accepted_is_a_warning() {
         for (name, value) in [("limit-rps", "fast"), ("upstream-vhost", "$service_name"), ("x-forwarded-prefix", "/$1")]
         {

@@ -83,7 +83,7 @@ pub(super) fn password_secret_warnings(secret: &Object, snapshot: &Snapshot) -> 
         if !is_referenced || !ingress::is_builtin(&stored.object, snapshot) {
             continue;
         }
-        let auth = Options::parse(&stored.object).ok().and_then(|options| options.basic_auth);
+        let auth = Options::skim(&stored.object).and_then(|options| options.basic_auth);
         if let Some(auth) = auth.filter(|auth| auth.secret == secret.name()) {
             return password_warnings(&auth, secret);
         }

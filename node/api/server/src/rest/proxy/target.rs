@@ -11,7 +11,10 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
-use quorate_proto::error::Reason;
+use quorate_proto::{
+    address_scope::{LoopbackAccess, check_destination},
+    error::Reason,
+};
 use quorate_routing::endpoints::named_port;
 use serde_json::Value;
 
@@ -62,16 +65,15 @@ impl<'a> ProxyTarget<'a> {
         let found = snapshot.find(self.kind, Some(self.namespace), self.name);
         let object = &found.ok_or_else(|| not_found(&subject, self.kind, Some(self.namespace), self.name))?.object;
         let endpoint = if self.kind == &PODS { self.pod_port(object) } else { self.ready_pod(object, snapshot) };
-        let is_routable =
-            |address: &Ipv4Addr| !(address.is_loopback() || address.is_link_local() || address.is_unspecified());
-        let address = |pod: &Object| pod.text(&["status", "podIP"])?.parse().ok().filter(is_routable);
+        let is_allowed = |address: &Ipv4Addr| check_destination((*address).into(), LoopbackAccess::Denied).is_ok();
+        let address = |pod: &Object| pod.text(&["status", "podIP"])?.parse().ok().filter(is_allowed);
         let (host, port) =
             endpoint.and_then(|(pod, port)| Some((address(pod)?.to_string(), port))).ok_or_else(|| {
                 let because = format!("no endpoints available for port `{}`", truncate(self.port));
                 subject.error(Reason::Unavailable, because).hint("check the port's name, and that a pod is ready")
             })?;
         let security = if self.is_https { Security::Unverified } else { Security::None };
-        Ok(Destination { server_name: host.clone(), host, port, security })
+        Ok(Destination { server_name: host.clone(), host, port, security, is_chosen_by_tenant: true })
     }
 
     fn pod_port<'s>(&self, pod: &'s Object) -> Option<(&'s Object, u16)> {

@@ -103,3 +103,25 @@ fn migration_fails_if_the_second_copy_is_never_created() {
         assert_eq!(cluster.show(), ["db n1 Ready"]);
     }
 }
+
+#[test]
+fn migration_fails_if_the_quota_of_the_class_has_no_room_at_its_start_or_its_commit() {
+    let hard = json!({format!("{CLASS}.storageclass.storage.k8s.io/persistentvolumeclaims"): "0"});
+    let quota =
+        json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "few"}, "spec": {"hard": hard}});
+    let assert_failed = |cluster: &Cluster, id: &str| {
+        let error = cluster.operation(id).error.unwrap();
+        assert!(error.contains("exceeded quota: few"), "{error}");
+        assert_eq!(Slot::of(cluster.volume_of(DATA)), None);
+        assert_eq!(cluster.show(), ["db n1 Ready"]);
+    };
+    let mut cluster = local_database();
+    cluster.apply(quota.clone());
+    let id = cluster.start_operation(plan_migration(&cluster, CLASS));
+    assert_failed(&cluster, &id);
+
+    let (mut cluster, id, _) = migrating(Phase::Finishing);
+    cluster.apply(quota);
+    cluster.complete_step(&id);
+    assert_failed(&cluster, &id);
+}

@@ -208,3 +208,25 @@ fn one_namespace_cannot_displace_other_problems() {
     let summary = site.tracker.open_records().find(|record| record.problem.reason == MORE_PROBLEMS).unwrap();
     assert_eq!(summary.problem.cause, "there are too many problems to report each, and 975 are left out");
 }
+
+#[test]
+fn problem_of_another_namespace_is_near_the_top_of_a_long_message() {
+    let mut site = Site::new();
+    site.run(0..20, |_| {
+        let flood = (0..1000).map(|number| problem(Some("a"), &format!("p{number}")));
+        flood.chain([problem(Some("shop"), "web")]).collect()
+    });
+    // The summary of the problems beyond the limit comes first.
+    assert_eq!(site.messages[0].split(' ').nth(3), Some("+web"), "{:?}", site.messages);
+}
+
+#[test]
+fn resolved_problems_of_one_namespace_do_not_displace_those_of_another() {
+    let mut site = Site::new();
+    site.is_receiver_up = false;
+    site.run(0..20, |_| vec![problem(Some("shop"), "web")]);
+    site.run(20..1400, |second| vec![problem(Some("a"), &format!("p{}", second / 20))]);
+    site.is_receiver_up = true;
+    site.run(1400..1405, |_| Vec::new());
+    assert!(site.messages[0].contains(" -web "), "{:?}", site.messages);
+}

@@ -570,6 +570,7 @@ mod tests {
             devices: vec![],
             seccomp: "/var/lib/quorate/seccomp".into(),
             logs: "/var/log".into(),
+            copy_program: "/usr/bin/quorate".into(),
         }
     }
 

@@ -44,7 +44,7 @@ impl Docker {
     /// Returns a container's `/etc/passwd`, or an empty string if it has none.
     async fn read_passwd(&self, id: &str) -> Result<String, RuntimeError> {
         let mut archive = Vec::new();
-        let mut parts = self.download_files(id, PASSWD).await?;
+        let mut parts = self.download_with_engine(id, PASSWD).await?;
         while let Some(part) = parts.next().await {
             match part {
                 Ok(part) => archive.extend_from_slice(&part),

@@ -12,6 +12,9 @@ const DOWNLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Idle timeout after all layers are downloaded. The engine is silent while it finishes writing a
 /// large layer to a slow disk. Aborting then would repeat the download and time out again.
 const UNPACK_IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The bytes that a download must bring to restart the idle timeout. A registry that sends a trickle would
+/// otherwise hold the engine's few download slots for ever.
+const MIN_ADVANCE_BYTES: u64 = 64 << 10;
 
 /// Tracks the layers of one pull.
 #[derive(Debug, Default)]
@@ -23,6 +26,8 @@ pub(crate) struct LayerTracker {
     by_containerd: bool,
     /// Whether the engine already had one of the layers.
     has_reused: bool,
+    /// The downloaded bytes when they last restarted the idle timeout.
+    bytes_at_last_advance: u64,
 }
 
 impl LayerTracker {
@@ -48,6 +53,23 @@ impl LayerTracker {
             layers: self.known.len(),
             complete: self.known.values().filter(|(_, complete)| *complete).count(),
         }
+    }
+
+    /// Returns whether the message that was just applied restarts the idle timeout.
+    pub(crate) fn has_advanced(&mut self, step: &CreateImageInfo) -> bool {
+        if step.status.as_deref() != Some("Downloading") {
+            return true;
+        }
+        let bytes: u64 = self.known.values().map(|(bytes, _)| bytes).sum();
+        // After a retry, a layer starts again below the bytes that are counted for it.
+        let reported = step.progress_detail.as_ref().and_then(|detail| u64::try_from(detail.current?).ok());
+        let counted = step.id.as_ref().and_then(|id| self.known.get(id)).map(|(bytes, _)| *bytes);
+        let is_catching_up = reported.zip(counted).is_some_and(|(reported, counted)| reported < counted);
+        let has_advanced = is_catching_up || bytes >= self.bytes_at_last_advance + MIN_ADVANCE_BYTES;
+        if has_advanced {
+            self.bytes_at_last_advance = bytes;
+        }
+        has_advanced
     }
 
     /// Returns whether a finished pull downloaded every layer. For an image that it already has,
@@ -90,6 +112,19 @@ mod tests {
         after("b", "Downloading", Some(5));
         after("b", "Download complete", None);
         assert_eq!(after("b", "Extracting", Some(90)), PullProgress { bytes: 37, layers: 3, complete: 2 });
+    }
+
+    #[test]
+    fn trickle_does_not_restart_the_idle_timeout() {
+        let mut layers = LayerTracker::default();
+        let advances = [20, 40, 70_000, 70_020, 500].map(|current| {
+            let progress_detail = Some(ProgressDetail { current: Some(current), total: None });
+            let (id, status) = (Some("a".to_owned()), Some("Downloading".to_owned()));
+            let step = CreateImageInfo { id, status, progress_detail, ..CreateImageInfo::default() };
+            layers.update(&step);
+            layers.has_advanced(&step)
+        });
+        assert_eq!(advances, [false, false, true, false, true]);
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! Copying files to and from containers as tar archives.
 //!
-//! The engine reads and writes the files, so the container needs no `tar` binary.
+//! The container needs no `tar` binary. The engine copies as root and outside the container's cgroup, so
+//! it is used only for a container that is not running, and only if those rights are due.
 //!
 //! Invariant: archives are streamed and never buffered completely. Files that are written to the
 //! mounts of a stopped container are on disk when the upload ends.
 
-use std::{io, path::Path, time::Duration};
+use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
 
 use bollard::{
     models::ContainerInspectResponse,
@@ -13,11 +14,14 @@ use bollard::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
+use quorate_oci::{Accounts, Capabilities, CapabilitySet, UserRequest};
+use quorate_proto::error::chain;
 use quorate_runtime::{
-    RuntimeError,
+    CopyRights, RuntimeError,
     host::{
         blocking,
-        copy_owner::{self, Owner},
+        container_root::open_container_root,
+        copy::{Identity, UserFiles, stopped_upload_error},
         sync::sync_file_system,
     },
 };
@@ -33,10 +37,30 @@ impl Docker {
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
     ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
-        // Only a relative path requires inspecting the container.
-        let path = if path.starts_with('/') { path.to_owned() } else { absolute(path, &self.inspect(id).await?) };
-        let options = DownloadFromContainerOptionsBuilder::new().path(&path).build();
+        let container = self.inspect(id).await?;
+        let path = absolute(path, &container);
+        if let Some(files) = running_files(&container).await? {
+            return files.download(&self.config.copy_program, path).await;
+        }
+        if rights == CopyRights::User && !Privileges::of(&container)?.can_read_everything() {
+            return Err(RuntimeError::Rejected(
+                "the container is not running, and the Docker Engine would read its files with more rights than \
+                 its user has; wait until it runs, or read its volume with `quorate volume export`"
+                    .to_owned(),
+            ));
+        }
+        self.download_with_engine(id, &path).await
+    }
+
+    /// Reads an absolute path as root.
+    pub(crate) async fn download_with_engine(
+        &self,
+        id: &str,
+        path: &str,
+    ) -> Result<BoxStream<'static, Result<Bytes, RuntimeError>>, RuntimeError> {
+        let options = DownloadFromContainerOptionsBuilder::new().path(path).build();
         let socket = self.config.socket.clone();
         let archive = self.client().await?.download_from_container(id, Some(options));
         Ok(archive.map(move |part| part.map_err(|error| convert_error(&error, "reading files", &socket))).boxed())
@@ -46,15 +70,18 @@ impl Docker {
         &self,
         id: &str,
         path: &str,
+        rights: CopyRights,
         archive: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
         let container = self.inspect(id).await?;
         let path = absolute(path, &container);
+        if let Some(files) = running_files(&container).await? {
+            return files.upload(&self.config.copy_program, path, archive).await;
+        }
+        if rights == CopyRights::User {
+            return Err(stopped_upload_error());
+        }
         let options = UploadToContainerOptionsBuilder::new().path(&path).build();
-        let archive = match owner(&container).await? {
-            Some(owner) => copy_owner::with_owner(archive, owner),
-            None => archive,
-        };
         let client = self.client().await?.with_timeout(UPLOAD_TIMEOUT);
         let written = client.upload_to_container(id, Some(options), bollard::body_try_stream(archive)).await;
         written.map_err(|error| convert_error(&error, "writing files", &self.config.socket))?;
@@ -63,23 +90,67 @@ impl Docker {
     }
 }
 
-/// Returns the UID and GID of a container's main process. Returns `None` if the container has no
-/// configured user or is not running.
-async fn owner(container: &ContainerInspectResponse) -> Result<Option<Owner>, RuntimeError> {
-    let user = container.config.as_ref().and_then(|config| config.user.as_deref()).unwrap_or_default();
-    let pid = container.state.as_ref().and_then(|state| i32::try_from(state.pid?).ok());
-    let Some(pid) = pid.filter(|pid| !user.is_empty() && *pid > 0) else { return Ok(None) };
-    copy_owner::owner(pid).await
+/// The settings from which the engine derives the identity of a command in a container.
+struct Privileges {
+    /// `user` or `user:group`, by name or ID. It is the image's if the pod names none.
+    user: String,
+    groups: Vec<String>,
+    capabilities: Vec<&'static str>,
+}
+
+impl Privileges {
+    fn of(container: &ContainerInspectResponse) -> Result<Self, RuntimeError> {
+        let host = container.host_config.clone().unwrap_or_default();
+        let all = CapabilitySet::from_mask(u64::MAX);
+        let changes = Capabilities { add: host.cap_add.unwrap_or_default(), drop: host.cap_drop.unwrap_or_default() };
+        let capabilities = if host.privileged == Some(true) { Ok(all) } else { changes.resolve(all) };
+        Ok(Self {
+            user: container.config.as_ref().and_then(|config| config.user.clone()).unwrap_or_default(),
+            groups: host.group_add.unwrap_or_default(),
+            capabilities: capabilities.map_err(|error| RuntimeError::Rejected(chain(&error)))?.names(),
+        })
+    }
+
+    fn can_read_everything(&self) -> bool {
+        let is_root = matches!(self.user.split(':').next(), Some("" | "0" | "root"));
+        is_root && self.capabilities.iter().any(|name| matches!(*name, "CAP_DAC_OVERRIDE" | "CAP_DAC_READ_SEARCH"))
+    }
+
+    /// Looks up the user in the container, as the engine does for each command. Blocks.
+    fn identity(&self, root: &OwnedFd) -> Result<Identity, RuntimeError> {
+        let request = UserRequest { user: &self.user, groups: &self.groups, strict_groups: false };
+        let user = Accounts::read(root).and_then(|accounts| accounts.resolve(&request));
+        let user = user.map_err(|error| RuntimeError::Rejected(chain(&error)))?;
+        Ok(Identity {
+            uid: user.uid,
+            gid: user.gid,
+            groups: user.groups.into_iter().collect(),
+            capabilities: self.capabilities.iter().map(|name| (*name).to_owned()).collect(),
+        })
+    }
+}
+
+/// Returns the files of a container, or `None` if it is not running.
+async fn running_files(container: &ContainerInspectResponse) -> Result<Option<UserFiles>, RuntimeError> {
+    let Some(state) = container.state.as_ref().filter(|state| state.running == Some(true)) else { return Ok(None) };
+    let pid = state.pid.and_then(|pid| i32::try_from(pid).ok());
+    let Some((id, pid)) = container.id.clone().zip(pid) else {
+        return Err(RuntimeError::Rejected("the engine reports no process for the running container".to_owned()));
+    };
+    let privileges = Privileges::of(container)?;
+    blocking(move || {
+        let root = open_container_root(&id, pid)?;
+        let identity = privileges.identity(&root)?;
+        UserFiles::of_running(&id, pid, root, identity).map(Some)
+    })
+    .await
 }
 
 /// Returns the host paths of the mounts that an upload to `directory` may have changed.
 ///
-/// Only a stopped container has any. It has no program that could sync the files, and
-/// `quorate compose up` fills volumes through one.
+/// A stopped container has no program that could sync the files, and `quorate compose up` fills
+/// volumes through one.
 fn mounts_to_sync(container: &ContainerInspectResponse, directory: &Path) -> Vec<String> {
-    if container.state.as_ref().and_then(|state| state.running) == Some(true) {
-        return Vec::new();
-    }
     let changed = container.mounts.iter().flatten().filter(|mount| {
         let target = mount.destination.as_deref().map(Path::new);
         target.is_some_and(|target| target.starts_with(directory) || directory.starts_with(target))
@@ -105,12 +176,23 @@ mod tests {
     #[test]
     fn only_affected_mounts_of_a_stopped_container_are_synced() {
         let mounts = json!([{"Source": "/host/a", "Destination": "/v/a"}, {"Source": "/host/b", "Destination": "/b"}]);
-        let cases: [(bool, &str, &[&str]); 4] =
-            [(false, "/v", &["/host/a"]), (false, "/b/c", &["/host/b"]), (false, "/tmp", &[]), (true, "/v", &[])];
-        for (is_running, directory, expected) in cases {
-            let container = json!({"State": {"Running": is_running}, "Mounts": mounts});
-            let container: ContainerInspectResponse = serde_json::from_value(container).unwrap();
+        let container: ContainerInspectResponse = serde_json::from_value(json!({"Mounts": mounts})).unwrap();
+        let cases: [(&str, &[&str]); 3] = [("/v", &["/host/a"]), ("/b/c", &["/host/b"]), ("/tmp", &[])];
+        for (directory, expected) in cases {
             assert_eq!(mounts_to_sync(&container, Path::new(directory)), expected, "{directory}");
+        }
+    }
+
+    #[test]
+    fn only_root_with_its_capabilities_can_read_everything() {
+        for (user, host, expected) in [
+            ("", json!({}), true),
+            ("0:50", json!({"CapDrop": ["ALL"], "CapAdd": ["DAC_READ_SEARCH"]}), true),
+            ("root", json!({"CapDrop": ["ALL"]}), false),
+            ("1000", json!({"Privileged": true}), false),
+        ] {
+            let container = serde_json::from_value(json!({"Config": {"User": user}, "HostConfig": host})).unwrap();
+            assert_eq!(Privileges::of(&container).unwrap().can_read_everything(), expected, "{user} {host}");
         }
     }
 }

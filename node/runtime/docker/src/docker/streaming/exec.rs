@@ -7,6 +7,9 @@
 //! A command with a terminal is killed when the terminal disconnects. Other commands keep running,
 //! as with `kubectl exec`, so that closing a laptop does not abort a migration.
 //!
+//! A command without a terminal always gets a pipe for its input, which is closed if there is none. The
+//! engine would otherwise pass it the node's `/dev/null`.
+//!
 //! Invariant: at most [`BUFFER`] bytes of a process's output are buffered.
 
 use std::time::Duration;
@@ -26,7 +29,7 @@ use quorate_proto::{error, rpc::streaming::TerminalSize};
 use quorate_runtime::{Command, Output, Process, ProcessId, RuntimeError};
 use serde_json::Value;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, BufReader},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
     net::{UnixStream, unix::OwnedWriteHalf},
     runtime::Handle,
 };
@@ -53,8 +56,9 @@ type Reader = Box<dyn AsyncRead + Send + Unpin>;
 impl Docker {
     pub(crate) async fn start_exec(&self, id: &str, command: &Command) -> Result<Process, RuntimeError> {
         let options = &command.options;
+        let has_input = command.stdin && !options.is_detached;
         let config = ExecConfig {
-            attach_stdin: Some(command.stdin && !options.is_detached),
+            attach_stdin: Some(has_input || !command.tty),
             attach_stdout: Some(!options.is_detached),
             attach_stderr: Some(!options.is_detached),
             user: options.user.clone(),
@@ -70,12 +74,24 @@ impl Docker {
                 client.create_exec(id, config.clone()).await
             })
             .await?;
-        if options.is_detached {
+        if options.is_detached && command.tty {
             return self.start_detached(created.id).await;
         }
         let body = format!("{{\"Detach\":false,\"Tty\":{}}}", command.tty);
         let (reader, stdin) = self.hijack(&format!("/exec/{}/start", created.id), body).await?;
         let client = self.client().await?.with_timeout(QUERY_TIMEOUT);
+        let stdin: Box<dyn AsyncWrite + Send + Unpin> = if has_input || command.tty {
+            Box::new(stdin)
+        } else {
+            // This shuts down the writing half of the connection.
+            drop(stdin);
+            Box::new(tokio::io::sink())
+        };
+        if options.is_detached {
+            let started = tokio::time::timeout(QUERY_TIMEOUT, wait_for_start(&client, &created.id, reader)).await;
+            started.map_err(|_| timeout("starting a command", QUERY_TIMEOUT))??;
+            return Ok(detached_process(created.id));
+        }
         let exited = wait_for_exit_code(client.clone(), created.id.clone()).map_ok(Output::Exited);
         let mut terminal = command.tty.then(|| TerminalGuard {
             client,
@@ -87,18 +103,17 @@ impl Docker {
         let output = output_stream(reader, command.tty).chain(stream::once(exited));
         let output =
             output.inspect(move |item| terminal.iter_mut().for_each(|terminal| terminal.observe(item))).boxed();
-        Ok(Process { id: ProcessId::Command(created.id), stdin: Box::new(stdin), output })
+        Ok(Process { id: ProcessId::Command(created.id), stdin, output })
     }
 
-    /// Starts an exec instance in the background. The result has no output and ends at once.
+    /// Starts an exec instance in the background. The engine never closes the input of such an instance.
     async fn start_detached(&self, exec: String) -> Result<Process, RuntimeError> {
         let options = || Some(StartExecOptions { detach: true, ..StartExecOptions::default() });
         self.call("starting a command", QUERY_TIMEOUT, async |client| {
             client.start_exec(&exec, options()).await.map(drop)
         })
         .await?;
-        let output = stream::iter([Ok(Output::Exited(0))]).boxed();
-        Ok(Process { id: ProcessId::Command(exec), stdin: Box::new(tokio::io::sink()), output })
+        Ok(detached_process(exec))
     }
 
     pub(crate) async fn attach_main_process(&self, id: &str, stdin: bool) -> Result<Process, RuntimeError> {
@@ -149,6 +164,32 @@ impl Docker {
         let reader = std::io::Cursor::new(received).chain(reader);
         Ok((Box::new(BufReader::with_capacity(BUFFER, reader)), writer))
     }
+}
+
+/// Returns a command that runs in the background. It has no output and ends at once.
+fn detached_process(exec: String) -> Process {
+    let output = stream::iter([Ok(Output::Exited(0))]).boxed();
+    Process { id: ProcessId::Command(exec), stdin: Box::new(tokio::io::sink()), output }
+}
+
+/// Waits until a command whose output is not attached has a process. `reader` has the cause of a failure.
+async fn wait_for_start(client: &Client, exec: &str, reader: Reader) -> Result<(), RuntimeError> {
+    loop {
+        let inspected =
+            client.inspect_exec(exec).await.map_err(|error| RuntimeError::Rejected(error::chain(&error)))?;
+        if inspected.pid.is_some_and(|pid| pid > 0) {
+            return Ok(());
+        }
+        if inspected.exit_code.is_some() {
+            break;
+        }
+        tokio::time::sleep(EXEC_POLL_INTERVAL).await;
+    }
+    let cause = match output_stream(reader, false).next().await.transpose()? {
+        Some(Output::Stdout(text) | Output::Stderr(text)) => String::from_utf8_lossy(&text).trim_end().to_owned(),
+        _ => "the command failed to start; run it in the foreground to see the cause".to_owned(),
+    };
+    Err(RuntimeError::Rejected(cause))
 }
 
 /// Returns the engine's reason for refusing an upgrade.

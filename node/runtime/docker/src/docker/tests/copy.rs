@@ -1,6 +1,14 @@
 //! Tests of the engine requests made when copying files.
 
+use quorate_runtime::CopyRights;
+
 use super::*;
+
+#[test]
+#[ignore = "the process of other tests' copies"]
+fn copy_process() {
+    quorate_runtime::host::copy::serve();
+}
 
 #[tokio::test]
 async fn copy_to_relative_path_inspects_container_once() {
@@ -21,7 +29,7 @@ async fn copy_to_relative_path_inspects_container_once() {
     let files = stream::once(ready(Ok(Bytes::from("an archive")))).boxed();
     let requests = tokio::select! {
         requests = engine => requests,
-        done = runtime.write_files("1f", "notes", files) => panic!("copy finished without an engine response: {done:?}"),
+        done = runtime.write_files("1f", "notes", CopyRights::Node, files) => panic!("copy finished without an engine response: {done:?}"),
     };
     let [_version, _container, archive] = &requests[..] else { panic!("{requests:?}") };
     assert!(archive.contains("path=%2Fsrv%2Fnotes"), "{archive}");

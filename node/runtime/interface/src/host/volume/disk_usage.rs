@@ -63,7 +63,7 @@ pub fn volume_usage(dir: &Path, uid: &str) -> io::Result<BTreeMap<String, u64>> 
     Ok(volumes)
 }
 
-/// Returns the disk usage of a directory, without what is mounted in it.
+/// Returns the disk usage of a directory, without what is mounted in it, or of a file. It is 0 if neither exists.
 pub fn directory_usage(path: impl AsRef<Path>) -> io::Result<u64> {
     let mut usage = Usage::default();
     tree::walk(path.as_ref(), Mounts::Skip, |entry| {

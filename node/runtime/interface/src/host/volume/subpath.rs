@@ -9,6 +9,9 @@
 //! component at a time, each relative to the previous descriptor, and the final descriptor is
 //! mounted without another lookup (Kubernetes `pkg/volume/util/subpath`).
 //!
+//! The node walks as root. After a link that another user has made, it therefore enters only the
+//! directories that this user could, and creates one only where this user could.
+//!
 //! Invariant: nothing outside the volume is opened or created, and nothing under `parts` is removed
 //! recursively. A pod with subpaths also has a volume directory, through which both are found
 //! again.
@@ -44,6 +47,9 @@ const SUBPATH_ROOT: &str = "/run/quorate/parts";
 const MAX_SYMLINKS: usize = 40;
 /// Maximum depth of a subpath. Each level holds a file descriptor open.
 const MAX_DEPTH: usize = 200;
+/// The permission bits to look up a name in a directory, and to create one.
+const SEARCH: u32 = 0o1;
+const CREATE: u32 = 0o3;
 
 /// Mounts a container's subpaths and rewrites its mounts to use them. Created directories belong to
 /// `owner`.
@@ -87,13 +93,39 @@ pub(crate) fn unmount(dir: &Path, uid: &str) -> io::Result<()> {
     Ok(())
 }
 
+/// The user and group that own a symbolic link.
+struct LinkOwner {
+    uid: u32,
+    gid: u32,
+}
+
+impl LinkOwner {
+    /// Returns whether the mode of `directory` gives this user the permission bits `access`. The owner
+    /// of a directory could change its mode.
+    fn has_access(&self, directory: &fs::Metadata, access: u32) -> bool {
+        let granted = if directory.gid() == self.gid { directory.mode() >> 3 } else { directory.mode() };
+        self.uid == 0 || self.uid == directory.uid() || granted & access == access
+    }
+}
+
+/// Checks that the owners of all links so far have the permission bits `access` to a directory.
+fn check_access(directory: &File, links: &[LinkOwner], access: u32) -> io::Result<()> {
+    let metadata = directory.metadata()?;
+    match links.iter().find(|owner| !owner.has_access(&metadata, access)) {
+        Some(LinkOwner { uid, .. }) => Err(io::Error::other(format!(
+            "a symbolic link of user {uid} leads to a directory that is closed to that user; remove the link"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Opens a path below `root`, following links only while they stay inside it. With an `owner`,
 /// missing directories are created with the mode of `root`.
 fn open_below(root: File, path: &Path, owner: Option<RemappedRoot>) -> io::Result<File> {
     let mode = root.metadata()?.mode() & 0o7777;
     let names =
         |path: &Path| -> Vec<OsString> { path.components().rev().map(|name| name.as_os_str().into()).collect() };
-    let (mut stack, mut left, mut links) = (vec![root], names(path), 0);
+    let (mut stack, mut left, mut links) = (vec![root], names(path), Vec::new());
     while let Some(name) = left.pop() {
         if name == "/" {
             stack.clear();
@@ -104,10 +136,12 @@ fn open_below(root: File, path: &Path, owner: Option<RemappedRoot>) -> io::Resul
         if name == "." || name == ".." {
             continue;
         }
+        check_access(here, &links, SEARCH)?;
         let open_entry =
             || openat(here, name.as_os_str(), OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty());
         let found = match (open_entry(), owner) {
             (Err(Errno::ENOENT), Some(owner)) => {
+                check_access(here, &links, CREATE)?;
                 let created = mkdirat(here, name.as_os_str(), Mode::S_IRWXU);
                 if created != Err(Errno::EEXIST) {
                     created?;
@@ -121,13 +155,14 @@ fn open_below(root: File, path: &Path, owner: Option<RemappedRoot>) -> io::Resul
             }
             (found, _) => File::from(found?),
         };
-        if found.metadata()?.is_symlink() {
-            links += 1;
+        let metadata = found.metadata()?;
+        if metadata.is_symlink() {
+            links.push(LinkOwner { uid: metadata.uid(), gid: metadata.gid() });
             left.extend(names(Path::new(&readlinkat(&found, "")?)));
         } else {
             stack.push(found);
         }
-        if links > MAX_SYMLINKS || stack.len() > MAX_DEPTH {
+        if links.len() > MAX_SYMLINKS || stack.len() > MAX_DEPTH {
             return Err(io::Error::other(format!(
                 "path has more than {MAX_SYMLINKS} links or {MAX_DEPTH} directory levels"
             )));
@@ -303,6 +338,29 @@ mod tests {
             1,
             "nothing should be created outside the volume"
         );
+        unmount(dir.path(), &uid("web")).unwrap();
+    }
+
+    #[test]
+    fn root_link_of_a_user_leads_only_where_that_user_could_go() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = volume(dir.path());
+        fs::create_dir_all(volume.join("closed/inner")).unwrap();
+        fs::set_permissions(volume.join("closed"), fs::Permissions::from_mode(0o700)).unwrap();
+        fs::set_permissions(volume.join("a"), fs::Permissions::from_mode(0o755)).unwrap();
+        let links = [("of-root", "closed/inner", 0), ("hidden", "closed/inner", 1000), ("open", "a", 1000)];
+        for (link, target, user) in links {
+            symlink(target, volume.join(link)).unwrap();
+            std::os::unix::fs::lchown(volume.join(link), Some(user), Some(user)).unwrap();
+        }
+        for sub_path in ["of-root", "closed/inner", "open/file"] {
+            mount_sub_path(dir.path(), &volume, sub_path, true).unwrap();
+        }
+        for sub_path in ["hidden", "open/new"] {
+            let error = mount_sub_path(dir.path(), &volume, sub_path, true).unwrap_err().to_string();
+            assert!(error.contains("link of user 1000"), "{error}");
+        }
+        assert!(!volume.join("a/new").exists());
         unmount(dir.path(), &uid("web")).unwrap();
     }
 

@@ -11,7 +11,9 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{Command, Limits, LogOptions, Output, Process, ProcessId, Runtime, RuntimeError, archive::scratch};
+use crate::{
+    Command, CopyRights, Limits, LogOptions, Output, Process, ProcessId, Runtime, RuntimeError, archive::scratch,
+};
 
 /// Timeout for every wait.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,7 +75,7 @@ pub(super) async fn main_processes_conform(runtime: &dyn Runtime, id: &str) {
 
 /// Returns the entries at a path in a container, recursively.
 async fn read(runtime: &dyn Runtime, id: &str, path: &str) -> Result<Vec<(PathBuf, String)>, RuntimeError> {
-    let parts: Vec<Bytes> = runtime.read_files(id, path).await?.try_collect().await?;
+    let parts: Vec<Bytes> = runtime.read_files(id, path, CopyRights::User).await?.try_collect().await?;
     let archive: Vec<u8> = parts.into_iter().flatten().collect();
     let mut reader = Reader::new(archive.as_slice(), Dialect::Go);
     let mut found = Vec::new();
@@ -84,7 +86,7 @@ async fn read(runtime: &dyn Runtime, id: &str, path: &str) -> Result<Vec<(PathBu
 }
 
 async fn write(runtime: &dyn Runtime, id: &str, path: &str, parts: Vec<io::Result<Bytes>>) -> Result<(), RuntimeError> {
-    runtime.write_files(id, path, stream::iter(parts).boxed()).await
+    runtime.write_files(id, path, CopyRights::User, stream::iter(parts).boxed()).await
 }
 
 fn greeting() -> Bytes {

@@ -13,14 +13,20 @@ use std::{
 
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
-    sched::{CloneFlags, setns, unshare},
-    sys::statfs::{OVERLAYFS_SUPER_MAGIC, fstatfs},
-    unistd::{fchdir, pivot_root},
+    sched::{CloneFlags, unshare},
+    sys::{
+        prctl,
+        statfs::{OVERLAYFS_SUPER_MAGIC, fstatfs},
+    },
+    unistd::{Gid, Uid, fchdir, pivot_root, setfsgid, setfsuid},
 };
-use quorate_fs::if_exists;
 use quorate_runtime::{
-    RuntimeError,
-    host::{copy_owner::Owner, stats, sync::sync_file_system},
+    CopyRights, RuntimeError,
+    host::{
+        container_root::{open_container_root, run_isolated},
+        copy::{Identity, UserFiles},
+        sync::sync_file_system,
+    },
 };
 use quorate_tar::{
     handle_path,
@@ -29,18 +35,18 @@ use quorate_tar::{
 use rustix::{
     fs::{FileType, Mode, OFlags},
     io::Errno,
+    thread::{capabilities, set_capabilities},
 };
 use serde::Deserialize;
 
-use super::thread::{create_files_as_root_of, run_isolated};
-use crate::native::error::{Context as _, not_running};
+use crate::native::error::Context as _;
 
 /// An absent argument of `mount`.
 const NONE: Option<&str> = None;
 
 /// The parts of `config.json` that decide what a copy sees.
 #[derive(Deserialize)]
-struct Bundle {
+pub(super) struct Bundle {
     root: BundleRoot,
     process: BundleProcess,
     mounts: Vec<BundleMount>,
@@ -81,12 +87,20 @@ struct BundleRoot {
 struct BundleProcess {
     cwd: String,
     user: BundleUser,
+    capabilities: BundleCapabilities,
 }
 
 #[derive(Deserialize)]
+struct BundleCapabilities {
+    bounding: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct BundleUser {
     uid: u32,
     gid: u32,
+    additional_gids: Vec<u32>,
 }
 
 #[derive(Deserialize)]
@@ -99,46 +113,9 @@ struct BundleMount {
 }
 
 impl Bundle {
-    fn read(directory: &Path) -> Result<Self, RuntimeError> {
+    pub(super) fn read(directory: &Path) -> Result<Self, RuntimeError> {
         let config = fs::read(directory.join("config.json")).context("read a container's bundle")?;
         serde_json::from_slice(&config).context("parse a container's bundle")
-    }
-}
-
-/// The files of one container. All methods block.
-pub(super) struct View {
-    pub(super) root: Root,
-    /// The owner of uploaded files, if not the one in the archive. A running program must be able to
-    /// read them, whereas a volume that is filled through a stopped container keeps its owners.
-    pub(super) owner: Option<Owner>,
-    working_dir: String,
-    /// The mounts that no program of the container will sync.
-    unsynced: Vec<BundleMount>,
-    /// The private mount namespace, which ends with this descriptor.
-    _namespace: Option<File>,
-}
-
-impl View {
-    pub(super) fn of_running(id: &str, bundle: &Path, pid: i32) -> Result<Self, RuntimeError> {
-        let Bundle { process: BundleProcess { cwd, user }, linux, .. } = Bundle::read(bundle)?;
-        let mut root = Root::new(open_container_root(id, pid)?);
-        root.id_map = linux.id_map();
-        Ok(Self {
-            root,
-            owner: Some((user.uid, user.gid)).filter(|owner| *owner != (0, 0)),
-            working_dir: cwd,
-            unsynced: Vec::new(),
-            _namespace: None,
-        })
-    }
-
-    pub(super) fn of_stopped(id: &str, bundle: &Path) -> Result<Self, RuntimeError> {
-        let Bundle { root, process, mut mounts, linux } = Bundle::read(bundle)?;
-        // The contents of other mounts exist only while the container runs.
-        mounts.retain(|mount| mount.kind == "bind");
-        let entered = run_isolated(|| enter_private_namespace(&root, &mounts, linux.id_map()));
-        let (root, namespace) = entered.context(format_args!("mount the files of container {id}"))?;
-        Ok(Self { root, owner: None, working_dir: process.cwd, unsynced: mounts, _namespace: Some(namespace) })
     }
 
     /// Resolves a path against the container's working directory.
@@ -146,35 +123,82 @@ impl View {
         if path.starts_with('/') {
             path.to_owned()
         } else {
-            format!("{}/{path}", self.working_dir.trim_end_matches('/'))
+            format!("{}/{path}", self.process.cwd.trim_end_matches('/'))
         }
     }
 
-    /// Syncs the mounts that an upload to `directory` may have changed.
+    fn identity(&self) -> Identity {
+        let BundleProcess { user, capabilities, .. } = &self.process;
+        Identity {
+            uid: user.uid,
+            gid: user.gid,
+            groups: user.additional_gids.clone(),
+            capabilities: capabilities.bounding.clone(),
+        }
+    }
+}
+
+/// The files of one container, and who accesses them. All methods block.
+pub(super) enum View {
+    User(UserFiles),
+    Node(NodeFiles),
+}
+
+impl View {
+    pub(super) fn of_running(id: &str, bundle: &Bundle, pid: i32) -> Result<Self, RuntimeError> {
+        UserFiles::of_running(id, pid, open_container_root(id, pid)?, bundle.identity()).map(Self::User)
+    }
+
+    pub(super) fn of_stopped(id: &str, bundle: Bundle, rights: CopyRights) -> Result<Self, RuntimeError> {
+        let identity = bundle.identity();
+        let Bundle { root, mut mounts, linux, .. } = bundle;
+        // The contents of other mounts exist only while the container runs. The pod's shared memory is
+        // left out too, because no cgroup of the pod would be charged for an upload.
+        mounts.retain(|mount| mount.kind == "bind" && mount.destination != "/dev/shm");
+        let id_map = linux.id_map();
+        let entered = run_isolated(|| enter_private_namespace(&root, &mounts, id_map));
+        let (directory, namespace) = entered.context(format_args!("mount the files of container {id}"))?;
+        if rights == CopyRights::User {
+            return Ok(Self::User(UserFiles::of_stopped(directory, namespace, identity, id_map)));
+        }
+        let mut root = Root::new(directory);
+        root.id_map = id_map;
+        Ok(Self::Node(NodeFiles { root, mounts, _namespace: namespace }))
+    }
+}
+
+/// The files of a stopped container, which the daemon itself accesses.
+pub(super) struct NodeFiles {
+    pub(super) root: Root,
+    mounts: Vec<BundleMount>,
+    /// The private mount namespace, which ends with this descriptor.
+    _namespace: File,
+}
+
+impl NodeFiles {
+    /// Syncs the mounts that an upload to `directory` may have changed. No program of the container will.
     pub(super) fn sync(&self, directory: &Path) -> Result<(), RuntimeError> {
-        let mut changed = self.unsynced.iter().filter(|mount| {
+        let mut changed = self.mounts.iter().filter(|mount| {
             Path::new(&mount.destination).starts_with(directory) || directory.starts_with(&mount.destination)
         });
         changed.try_for_each(|mount| sync_file_system(&mount.source))
     }
 }
 
-/// Opens the root of the mount namespace of a container's main process. That process's own root is another
-/// directory if it has called `chroot`.
-pub(in crate::native) fn open_container_root(id: &str, pid: i32) -> Result<OwnedFd, RuntimeError> {
-    let namespace = if_exists(File::open(format!("/proc/{pid}/ns/mnt")));
-    // Checked afterwards, because a reused PID would have led to the host's root.
-    if !stats::contains_pid(id, pid) {
-        return Err(not_running(id));
+/// Makes the root of a user namespace, if there is one, the owner of the files that this thread creates. A file
+/// system that was mounted in the namespace cannot store the host's root as an owner.
+pub(super) fn create_files_as_root_of(id_map: Option<IdMap>) -> io::Result<()> {
+    let Some(IdMap { users, groups }) = id_map else { return Ok(()) };
+    let privileges = capabilities(None)?;
+    let is_dumpable = prctl::get_dumpable()?;
+    setfsgid(Gid::from_raw(groups.first));
+    setfsuid(Uid::from_raw(users.first));
+    // The change has dropped the thread's capabilities for files, and disabled core dumps of the whole daemon.
+    set_capabilities(None, privileges)?;
+    if is_dumpable {
+        prctl::set_dumpable(true)?;
     }
-    let namespace = namespace.context(format_args!("open the mount namespace of container {id}"))?;
-    let namespace = namespace.ok_or_else(|| not_running(id))?;
-    let root = run_isolated(|| {
-        unshare(CloneFlags::CLONE_FS)?;
-        setns(&namespace, CloneFlags::CLONE_NEWNS)?;
-        Ok(open_directory(Path::new("/"))?)
-    });
-    root.context(format_args!("open the root of container {id}"))
+    Ok(())
 }
 
 fn open_directory(path: &Path) -> Result<OwnedFd, Errno> {
@@ -187,7 +211,7 @@ fn enter_private_namespace(
     bundle_root: &BundleRoot,
     mounts: &[BundleMount],
     id_map: Option<IdMap>,
-) -> io::Result<(Root, File)> {
+) -> io::Result<(OwnedFd, File)> {
     unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;
     let namespace = File::open("/proc/thread-self/ns/mnt")?;
@@ -195,8 +219,7 @@ fn enter_private_namespace(
     if fstatfs(&directory)?.filesystem_type() != OVERLAYFS_SUPER_MAGIC {
         return Err(io::Error::other("its root was discarded when the node restarted"));
     }
-    let mut root = Root::new(directory.try_clone()?);
-    root.id_map = id_map;
+    let root = Root::new(directory.try_clone()?);
     // Missing mount points are created, and stay for the container.
     create_files_as_root_of(id_map)?;
     for entry in mounts {
@@ -209,7 +232,7 @@ fn enter_private_namespace(
     fchdir(&directory)?;
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
-    Ok((root, namespace))
+    Ok((directory, namespace))
 }
 
 fn bind(root: &Root, entry: &BundleMount) -> io::Result<()> {

@@ -28,14 +28,14 @@ use quorate_process::Program;
 use quorate_proto::error::chain;
 use quorate_runtime::{
     Command, RuntimeError,
-    host::{self, blocking},
+    host::{self, blocking, container_root::open_container_root},
 };
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use tempfile::TempDir;
 use tokio::process::Child;
 
 use super::pipes::Pipes;
-use crate::native::{RunningContainer, copy::view::open_container_root, error::Context as _};
+use crate::native::{RunningContainer, error::Context as _};
 
 const PROCESS_FILE: &str = "process.json";
 const PID_FILE: &str = "pid";
@@ -43,6 +43,8 @@ const PID_FILE: &str = "pid";
 const STARTED_FILE: &str = "started";
 /// While this file is locked, the waiter leaves the command's output to the daemon.
 const READER_LOCK: &str = "reader.lock";
+/// With this file, the waiter stays until the command's background processes have closed its output.
+const DETACHED_FILE: &str = "detached";
 const CONSOLE_SOCKET: &str = "console.sock";
 /// Interval between checks for [`STARTED_FILE`]. A start takes 10 to 50 ms.
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
@@ -164,7 +166,7 @@ pub(super) async fn run(request: Request) -> Result<Launched, RuntimeError> {
     let terminal = console.filter(|_| pid.is_some()).map(|console| receive_terminal(&console));
     let terminal = terminal.transpose().context("receive a command's terminal")?.map(Arc::new);
     // A waiter that has an ID has not been reaped, so that ID cannot name another process.
-    if let Some(waiter) = waiter.id().filter(|_| reader_lock.is_some()) {
+    if let Some(waiter) = waiter.id().filter(|_| request.on_drop == OnDrop::Continue) {
         let moved = blocking(move || join_cgroups(waiter, &request.pod.tracking_cgroups).context("join a cgroup"));
         if let Err(error) = moved.await {
             tracing::warn!(container = guard.container, %error, "a restart of the daemon may end a command");
@@ -179,17 +181,22 @@ fn spawn(request: &Request) -> Result<Spawned, RuntimeError> {
     let Command { stdin, tty, options, .. } = &request.command;
     let console = tty.then(|| UnixListener::bind(files.console_socket()));
     let console = console.transpose().context("create a console socket")?;
-    let outlives_pipes = request.on_drop == OnDrop::Continue && !options.is_detached;
-    let reader_lock = outlives_pipes.then(|| files.lock_output()).transpose().context("lock a command's output")?;
+    let outlives_pipes = request.on_drop == OnDrop::Continue;
+    let mut reader_lock = outlives_pipes.then(|| files.lock_output()).transpose().context("lock a command's output")?;
+    if options.is_detached {
+        File::create(files.path(DETACHED_FILE)).context("write a command's files")?;
+        // The waiter discards the output from the start.
+        reader_lock = None;
+    }
 
     // The waiter may outlive its handle and the daemon.
     let mut command = tokio::process::Command::from(waiter_program(request, &files).into_command());
-    let mut pipes = Pipes::default();
-    if !options.is_detached {
-        pipes.connect(&mut command, *stdin, *tty).context("create a command's pipes")?;
-    }
+    let has_input = *stdin && !tty && !options.is_detached;
+    let pipes = Pipes::connect(&mut command, has_input).context("create a command's pipes")?;
     let mut waiter = command.spawn().context("start the monitor program")?;
-    pipes.hand_over(&mut waiter).context("watch a command's pipes")?;
+    if !options.is_detached {
+        pipes.hand_over(&mut waiter).context("watch a command's pipes")?;
+    }
     Ok(Spawned { waiter, files, console, reader_lock })
 }
 

@@ -1,15 +1,22 @@
 //! Tests of commands, attachments, logs and copies, beyond the conformance suite.
 
-use std::{fs, io::Read as _, os::unix::fs::MetadataExt as _, time::Duration};
+use std::{
+    fs::{self, Permissions},
+    io::Read as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quorate_objects::compose::COPY_IMAGE;
 use quorate_proto::rpc::streaming::{ExecOptions, TerminalSize};
 use quorate_runtime::{
-    Command, ContainerSpec, FreezerState, LogOptions, Mount, Output, ProbeFailure, ProbeHandler, ProbeResult, Process,
-    Runtime as _, RuntimeError, SandboxSpec, archive::scratch, testing::conformance::sandbox_spec,
+    Command, ContainerSpec, CopyRights, FreezerState, LogOptions, Mount, Output, ProbeFailure, ProbeHandler,
+    ProbeResult, Process, Runtime as _, RuntimeError, SandboxSpec, archive::scratch,
+    testing::conformance::sandbox_spec,
 };
+use tar::EntryType::{Directory, Regular};
 use tokio::{io::AsyncWriteExt as _, time::timeout};
 
 use super::{IMAGE, TestNode, oci_runtimes};
@@ -196,7 +203,7 @@ async fn root_native_commands_pass_binary_data_and_leak_nothing() {
     assert!(matches!(flood, Err(ProbeFailure::ExitCode { output, .. }) if output.len() == 10 << 10));
     drop(exec(&node, &id, IDLE, true).await);
     drop(node.runtime.attach(&id, true).await.unwrap());
-    drop(node.runtime.read_files(&id, "/bin").await.unwrap());
+    drop(node.runtime.read_files(&id, "/bin", CopyRights::User).await.unwrap());
     // The caller gives up while the command starts, and while it runs.
     for patience in [2, 300] {
         assert!(timeout(Duration::from_millis(patience), probe(&node, &id, IDLE, TIMEOUT)).await.is_err());
@@ -303,12 +310,16 @@ fn archive_of_user(path: &str, user: u64) -> Bytes {
 }
 
 async fn write(node: &TestNode, id: &str, directory: &str, archive: Bytes) -> Result<(), RuntimeError> {
-    node.runtime.write_files(id, directory, stream::iter([Ok(archive)]).boxed()).await
+    node.runtime.write_files(id, directory, CopyRights::Node, stream::iter([Ok(archive)]).boxed()).await
 }
 
 /// Returns the name, the owner and the contents of each entry.
 async fn read(node: &TestNode, id: &str, path: &str) -> Result<Vec<String>, RuntimeError> {
-    let parts: Vec<Bytes> = node.runtime.read_files(id, path).await?.try_collect().await?;
+    read_with(node, id, path, CopyRights::Node).await
+}
+
+async fn read_with(node: &TestNode, id: &str, path: &str, rights: CopyRights) -> Result<Vec<String>, RuntimeError> {
+    let parts: Vec<Bytes> = node.runtime.read_files(id, path, rights).await?.try_collect().await?;
     let mut entries = Vec::new();
     for entry in tar::Archive::new(parts.concat().as_slice()).entries().unwrap() {
         let (mut entry, mut text) = (entry.unwrap(), String::new());
@@ -353,23 +364,23 @@ async fn root_native_copy_belongs_to_the_user_and_stays_in_the_container() {
     let node = TestNode::start(oci_runtimes()[0], 24).await;
     let host = tempfile::tempdir().unwrap();
     let spec =
-        ContainerSpec { user: Some("1000:50".into()), working_dir: Some("/bin".into()), ..spec(&node, IDLE).await };
+        ContainerSpec { user: Some("1000:50".into()), working_dir: Some("/dev/shm".into()), ..spec(&node, IDLE).await };
     let id = start(&node, &spec).await;
     write(&node, &id, ".", archive_of("key")).await.unwrap();
-    assert_eq!(read(&node, &id, "/bin/key").await.unwrap(), ["key 1000 text"]);
+    assert_eq!(read(&node, &id, "/dev/shm/key").await.unwrap(), ["key 1000 text"]);
 
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::Symlink);
     header.set_size(0);
     let mut link = tar::Builder::new(Vec::new());
     link.append_link(&mut header, "link", host.path()).unwrap();
-    write(&node, &id, "/", link.into_inner().unwrap().into()).await.unwrap();
-    assert!(write(&node, &id, "/", scratch(&[("link/file", b"text")]).unwrap()).await.is_err());
+    write(&node, &id, ".", link.into_inner().unwrap().into()).await.unwrap();
+    assert!(write(&node, &id, ".", scratch(&[("link/file", b"text")]).unwrap()).await.is_err());
     assert_eq!(fs::read_dir(host.path()).unwrap().count(), 0);
-    assert!(matches!(read(&node, &id, "/link/.").await, Err(RuntimeError::NotFound(_))));
+    assert!(matches!(read(&node, &id, "link/.").await, Err(RuntimeError::NotFound(_))));
     let refused = write(&node, &id, "/proc/1", archive_of("file")).await.unwrap_err();
     assert!(refused.to_string().contains("belongs to the kernel"), "{refused}");
-    for path in ["/proc/1/environ", "/proc/1/root/bin/key"] {
+    for path in ["/proc/1/environ", "/proc/1/root/dev/shm/key"] {
         assert!(matches!(read(&node, &id, path).await, Err(RuntimeError::Rejected(_))), "{path}");
     }
 }
@@ -398,9 +409,13 @@ async fn root_native_copy_translates_the_owners_of_a_user_namespace() {
     let on_disk = ["late", "late/file"].map(|path| fs::metadata(volume.path().join(path)).unwrap().uid());
     assert_eq!(on_disk, [0, 70]);
     let refused = write(&node, &id, "/", archive_of_user("foreign", 70_000)).await.unwrap_err();
-    assert!(refused.to_string().contains("only IDs below 65536"), "{refused}");
+    assert!(refused.to_string().contains("failed to set the owner"), "{refused}");
 
     node.runtime.stop(&id, Duration::ZERO).await.unwrap();
+    let refused = write(&node, &id, "/", archive_of_user("foreign", 70_000)).await.unwrap_err();
+    assert!(refused.to_string().contains("only IDs below 65536"), "{refused}");
+    let closed = read_with(&node, &id, "/volume/late/file", CopyRights::User).await.unwrap_err();
+    assert!(closed.to_string().contains("Permission denied"), "{closed}");
     assert_eq!(read(&node, &id, "/volume/late/file").await.unwrap(), ["file 70 text"]);
 }
 
@@ -416,4 +431,92 @@ async fn root_native_copy_sees_the_root_of_a_process_that_has_left_it() {
     assert_eq!(read(&node, &id, "/note").await.unwrap(), ["note 0 outside"]);
     let refused = write(&node, &id, "/sealed", archive_of("file")).await.unwrap_err();
     assert!(refused.to_string().contains("Read-only"), "{refused}");
+}
+
+#[tokio::test]
+async fn root_native_copy_has_only_the_rights_of_the_user() {
+    let node = TestNode::start(oci_runtimes()[0], 31).await;
+    let volume = tempfile::tempdir().unwrap();
+    let set_mode =
+        |name: &str, mode| fs::set_permissions(volume.path().join(name), Permissions::from_mode(mode)).unwrap();
+    for (name, group, mode) in [("closed", 0, 0o600), ("shared", 60, 0o640)] {
+        fs::write(volume.path().join(name), "text").unwrap();
+        chown(volume.path().join(name), Some(70), Some(group)).unwrap();
+        set_mode(name, mode);
+    }
+    fs::create_dir(volume.path().join("tmp")).unwrap();
+    set_mode("tmp", 0o1777);
+    set_mode(".", 0o755);
+    let mounts = vec![Mount { source: volume.path().display().to_string(), target: "/v".into(), ..Mount::default() }];
+    let base = ContainerSpec { mounts, groups: vec![60], ..spec(&node, IDLE).await };
+    // Capabilities are of no use to another user, and root is an ordinary user without them.
+    let user = ContainerSpec { user: Some("1000".into()), ..base.clone() };
+    let root = ContainerSpec { name: "root".into(), drop_capabilities: vec!["ALL".into()], ..base };
+    let is_denied = |error: RuntimeError| assert!(error.to_string().contains("Permission denied"), "{error}");
+    let (user, root) = (start(&node, &user).await, start(&node, &root).await);
+    is_denied(write(&node, &user, "/v", archive_of("new")).await.unwrap_err());
+
+    // Another user's directory is merged, and a read-only one is filled.
+    let mut archive = tar::Builder::new(Vec::new());
+    for (path, kind) in [("tmp", Directory), ("tmp/sealed", Directory), ("tmp/sealed/file", Regular)] {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_size(0);
+        header.set_mode(0o555);
+        archive.append_data(&mut header, path, &b""[..]).unwrap();
+    }
+    write(&node, &user, "/v", archive.into_inner().unwrap().into()).await.unwrap();
+    let found = ["tmp", "tmp/sealed", "tmp/sealed/file"].map(|name| fs::metadata(volume.path().join(name)).unwrap());
+    assert_eq!(found.map(|file| (file.uid(), file.mode() & 0o7777)), [(0, 0o1777), (1000, 0o555), (1000, 0o555)]);
+
+    let parts: Vec<_> = node.runtime.read_files(&user, "/v", CopyRights::User).await.unwrap().collect().await;
+    is_denied(parts.last().unwrap().clone().unwrap_err());
+    let partial: Vec<u8> = parts.into_iter().flatten().flatten().collect();
+    let mut partial = tar::Archive::new(partial.as_slice());
+    assert_eq!(partial.entries().unwrap().count(), 5, "everything but the closed file should be copied");
+
+    for id in [&user, &root] {
+        for _ in ["running", "stopped"] {
+            assert_eq!(read_with(&node, id, "/v/shared", CopyRights::User).await.unwrap(), ["shared 70 text"]);
+            is_denied(read_with(&node, id, "/v/closed", CopyRights::User).await.unwrap_err());
+            node.runtime.stop(id, Duration::ZERO).await.unwrap();
+        }
+        let archive = stream::iter([Ok(archive_of("late"))]).boxed();
+        let refused = node.runtime.write_files(id, "/v/tmp", CopyRights::User, archive).await.unwrap_err();
+        assert!(refused.to_string().contains("is not running"), "{refused}");
+    }
+}
+
+#[tokio::test]
+async fn root_native_copy_is_charged_to_the_container() {
+    let node = TestNode::start(oci_runtimes()[0], 32).await;
+    let mut spec = spec(&node, IDLE).await;
+    spec.limits.memory = Some(24 << 20);
+    let id = start(&node, &spec).await;
+    let archive = |bytes: usize| scratch(&[("file", &vec![1; bytes])]).unwrap();
+    write(&node, &id, "/dev/shm", archive(8 << 20)).await.unwrap();
+    assert!(node.runtime.container_stats(&id).await.unwrap().memory >= 8 << 20);
+    assert!(write(&node, &id, "/dev/shm", archive(48 << 20)).await.is_err());
+}
+
+#[tokio::test]
+async fn root_native_processes_get_only_pipes_and_terminals() {
+    for oci_runtime in oci_runtimes() {
+        let node = TestNode::start(oci_runtime, 33).await;
+        let check = "[ -p /dev/stdin ] && [ -p /dev/stdout ] && [ -p /dev/stderr ] && busybox cat";
+        let id = start(&node, &spec(&node, &format!("{check} && busybox touch /main; {IDLE}")).await).await;
+        wait_for(&node, &id, "[ -e /main ]").await;
+        assert_eq!(finish(exec(&node, &id, check, false).await).await.code, Some(0));
+        probe(&node, &id, check, TIMEOUT).await.unwrap().unwrap();
+        let terminal = Command::new(shell("[ -t 0 ] && [ -t 1 ] && [ -t 2 ]"), false, true);
+        assert_eq!(finish(node.runtime.exec(&id, &terminal).await.unwrap()).await.code, Some(0));
+
+        // The background process of a detached command can still write after that has exited.
+        let background = "while [ -e /proc/$$ ]; do busybox sleep 0.02; done; busybox head -c 300000 /dev/zero";
+        let script = format!("{check} && {{ ({background} && busybox touch /detached) & }}");
+        let mut detached = Command::new(shell(&script), false, false);
+        detached.options.is_detached = true;
+        drop(node.runtime.exec(&id, &detached).await.unwrap());
+        wait_for(&node, &id, "[ -e /detached ]").await;
+    }
 }

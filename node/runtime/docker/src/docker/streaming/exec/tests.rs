@@ -1,4 +1,4 @@
-use quorate_runtime::{ContainerSpec, PodRef, ProbeHandler, Runtime as _, SandboxSpec, archive::scratch};
+use quorate_runtime::{ContainerSpec, CopyRights, PodRef, ProbeHandler, Runtime as _, SandboxSpec, archive::scratch};
 use tokio::io::AsyncWriteExt as _;
 
 use super::*;
@@ -211,11 +211,37 @@ async fn docker_copied_files_belong_to_container_user() {
     let archive = scratch(&[("/key", &[7; 5000])]).unwrap();
     let pieces = |length: usize| archive[..length].chunks(100).map(|piece| Ok(Bytes::copy_from_slice(piece)));
     let whole: Vec<_> = pieces(archive.len()).collect();
-    engine.runtime.write_files(&id, "/", stream::iter(whole).boxed()).await.unwrap();
-    let argv = ["busybox", "stat", "-c", "%u:%g %s", "/key"].map(str::to_owned).into();
+    engine.runtime.write_files(&id, "/dev/shm", CopyRights::User, stream::iter(whole).boxed()).await.unwrap();
+    let argv = ["busybox", "stat", "-c", "%u:%g %s", "/dev/shm/key"].map(str::to_owned).into();
     let result = collect_output(engine.runtime.exec(&id, &Command::new(argv, false, false)).await.unwrap()).await;
     assert_eq!(String::from_utf8_lossy(&result.0), "1000:50 5000\n");
 
+    let closed = engine.runtime.write_files(&id, "/", CopyRights::User, stream::iter([Ok(archive.clone())]).boxed());
+    let refused = closed.await.unwrap_err();
+    assert!(refused.to_string().contains("Permission denied"), "{refused}");
+
     let broken: Vec<_> = pieces(3000).chain([Err(std::io::Error::other("the sender disconnected"))]).collect();
-    assert!(engine.runtime.write_files(&id, "/", stream::iter(broken).boxed()).await.is_err());
+    assert!(engine.runtime.write_files(&id, "/dev/shm", CopyRights::User, stream::iter(broken).boxed()).await.is_err());
+}
+
+#[tokio::test]
+async fn docker_command_without_input_reads_a_closed_pipe() {
+    let engine = TestEngine::start().await;
+    let id = container(&engine, |_| {}, IDLE_SCRIPT).await;
+    let shell = |script: &str| Vec::from(["/bin/sh", "-c", script].map(str::to_owned));
+    let run = async |command: Command| collect_output(engine.runtime.exec(&id, &command).await.unwrap()).await.2;
+    let script = "[ -p /dev/stdin ] && busybox cat";
+    assert_eq!(run(Command::new(shell(script), false, false)).await, Some(0));
+    let handler = ProbeHandler::Exec { command: shell(script) };
+    let checked = engine.runtime.check(&id, std::net::Ipv4Addr::LOCALHOST, &handler, QUERY_TIMEOUT).await;
+    assert!(matches!(checked, Ok(Ok(_))), "{checked:?}");
+
+    let mut detached = Command::new(shell(&format!("{script} && echo text && busybox touch /done")), false, false);
+    detached.options.is_detached = true;
+    assert_eq!(run(detached.clone()).await, Some(0));
+    let wait = run(Command::new(shell("until [ -e /done ]; do busybox sleep 0.02; done"), false, false));
+    assert_eq!(tokio::time::timeout(QUERY_TIMEOUT, wait).await, Ok(Some(0)));
+    detached.argv = vec!["missing-program".to_owned()];
+    let refused = engine.runtime.exec(&id, &detached).await.err().unwrap();
+    assert!(refused.to_string().contains("missing-program"), "{refused}");
 }

@@ -1,0 +1,193 @@
+//! The crashes of a process, and what its next run leaves out because of them (pure).
+//!
+//! A streak is a series of crashes with no clean exit, power cut or stable period between them.
+//!
+//! Invariant: every streak ends in a skipped object or in safe mode, whose duration doubles each time.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use quorate_objects::backstop::Component;
+use quorate_proto::limits::backoff::Backoff;
+use serde::{Deserialize, Serialize};
+
+use super::site::Site;
+
+/// Number of crashes that start safe mode, unless one of them has led to a skipped object.
+const MAX_UNEXPLAINED: u32 = 3;
+
+/// Number of crashes in a streak that start safe mode anyway. A tenant can create objects faster than
+/// they are skipped.
+const MAX_CRASHES: u32 = 12;
+
+/// Maximum number of suspected objects, and of skipped ones. The oldest is forgotten first.
+const MAX_FAULTS: usize = 64;
+
+/// The durations of successive safe modes.
+const SAFE_MODE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(600));
+
+/// The way in which a run has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Crash {
+    /// Completes the sentence "it crashed with …".
+    pub cause: String,
+    /// The work that was in progress, as far as it is known.
+    pub sites: Vec<Site>,
+}
+
+/// The rules that differ between processes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Policy {
+    pub crashes_before_skip: u32,
+    /// The components that safe mode pauses even if no crash points to them.
+    pub always_paused: &'static [Component],
+}
+
+/// The crashes at one site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Fault {
+    pub site: Site,
+    /// The cause of the latest one.
+    pub cause: String,
+    crashes: u32,
+}
+
+/// A start with paused components.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SafeMode {
+    pub paused: BTreeSet<Component>,
+    pub duration: Duration,
+    /// The length of the streak.
+    pub crashes: u32,
+    /// The cause of the latest crash.
+    pub cause: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct History {
+    streak: Streak,
+    /// They outlast a streak, because an object may be worked on only once an hour.
+    suspects: Vec<Fault>,
+    /// They outlast their objects, because a node that catches up passes through old states.
+    skipped: Vec<Fault>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Streak {
+    crashes: u32,
+    /// The crashes since an object was last skipped.
+    unexplained: u32,
+    /// The components that were at work in those crashes.
+    involved: BTreeSet<Component>,
+    safe_modes: u32,
+}
+
+impl History {
+    pub(super) fn skipped(&self) -> &[Fault] {
+        &self.skipped
+    }
+
+    pub(super) const fn is_in_streak(&self) -> bool {
+        self.streak.crashes > 0
+    }
+
+    pub(super) fn end_streak(&mut self) {
+        self.streak = Streak::default();
+    }
+
+    /// Adds the crash of the previous run, and returns the safe mode in which this one must start.
+    pub(super) fn record_crash(&mut self, crash: Crash, policy: Policy) -> Option<SafeMode> {
+        let mut has_skipped = false;
+        for site in crash.sites.iter().filter(|site| site.object.is_some()) {
+            has_skipped |= self.suspect(site, &crash.cause, policy);
+        }
+
+        let streak = &mut self.streak;
+        streak.crashes += 1;
+        streak.unexplained += 1;
+        streak.involved.extend(crash.sites.iter().map(|site| site.component));
+        if has_skipped && streak.crashes < MAX_CRASHES {
+            streak.unexplained = 0;
+            streak.involved.clear();
+        }
+        if streak.unexplained < MAX_UNEXPLAINED && streak.crashes < MAX_CRASHES {
+            return None;
+        }
+
+        let paused: BTreeSet<Component> = streak.involved.iter().chain(policy.always_paused).copied().collect();
+        if paused.is_empty() {
+            return None;
+        }
+        let duration = SAFE_MODE_BACKOFF.delay_after(streak.safe_modes);
+        streak.safe_modes += 1;
+        Some(SafeMode { paused, duration, crashes: streak.crashes, cause: crash.cause })
+    }
+
+    /// Counts a crash against an object, and returns whether that object is now skipped.
+    fn suspect(&mut self, site: &Site, cause: &str, policy: Policy) -> bool {
+        let earlier = self.suspects.extract_if(.., |suspect| suspect.site == *site).next();
+        let crashes = earlier.map_or(0, |suspect| suspect.crashes) + 1;
+        let is_skipped = crashes >= policy.crashes_before_skip;
+        let list = if is_skipped { &mut self.skipped } else { &mut self.suspects };
+        if list.len() == MAX_FAULTS {
+            list.remove(0);
+        }
+        list.push(Fault { site: site.clone(), cause: cause.to_owned(), crashes });
+        is_skipped
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backstop::site::tests::agent_on;
+
+    const POLICY: Policy = Policy { crashes_before_skip: 2, always_paused: &[Component::Agent] };
+
+    fn crash(history: &mut History, sites: &[Site]) -> Option<SafeMode> {
+        history.record_crash(Crash { cause: "a panic".to_owned(), sites: sites.to_vec() }, POLICY)
+    }
+
+    fn skipped(history: &History) -> Vec<Site> {
+        history.skipped().iter().map(|fault| fault.site.clone()).collect()
+    }
+
+    #[test]
+    fn object_is_skipped_at_its_second_crash_and_a_bystander_is_not() {
+        let mut history = History::default();
+        // The kernel's OOM killer names nothing until the work is traced.
+        assert_eq!(crash(&mut history, &[]), None);
+        assert_eq!(crash(&mut history, &[agent_on("poison"), agent_on("bystander")]), None);
+        assert_eq!(skipped(&history), []);
+        assert_eq!(crash(&mut history, &[agent_on("poison")]), None);
+        assert_eq!(skipped(&history), [agent_on("poison")]);
+        history.end_streak();
+        assert_eq!(skipped(&history), [agent_on("poison")]);
+    }
+
+    #[test]
+    fn unexplained_crashes_lead_to_ever_longer_safe_modes() {
+        let mut history = History::default();
+        let seconds = [(); 9].map(|()| crash(&mut history, &[]).map(|safe_mode| safe_mode.duration.as_secs()));
+        assert_eq!(seconds, [None, None, Some(30), Some(60), Some(120), Some(240), Some(480), Some(600), Some(600)]);
+        history.end_streak();
+        assert_eq!(crash(&mut history, &[]), None);
+    }
+
+    #[test]
+    fn safe_mode_also_pauses_the_component_that_crashes() {
+        let mut history = History::default();
+        let zone = Site { component: Component::DnsZone, object: None };
+        let last = [(); 3].map(|()| crash(&mut history, std::slice::from_ref(&zone)))[2].take();
+        assert_eq!(last.unwrap().paused, [Component::Agent, Component::DnsZone].into());
+    }
+
+    #[test]
+    fn endless_supply_of_poison_objects_leads_to_safe_mode_and_a_bounded_record() {
+        let mut history = History::default();
+        let crashes = (0..400).map(|number| crash(&mut history, &[agent_on(&format!("p{}", number / 2))]));
+        let is_safe: Vec<bool> = crashes.map(|safe_mode| safe_mode.is_some()).collect();
+        let (before, after) = is_safe.split_at(MAX_CRASHES as usize - 1);
+        assert!(!before.contains(&true) && !after.contains(&false));
+        assert_eq!(history.skipped().len(), MAX_FAULTS);
+    }
+}

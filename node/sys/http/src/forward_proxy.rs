@@ -1,0 +1,112 @@
+//! Forward proxies: their URLs, the exemptions in `NO_PROXY`, and the CONNECT tunnel.
+//!
+//! Invariant: no error quotes a proxy's URL, which can hold a password.
+
+use std::{io, net::IpAddr};
+
+use data_encoding::BASE64;
+use ipnet::IpNet;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use url::{Url, form_urlencoded};
+
+use crate::Stream;
+
+/// Maximum size of the proxy's response in bytes.
+const MAX_RESPONSE: usize = 16 << 10;
+
+/// Parses the URL of a proxy. Without a scheme, it is one for plain HTTP.
+#[must_use]
+pub fn parse_url(text: &str) -> Option<Url> {
+    let text = text.trim();
+    let url = if text.contains("://") { Url::parse(text) } else { Url::parse(&format!("http://{text}")) };
+    url.ok().filter(|url| matches!(url.scheme(), "http" | "https"))
+}
+
+/// Returns whether the value of `NO_PROXY` covers a host name, or an address without brackets. An
+/// entry with a port applies only if that is `port`.
+#[must_use]
+pub fn is_exempt(exemptions: &str, host: &str, port: Option<u16>) -> bool {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    let own_port = port.map(|port| format!(":{port}"));
+    exemptions.to_ascii_lowercase().split([',', ' ']).any(|entry| {
+        let without_port = own_port.as_deref().and_then(|own_port| entry.strip_suffix(own_port));
+        covers(entry, &host) || without_port.is_some_and(|entry| covers(entry, &host))
+    })
+}
+
+fn covers(entry: &str, host: &str) -> bool {
+    let single_address = || entry.trim_matches(['[', ']']).parse::<IpAddr>().map(IpNet::from);
+    if let Ok(network) = entry.parse::<IpNet>().or_else(|_| single_address()) {
+        return host.parse::<IpAddr>().is_ok_and(|address| network.contains(&address));
+    }
+    let domain = entry.trim_start_matches(['*', '.']).trim_end_matches('.');
+    let is_subdomain = !domain.is_empty() && host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
+    entry == "*" || host == domain || is_subdomain
+}
+
+/// Returns the value of `Proxy-Authorization`, if the proxy's URL has a user.
+#[must_use]
+pub fn authorization(proxy: &Url) -> Option<String> {
+    if proxy.username().is_empty() {
+        return None;
+    }
+    let user = percent_decode(proxy.username());
+    let password = percent_decode(proxy.password().unwrap_or_default());
+    Some(format!("Basic {}", BASE64.encode(format!("{user}:{password}").as_bytes())))
+}
+
+/// Asks the proxy at the other end of `stream` for a tunnel to `target`, which is a host and a port.
+/// Returns the status of its response. After a success, the stream is the tunnel.
+///
+/// # Errors
+/// Fails if the connection breaks, or the response is not HTTP.
+pub async fn request_tunnel(stream: &mut impl Stream, proxy: &Url, target: &str) -> io::Result<u16> {
+    let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n");
+    if let Some(authorization) = authorization(proxy) {
+        request.push_str(&format!("Proxy-Authorization: {authorization}\r\n"));
+    }
+    request.push_str("\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
+
+    // A buffered read could consume the first bytes of the tunnel.
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") && !head.ends_with(b"\n\n") {
+        if head.len() == MAX_RESPONSE {
+            return Err(io::Error::other(format!("its response exceeds {MAX_RESPONSE} bytes")));
+        }
+        head.push(stream.read_u8().await?);
+    }
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut response = httparse::Response::new(&mut headers);
+    response.parse(&head).map_err(io::Error::other)?;
+    Ok(response.code.unwrap_or_default())
+}
+
+fn percent_decode(text: &str) -> String {
+    // These characters have a meaning in a form, but not in a user name or password.
+    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
+    form_urlencoded::parse(escaped.as_bytes()).map(|(name, _)| name.into_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exemptions_cover_domains_ranges_and_ports() {
+        let listed = " *.corp.test, A.test:5000,,b.test:443,192.0.2.0/24,[fd00::1]:5000,fd00:0::2";
+        for host in ["corp.test", "x.CORP.test.", "a.test", "192.0.2.7", "fd00::1", "fd00::2"] {
+            assert!(is_exempt(listed, host, Some(5000)), "{host}");
+        }
+        for host in ["notcorp.test", "b.test", "198.51.100.1", "fd00::3"] {
+            assert!(!is_exempt(listed, host, Some(5000)), "{host}");
+            assert!(is_exempt("*", host, None), "{host}");
+        }
+    }
+
+    #[test]
+    fn password_is_decoded() {
+        assert_eq!(percent_decode("a+b&c=%40"), "a+b&c=@");
+    }
+}

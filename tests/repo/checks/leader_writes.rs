@@ -1,0 +1,45 @@
+//! Check that a leader task reaches the store through admission, unless it is listed here.
+
+use std::collections::BTreeSet;
+
+use quorate_repo::sources::{assert_no_violations, files, non_test_lines, strip_comment};
+
+const LEADER: &str = "node/daemon/src/leader";
+
+/// The calls that write to the store without admission.
+const DIRECT_WRITES: [&str; 4] = [".propose(", ".commit(", ".finish_pass(", ".apply_decision("];
+
+/// The files that may make those calls, by their path after [`LEADER`], each with the reason.
+const EXEMPT: [(&str, &str); 12] = [
+    (".rs", "the controller manager and the scheduler have admitted their decisions"),
+    ("/api_services.rs", "APIServices are cluster-scoped"),
+    ("/certificate_signer.rs", "CertificateSigningRequests are cluster-scoped"),
+    ("/ingress_certificates.rs", "it records events and removes an annotation"),
+    ("/ingress_certificates/failure.rs", "it records events and a bounded annotation"),
+    ("/keys.rs", "it encrypts the same data again"),
+    ("/notifications/state.rs", "the Secret is the cluster's own"),
+    ("/pod_admission.rs", "the controller manager has admitted the pods, and their review does so again"),
+    ("/rebalance.rs", "it only evicts pods"),
+    ("/tenant_writes.rs", "it calls admission"),
+    ("/upgrade.rs", "the state of an upgrade is cluster-scoped"),
+    ("/voters.rs", "Nodes are cluster-scoped"),
+];
+
+#[test]
+fn leader_writes_for_tenants_only_through_admission() {
+    let sources = files(".rs");
+    let mut writers = BTreeSet::new();
+    for (path, _, line) in non_test_lines(&sources) {
+        if let Some(file) = path.strip_prefix(LEADER)
+            && DIRECT_WRITES.iter().any(|call| strip_comment(line).contains(call))
+        {
+            writers.insert(file);
+        }
+    }
+    let exempt = BTreeSet::from(EXEMPT.map(|(file, _)| file));
+    let full_path = |file: &&str| format!("{LEADER}{file}");
+    let unlisted: Vec<String> = writers.difference(&exempt).map(full_path).collect();
+    assert_no_violations("use `commit_for_tenant`, or list the file with the reason", &unlisted);
+    let obsolete: Vec<String> = exempt.difference(&writers).map(full_path).collect();
+    assert_no_violations("these files no longer need their exemption", &obsolete);
+}
