@@ -20,10 +20,9 @@ use std::{collections::BTreeSet, io, panic, path::Path, process, sync::OnceLock,
 use quorate_host::{clock::SystemClock, version::version};
 use quorate_objects::{
     backstop::{self, Component, Monitor, Notices, Work},
-    node_fault::NodeFault,
     snapshot::Snapshot,
 };
-use quorate_proto::{clock::Clock as _, task_health::TaskHandle};
+use quorate_proto::clock::Clock as _;
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -31,16 +30,12 @@ use self::{
     evidence::Evidence,
     history::{Fault, History, Policy, SafeMode},
 };
-use crate::{cache::Snapshots, local::faults::NodeFaults, task::Periodic};
 
 /// The backstop's directory, within that of its process.
 pub(crate) const DIRECTORY: &str = "backstop";
 
 /// The time for which all components must run before the earlier crashes no longer count.
 const STABLE_PERIOD: Duration = Duration::from_secs(600);
-
-/// Interval at which the notices are compared with the objects.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of skipped objects that a notice names.
 const MAX_NAMED: usize = 5;
@@ -156,18 +151,6 @@ pub(crate) async fn resumed(component: Component) {
 /// Returns whether this process leaves out any work, or did so at its start.
 pub(crate) fn has_notices() -> bool {
     BACKSTOP.get().is_some_and(|backstop| backstop.safe_mode.is_some() || !backstop.history.skipped().is_empty())
-}
-
-/// Reports the notices as faults of the node, until `shutdown` is cancelled.
-pub(crate) async fn report(faults: NodeFaults, snapshots: Snapshots, task: TaskHandle, shutdown: CancellationToken) {
-    let mut passes = Periodic::immediate(REPORT_INTERVAL, &shutdown);
-    while passes.next_pass().await {
-        let snapshot = snapshots.borrow().clone();
-        let Notices { safe_mode, skipped } = backstop::notices(&snapshot);
-        faults.set(NodeFault::SafeMode, safe_mode);
-        faults.set(NodeFault::ObjectsSkipped, skipped);
-        task.succeeded();
-    }
 }
 
 impl Backstop {

@@ -53,7 +53,7 @@ use crate::{
     cache::Snapshots,
     cluster_time::{ClockSources, ClockSync},
     data_dir::NodeRecord,
-    local::{LocalNode, faults::NodeFaults, ingress, kubelet_port::KubeletPortKeeper, resolv_conf},
+    local::{LocalNode, backstop_faults, faults::NodeFaults, ingress, kubelet_port::KubeletPortKeeper, resolv_conf},
     membership::{
         join_approval::{DeferredJoinApprover, JoinApprover},
         roster::{OwnRegistration, Roster},
@@ -235,7 +235,7 @@ pub(super) async fn start(
         }));
     }
     if backstop::has_notices() {
-        spawner.spawn("backstop", |task| backstop::report(faults.clone(), snapshots.clone(), task, stop.clone()));
+        spawner.spawn("backstop", |task| backstop_faults::run(faults.clone(), snapshots.clone(), task, stop.clone()));
     }
     spawner.spawn("usage_history", |task| reports.record_history(task, stop.clone()));
     let keeper = KubeletPortKeeper {
