@@ -34,6 +34,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
+pub use crate::error::VERSION_SKEW_HINT;
 use crate::output::decode_object;
 
 /// Initial retry delay. It doubles up to [`MAX_RETRY_DELAY`].
@@ -44,9 +45,6 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Hint for a request whose response was lost.
 const UNKNOWN_OUTCOME_HINT: &str = "the outcome is unknown; it is safe to retry";
-
-/// Hint for a response that this release does not understand.
-pub const VERSION_SKEW_HINT: &str = "compare `quorate --version` with the node versions in `quorate nodes`";
 
 /// The clause with which a node of any release reports that one attempt had no effect.
 const NO_EFFECT_CLAUSE: &str = "; nothing was changed";

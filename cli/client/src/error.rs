@@ -12,12 +12,13 @@
 //!
 //! If several requests fail, 1 takes precedence over 3.
 
-use std::io::{self, Write};
+use std::io;
 
 use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
 
-use crate::output;
+/// Hint for a response that this release does not understand.
+pub const VERSION_SKEW_HINT: &str = "compare `quorate --version` with the node versions in `quorate nodes`";
 
 /// The indentation that aligns a line with the text after `because:`.
 const CONTINUATION: &str = "           ";
@@ -55,11 +56,6 @@ impl CliError {
     /// Returns an error unless `errors` is empty.
     pub fn if_any(errors: Vec<ApiError>) -> Result<(), Self> {
         if errors.is_empty() { Ok(()) } else { Err(Self::Api(errors)) }
-    }
-
-    /// Prints the message, which has several lines.
-    pub fn print(&self, err: &mut dyn Write) -> io::Result<()> {
-        output::lines(&self.to_string(), err)
     }
 
     /// Returns the process exit code.
@@ -113,6 +109,7 @@ fn render(error: &ApiError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output;
 
     #[test]
     fn quoted_text_cannot_forge_a_hint_or_control_the_terminal() {

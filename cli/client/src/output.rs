@@ -25,13 +25,20 @@ pub use self::{
     console::{Console, Escaping, OutputStream},
     yaml::yaml_text,
 };
-use crate::{client::VERSION_SKEW_HINT, error::CliError};
+use crate::error::{CliError, VERSION_SKEW_HINT};
 
 /// Spaces between columns.
 const PADDING: usize = 3;
 
 /// Minimum column width including padding, as in `kubectl`.
 const MIN_COLUMN_WIDTH: usize = 6;
+
+impl CliError {
+    /// Prints the message, which has several lines.
+    pub fn print(&self, err: &mut dyn Write) -> io::Result<()> {
+        lines(&self.to_string(), err)
+    }
+}
 
 /// An incremental table writer. Columns never shrink, so that the rows of a watch stay aligned.
 #[derive(Debug, Default)]

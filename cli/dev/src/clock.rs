@@ -14,7 +14,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
 };
 
-use crate::{disk::file_error, state_dir::StateDir, topology::Host};
+use crate::{error::file_error, state_dir::StateDir, topology::Host};
 
 const DAY: i64 = 24 * 60 * 60;
 

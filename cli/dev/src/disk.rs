@@ -27,7 +27,7 @@ use nix::{
 use quorate_proto::error::{ApiError, Reason};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{host, processes, shell, topology::Host};
+use crate::{error::file_error, host, processes, shell, topology::Host};
 
 /// The size of a disk. A new image occupies 5 MiB.
 const SIZE: u64 = 64 << 30;
@@ -118,10 +118,6 @@ fn image(host: &Host) -> PathBuf {
 /// Returns the file that says why a host could not get a disk.
 fn failure_note(host: &Host) -> PathBuf {
     host.directory.with_extension("no-disk")
-}
-
-pub(crate) fn file_error(what: &str, path: &Path, error: &io::Error) -> ApiError {
-    ApiError::new(Reason::Internal, what, format!("{}: {error}", path.display()))
 }
 
 async fn run(what: &str, program: &str, arguments: &[&str]) -> Result<String, ApiError> {

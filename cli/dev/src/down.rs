@@ -14,8 +14,8 @@ use quorate_proto::error::{ApiError, Reason};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    disk::file_error,
     elapsed::format_elapsed,
+    error::file_error,
     kubelet_dir,
     leftovers::{self, Leftovers},
     network, processes,

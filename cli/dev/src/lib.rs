@@ -16,6 +16,7 @@ mod disk;
 mod dispatch;
 mod down;
 mod elapsed;
+mod error;
 mod host;
 pub mod init;
 mod kubelet_dir;

@@ -13,7 +13,7 @@ use quorate_fs::{atomic_file, if_exists};
 use quorate_proto::error::{ApiError, Reason};
 
 use crate::{
-    disk::file_error,
+    error::file_error,
     leftovers::Leftovers,
     topology::{Host, Topology},
 };
