@@ -364,7 +364,6 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("rustls", &["node/net/mesh/", "node/runtime/pull/src/tls.rs"]),
     ("rcgen", &["node/net/mesh/"]),
     ("bollard", &["node/runtime/docker/"]),
-    ("oci-client", &["node/runtime/pull/"]),
     ("bincode", &["proto/src/codec.rs"]),
 ];
 

@@ -4,13 +4,13 @@
 
 use std::{fmt, io, time::Duration};
 
-use oci_client::errors::{OciEnvelope, OciErrorCode};
 use quorate_image::{
     digest::Digest,
     document::{DocumentError, MAX_DOCUMENT_SIZE},
     store::StoreError,
 };
 use quorate_proto::{address_scope::LocalAddress, error::chain, rpc::image::ImageNameError};
+use serde::Deserialize;
 
 use crate::{
     excerpt::excerpt,
@@ -22,19 +22,47 @@ use crate::{
 /// The remedy for a request that the address policy has stopped.
 const UNRESTRICTED_HINT: &str = "an administrator can set `unrestricted = true` for the registry in registries.toml";
 
+/// The error document of the distribution specification.
+#[derive(Deserialize)]
+struct ErrorDocument {
+    errors: Vec<ErrorEntry>,
+}
+
+#[derive(Deserialize)]
+struct ErrorEntry {
+    code: ErrorCode,
+    #[serde(default)]
+    message: String,
+}
+
+/// The codes that decide how a pull continues. `NOT_FOUND` is Harbor's addition.
+#[derive(Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+enum ErrorCode {
+    BlobUnknown,
+    ManifestUnknown,
+    NameUnknown,
+    NotFound,
+    Denied,
+    Unauthorized,
+    Toomanyrequests,
+    #[serde(other)]
+    Other,
+}
+
 /// What may be told of a response with an error status.
 pub(crate) struct Refusal {
     status: u16,
-    code: Option<OciErrorCode>,
+    code: Option<ErrorCode>,
     message: Option<String>,
 }
 
 impl Refusal {
-    /// Reads the error document of the distribution specification. Other APIs have errors of the same
-    /// shape, so its message is kept only if the server has declared itself a registry.
+    /// Other APIs have errors of the same shape, so the message is kept only if the server has declared
+    /// itself a registry.
     pub(crate) fn parse(status: u16, body: &[u8], is_from_registry: bool) -> Self {
-        let envelope = serde_json::from_slice::<OciEnvelope>(body).ok();
-        let Some(first) = envelope.and_then(|envelope| envelope.errors.into_iter().next()) else {
+        let document = serde_json::from_slice::<ErrorDocument>(body).ok();
+        let Some(first) = document.and_then(|document| document.errors.into_iter().next()) else {
             return Self { status, code: None, message: None };
         };
         let message = Some(excerpt(&first.message)).filter(|message| is_from_registry && !message.is_empty());
@@ -53,15 +81,17 @@ impl fmt::Display for Refusal {
 
 impl From<Refusal> for RequestError {
     fn from(refusal: Refusal) -> Self {
-        use OciErrorCode::{
-            BlobUnknown, Denied, ManifestUnknown, NameUnknown, NotFound, Toomanyrequests, Unauthorized,
+        use ErrorCode::{
+            BlobUnknown, Denied, ManifestUnknown, NameUnknown, NotFound, Other, Toomanyrequests, Unauthorized,
         };
         let text = refusal.to_string();
         match (refusal.code, refusal.status) {
             (_, 408 | 500..) => Self::Server(text),
-            (Some(BlobUnknown | ManifestUnknown | NameUnknown | NotFound), _) | (None, 404) => Self::NotFound(text),
-            (Some(Denied | Unauthorized), _) | (None, 403) => Self::Denied,
-            (Some(Toomanyrequests), _) | (None, 429) => Self::RateLimited(text),
+            (Some(BlobUnknown | ManifestUnknown | NameUnknown | NotFound), _) | (None | Some(Other), 404) => {
+                Self::NotFound(text)
+            }
+            (Some(Denied | Unauthorized), _) | (None | Some(Other), 403) => Self::Denied,
+            (Some(Toomanyrequests), _) | (None | Some(Other), 429) => Self::RateLimited(text),
             _ => Self::Unexpected(text),
         }
     }
