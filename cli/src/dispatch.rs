@@ -10,7 +10,9 @@ use std::{
     sync::Arc,
 };
 
-use quorate_args::{Arguments, Cluster, Explain, Global, Verb, site::SiteCommand, socket_url};
+use quorate_args::{
+    Arguments, Backup, Cluster, Explain, Global, Verb, restore::RestoreCommand, site::SiteCommand, socket_url,
+};
 use quorate_client::{
     cert_renewal,
     config::{self, Config},
@@ -83,6 +85,12 @@ fn execute(arguments: Arguments) -> Result<(), CliError> {
             Err(CliError::Exit(1))
         }
         Verb::ReleaseVolumes => block_on(reset::release_volumes()),
+        Verb::VolumeBlocks { volume, copy } => {
+            let Err(error) = quorate_volume::mirror::blocks::serve(&volume, &copy, console.out) else { return Ok(()) };
+            // The daemon puts this line into a message of its own.
+            writeln!(console.err, "{error}")?;
+            Err(CliError::Exit(1))
+        }
         Verb::VolumeRelay { socket, .. } => Ok(quorate_volume::rsync::relay(&socket)?),
         verb => block_on(client_verb(arguments.global, verb, console)),
     }
@@ -123,7 +131,7 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         Verb::Site(SiteCommand::Snapshots(arguments)) => {
             return Box::pin(site::snapshots::run(&arguments, &mut console)).await;
         }
-        Verb::Site(SiteCommand::Restore(arguments)) => {
+        Verb::Site(SiteCommand::Restore(arguments)) | Verb::Restore(RestoreCommand::Site(arguments)) => {
             return Box::pin(site::restore::run(&global, &path, *arguments, console)).await;
         }
         Verb::Kinds => return kinds::run(&mut console),
@@ -189,8 +197,7 @@ pub async fn client_command(session: &mut Session<'_>, verb: Verb, stdin: &mut d
         Verb::Rebalance(arguments) => rebalance::run(session, arguments).await,
         Verb::Upgrade(arguments) => Box::pin(upgrade::run(session, arguments)).await,
         Verb::User(verb) => user::run(session, verb).await,
-        Verb::Backup(verb) => backup::run(session, verb).await,
-        Verb::Site(SiteCommand::Backup(arguments)) => Box::pin(site::backup::run(session, &arguments)).await,
+        Verb::Backup(verb @ (Backup::Save(_) | Backup::Schedule(_))) => backup::run(session, verb).await,
         Verb::Notify(verb) => Box::pin(notify::run(session, verb, stdin)).await,
         Verb::Version { client: false } => version::run(session).await,
         verb => quorate_commands::run(session, verb, stdin).await,

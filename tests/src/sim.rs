@@ -29,6 +29,7 @@ mod network;
 mod render;
 pub mod replication;
 pub mod scenario;
+pub mod volumes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -72,6 +73,7 @@ use self::{
     host::Host,
     network::Network,
     replication::{Mutant, Replication},
+    volumes::Volumes,
 };
 
 #[cfg(not(tokio_unstable))]
@@ -136,6 +138,7 @@ impl Sim {
             checker,
             has_keys: false,
             replication: None,
+            volumes: None,
         };
         Self {
             world,
@@ -165,6 +168,25 @@ impl Sim {
     #[must_use]
     pub fn replication(&self) -> &Replication {
         self.world.replication.as_ref().expect("no host has DRBD")
+    }
+
+    /// Gives the hosts disks with data, and a backup target. None of them must have started yet.
+    pub fn install_volumes(&mut self) {
+        self.world.volumes = Some(Arc::new(Volumes::new(&self.world, self.world.random.number())));
+    }
+
+    /// Returns the disks of all hosts, and the backup target.
+    ///
+    /// # Panics
+    /// Without [`Sim::install_volumes`].
+    #[must_use]
+    pub fn volumes(&self) -> &Volumes {
+        self.world.volumes.as_ref().expect("no host has volumes with data")
+    }
+
+    /// Steps the wall time of all hosts by this many seconds.
+    pub fn step_clock(&self, seconds: i64) {
+        self.world.clock.step(seconds);
     }
 
     /// Bootstraps a cluster on `n1` and joins `n2` and the following nodes. Returns once all nodes

@@ -5,13 +5,34 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_options::{log_summary::LogSummary, recipient::Recipient};
 
-use crate::values::duration;
+use crate::{
+    values::duration,
+    volume::{OperationWaitArgs, ScheduleFlags, TARGET_HELP, TargetLocationArgs},
+};
+
+/// Additional help text for the commands that write backup files.
+const FILE_HELP: &str =
+    "These files contain no volumes and no loaded images. `quorate backup setup` sets up backups of everything.";
+
+/// Additional help text for `quorate backup setup`.
+fn setup_help() -> String {
+    format!(
+        "A new schedule has the defaults --every 24h --keep 7 --keep-weekly 4 --keep-monthly 6. Repeating the command \
+         changes nothing.\n\n{TARGET_HELP}"
+    )
+}
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
-    /// Save the full state of a running cluster, including Secrets
+    /// Set up scheduled, verified backups of all volumes, objects and loaded images
+    #[command(after_help = setup_help())]
+    Setup(Box<BackupSetup>),
+    /// Delete one backup from the backup target
+    Delete(DeleteBackup),
+    /// Save a running cluster's objects to a file, including Secrets but no volumes
+    #[command(after_help = FILE_HELP)]
     Save(SaveBackup),
-    /// Verify a backup and summarize its contents, without a cluster
+    /// Verify a backup file and summarize its contents, without a cluster
     Inspect {
         /// Backup file, or - for standard input
         #[arg(value_name = "FILE")]
@@ -19,7 +40,7 @@ pub enum Backup {
         #[command(flatten)]
         key: BackupKey,
     },
-    /// Create a single-node cluster on this machine from a backup
+    /// Create a single-node cluster on this machine from a backup file
     Restore(Restore),
     /// Generate an age identity for encrypted backups, and print its recipient
     Keygen {
@@ -27,8 +48,35 @@ pub enum Backup {
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Show or change the schedule on which each member saves encrypted backups
+    /// Show or change the schedule on which each member saves encrypted backup files, without volumes
+    #[command(after_help = FILE_HELP)]
     Schedule(BackupSchedule),
+}
+
+#[derive(Debug, Args)]
+pub struct BackupSetup {
+    #[command(flatten)]
+    pub target: TargetLocationArgs,
+    #[command(flatten)]
+    pub schedule: ScheduleFlags,
+}
+
+#[derive(Debug, Args)]
+pub struct DeleteBackup {
+    /// ID of the backup or its start, as shown by `quorate volume snapshots`
+    #[arg(value_name = "ID")]
+    pub id: String,
+    /// Delete a backup of the site, as shown by `quorate site snapshots`
+    #[arg(long)]
+    pub site: bool,
+    /// Delete it even if it is the last backup of a volume or a site
+    #[arg(long)]
+    pub force: bool,
+    /// Delete it without asking
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub wait: OperationWaitArgs,
 }
 
 #[derive(Debug, Default, Args)]

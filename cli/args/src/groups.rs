@@ -39,7 +39,7 @@ pub(crate) const GROUPS: &[Group] = &[
     },
     Group {
         heading: "Operate the cluster",
-        commands: &["status", "problems", "notify", "cluster", "backup", "volume", "site", "ca", "upgrade"],
+        commands: &["status", "problems", "notify", "cluster", "backup", "restore", "volume", "site", "ca", "upgrade"],
     },
     Group { heading: "Manage access", commands: &["login", "logout", "token", "user", "context", "kubeconfig"] },
     Group { heading: "Other commands", commands: &["kv", "dev", "version", "completion", "help"] },

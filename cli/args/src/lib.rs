@@ -30,6 +30,7 @@ mod output;
 mod parse;
 #[cfg(test)]
 mod reference;
+pub mod restore;
 mod rollout;
 mod runtime;
 mod service;
@@ -45,7 +46,9 @@ mod verb;
 pub mod volume;
 mod wait;
 
-pub use self::backup::{Backup, BackupKey, BackupSchedule, Cut, Recover, Restore, SaveBackup};
+pub use self::backup::{
+    Backup, BackupKey, BackupSchedule, BackupSetup, Cut, DeleteBackup, Recover, Restore, SaveBackup,
+};
 pub use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret};
 pub use self::dev::{Dev, DevInit, DevKill, DevStart, DevTarget, DevUp, HostRuntime};
 pub use self::drain::{Drain, Label, Leave, Rebalance, Taint};

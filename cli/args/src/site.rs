@@ -12,8 +12,9 @@ use crate::{
 };
 
 /// Additional help text for `quorate site restore`.
-const RESTORE_HELP: &str = "Shut down the old site first: all workloads start as soon as they have their data.\n\n\
-    If the command is interrupted, run it again. Once the node has started, the restore continues without it.";
+pub(crate) const RESTORE_HELP: &str = "Shut down the old site first: all workloads start as soon as they have their \
+    data.\n\nIf the command is interrupted, run it again. Once the node has started, the restore continues without \
+    it.";
 
 #[derive(Debug, Subcommand)]
 pub enum SiteCommand {
@@ -50,6 +51,9 @@ pub struct SiteRestoreArgs {
     /// the latest of each]
     #[arg(long, value_name = "ID")]
     pub snapshot: Option<String>,
+    /// Restore the cluster whose ID starts with this, if the target has backups of several
+    #[arg(long, value_name = "ID", conflicts_with = "snapshot")]
+    pub cluster: Option<String>,
     /// Place the volumes only when this many nodes are Ready
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u32).range(1..=5000))]
     pub nodes: u32,

@@ -25,6 +25,8 @@ pub(crate) enum ValueError {
     Port(String),
     #[error("invalid filter `{text}`: expected one such as {example}")]
     Filter { text: String, example: &'static str },
+    #[error("invalid size `{0}`: expected 0, or at least 1Ki, such as 256Mi or 2Gi")]
+    Size(String),
     #[error("invalid number `{0}`")]
     Number(String),
     #[error(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::meta::jsonpath::JsonPath;
+use quorate_objects::meta::{jsonpath::JsonPath, quantity::Quantity};
 use quorate_options::voters::check_voters;
 use quorate_proto::{
     clock::Timestamp,
@@ -14,6 +14,9 @@ use crate::{output::Output, socket_url, value_error::ValueError};
 
 /// The maximum duration. A longer one is assumed to be a mistake.
 const MAX_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
+
+/// The smallest size other than 0. A smaller one is a mistake, such as `256m`, which means thousandths of a byte.
+const MIN_SIZE: u64 = 1024;
 
 /// Parses `500ms`, `30s`, `5m`, `2h`, `7d`, or a concatenation such as `1h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
@@ -48,6 +51,13 @@ pub(crate) fn seconds_or_duration(text: &str) -> Result<Duration, ValueError> {
         Ok(seconds) => duration(&format!("{seconds}s")),
         Err(_) => duration(text),
     }
+}
+
+/// Parses a quantity into bytes. It may end in `B`, as the sizes in the output do.
+pub(crate) fn size(text: &str) -> Result<u64, ValueError> {
+    let quantity = text.strip_suffix('B').unwrap_or(text).parse::<Quantity>().ok();
+    let bytes = quantity.and_then(|quantity| u64::try_from(quantity.units()).ok());
+    bytes.filter(|bytes| *bytes == 0 || *bytes >= MIN_SIZE).ok_or_else(|| ValueError::Size(text.to_owned()))
 }
 
 /// Parses an RFC 3339 timestamp, as `kubectl` does.
@@ -173,6 +183,16 @@ mod tests {
             );
         }
         assert_eq!(duration("9999d").unwrap_err().to_string(), "duration `9999d` exceeds the limit of 366d");
+    }
+
+    #[test]
+    fn size_is_zero_or_a_plausible_quantity() {
+        for (text, bytes) in [("0", 0), ("256Mi", 256 << 20), ("256MiB", 256 << 20), ("1.5G", 1_500_000_000)] {
+            assert_eq!(size(text).unwrap(), bytes, "{text}");
+        }
+        for invalid in ["", "B", "256m", "256", "-1Gi", "1 Gi", "1gb", "99999Ei"] {
+            assert!(size(invalid).unwrap_err().to_string().contains("at least 1Ki"), "{invalid}");
+        }
     }
 
     #[test]

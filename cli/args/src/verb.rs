@@ -22,6 +22,7 @@ use crate::{
     objects::{Apply, Check, Delete, Describe, Events, Get, Logs, Scale},
     options::Files,
     output::{Output, StatusOutput},
+    restore::RestoreCommand,
     rollout::Rollout,
     service::{Daemon, IngressProxy, Init, Reset},
     site,
@@ -36,6 +37,10 @@ use crate::{
 
 /// Additional help text for `quorate kubeconfig`.
 const KUBECONFIG: &str = "To configure kubectl for this cluster only:\n\n  mkdir -p ~/.kube\n  quorate kubeconfig > ~/.kube/config\n\nThe kubeconfig contains a private key: anyone who can read it has your permissions in the cluster. After quorate login, it contains no secret and calls quorate for a token instead.";
+
+/// Additional help text for the commands that have a part of the backups.
+const BACKUP_HELP: &str = "`quorate backup setup` sets up scheduled, verified backups of all volumes, objects and \
+    loaded images. `quorate restore` restores a claim, a namespace or the site from them.";
 
 /// Run containers on a cluster of equal machines, without masters.
 #[derive(Debug, Parser)]
@@ -194,14 +199,17 @@ pub enum Verb {
     Cluster(Cluster),
     /// Remove a node gracefully: transfer its vote and pods to other nodes, then stop its daemon
     Leave(Leave),
-    /// Save, schedule, inspect and restore backups
-    #[command(subcommand)]
+    /// Back up everything on a schedule with `backup setup`, or manage single backups
+    #[command(subcommand, after_help = BACKUP_HELP)]
     Backup(Backup),
-    /// List, move, back up, restore, import and export persistent volumes
-    #[command(subcommand, alias = "volumes")]
+    /// Restore a claim, a namespace or the whole site from the backup target
+    #[command(subcommand)]
+    Restore(RestoreCommand),
+    /// List, move, back up, verify, restore, import and export persistent volumes
+    #[command(subcommand, alias = "volumes", after_help = BACKUP_HELP)]
     Volume(volume::VolumeCommand),
     /// Back up the whole site to the backup target, or rebuild it from there
-    #[command(subcommand)]
+    #[command(subcommand, after_help = BACKUP_HELP)]
     Site(site::SiteCommand),
     /// Send problems to webhooks, and heartbeats to an outside service
     #[command(subcommand)]
@@ -264,6 +272,14 @@ pub enum Verb {
     /// Kill the users of this machine's replicated volumes and unmount them, while the daemon is not running
     #[command(hide = true)]
     ReleaseVolumes,
+    /// Update the changed blocks of the files that standard input lists, in a copy of a volume
+    #[command(hide = true)]
+    VolumeBlocks {
+        /// The volume
+        volume: PathBuf,
+        /// Its copy
+        copy: PathBuf,
+    },
     /// Connect rsync to the daemon's socket, as its remote shell
     #[command(hide = true)]
     VolumeRelay {

@@ -7,13 +7,16 @@ use quorate_storage::replicated_volume;
 
 use crate::{
     output::StatusOutput,
-    values::{claim, duration},
+    values::{claim, duration, size},
 };
 
 /// Additional help text for `quorate volume target set`.
-const TARGET_HELP: &str = "Keep a copy of the password outside the cluster. It cannot be recovered, and nobody can \
-    read the backups without it.\n\nFor S3, credentials that no file provides are read from AWS_ACCESS_KEY_ID, \
-    AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_DEFAULT_REGION.";
+pub(crate) const TARGET_HELP: &str = "Keep a copy of the password outside the cluster. It cannot be recovered, and \
+    nobody can read the backups without it.\n\nFor S3, credentials that no file provides are read from \
+    AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_DEFAULT_REGION.";
+
+/// The IDs of the [`ScheduleFlags`].
+const SCHEDULE_FLAGS: [&str; 6] = ["every", "keep", "keep_daily", "keep_weekly", "keep_monthly", "verify_share"];
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -30,13 +33,15 @@ pub enum VolumeCommand {
     Backup(BackupArgs),
     /// List the backups of a namespace or a claim
     Snapshots(SnapshotsArgs),
-    /// Replace the contents of volumes with a backup
+    /// Replace the contents of volumes with a backup, or undo that
     Restore(RestoreArgs),
-    /// List running and recent moves, backups, restores, clones and migrations
+    /// Read all backups of a namespace back, and optionally restore them to scratch space
+    Verify(VerifyArgs),
+    /// List running and recent moves, backups, restores, verifications, clones and migrations
     Operations(OperationsArgs),
     /// Cancel an operation that has not replaced any data yet
     Cancel(CancelArgs),
-    /// Show, set or remove the place to which the cluster writes backups
+    /// Show, set, reset or remove the place to which the cluster writes backups
     Target(TargetArgs),
     /// Show or change the backup schedule of a claim, a namespace or the cluster
     Schedule(ScheduleArgs),
@@ -140,18 +145,46 @@ pub struct RestoreArgs {
     /// Claims as NAME or pvc/NAME; one that does not exist is created
     #[arg(value_name = "CLAIM", value_parser = claim, required = true)]
     pub claims: Vec<String>,
-    /// Restore the backup whose ID starts with this [default: the latest that has all claims]
+    /// Restore the backup whose ID starts with this [default: the latest, if all have one origin]
     #[arg(long, value_name = "ID")]
     pub snapshot: Option<String>,
     /// Restore the backup of this other claim into CLAIM
     #[arg(long, value_name = "CLAIM", value_parser = claim)]
     pub from: Option<String>,
+    /// Bring back the data that this restore has replaced [default: the last restore of a backup]
+    #[arg(long, value_name = "OPERATION", require_equals = true, conflicts_with_all = ["snapshot", "from"])]
+    pub undo: Option<Option<String>>,
     /// Also delete pods that no controller will recreate
     #[arg(long)]
     pub force: bool,
     /// Replace the current data without asking
     #[arg(short, long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// Claims as NAME or pvc/NAME; the repository that they share with their namespace is read in full
+    #[arg(value_name = "CLAIM", value_parser = claim, conflicts_with_all = ["all", "all_namespaces"])]
+    pub claims: Vec<String>,
+    /// Select all claims of the namespace that have a backup, which is the default
+    #[arg(long)]
+    pub all: bool,
+    /// Include all namespaces that have a claim with a backup, and the site
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
+    /// Read only the backups of the site's objects and loaded images
+    #[arg(long, conflicts_with_all = ["claims", "all", "all_namespaces", "restore"])]
+    pub site: bool,
+    /// Also restore each claim's backup to scratch space on its node, and check the files
+    #[arg(long)]
+    pub restore: bool,
+    /// With --restore and CLAIM, test the backup whose ID starts with this [default: the latest]
+    #[arg(long, value_name = "ID", requires = "restore", requires = "claims")]
+    #[arg(conflicts_with_all = ["all", "all_namespaces", "site"])]
+    pub snapshot: Option<String>,
     #[command(flatten)]
     pub wait: OperationWaitArgs,
 }
@@ -192,6 +225,12 @@ pub enum TargetCommand {
     /// Open or initialize a backup target, and write all backups to it
     #[command(after_help = TARGET_HELP)]
     Set(Box<TargetLocationArgs>),
+    /// Accept the repositories that the target has now, after you have replaced or removed one
+    Reset {
+        /// Reset it without asking
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// Stop using the backup target, and leave the backups in it
     Remove,
 }
@@ -238,20 +277,40 @@ pub struct ScheduleArgs {
     #[arg(value_name = "CLAIM", value_parser = claim, conflicts_with = "cluster")]
     pub claim: Option<String>,
     /// Select the cluster's schedule, which backs up the site and all claims without another one
-    #[arg(long)]
+    #[arg(long, conflicts_with = "inherit")]
     pub cluster: bool,
+    #[command(flatten)]
+    pub flags: ScheduleFlags,
+    /// Stop scheduled backups, and keep the existing ones
+    #[arg(long, conflicts_with_all = SCHEDULE_FLAGS)]
+    pub off: bool,
+    /// Follow the schedule of the namespace or the cluster again
+    #[arg(long, conflicts_with_all = SCHEDULE_FLAGS, conflicts_with = "off")]
+    pub inherit: bool,
+}
+
+/// The settings of a schedule that a command changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+pub struct ScheduleFlags {
     /// Interval between backups [default: unchanged, or 24h]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub every: Option<Duration>,
-    /// Number of scheduled backups to keep of each claim [default: unchanged, or 7]
+    /// Keep a scheduled backup of each of this many intervals [default: unchanged, or 7]
     #[arg(long, value_name = "COUNT")]
     pub keep: Option<u32>,
-    /// Stop scheduled backups, and keep the existing ones
-    #[arg(long, conflicts_with_all = ["every", "keep"])]
-    pub off: bool,
-    /// Follow the schedule of the namespace or the cluster again
-    #[arg(long, conflicts_with_all = ["every", "keep", "off", "cluster"])]
-    pub inherit: bool,
+    /// Also keep one of each of this many days [default: unchanged]
+    #[arg(long, value_name = "COUNT")]
+    pub keep_daily: Option<u32>,
+    /// Also keep one of each of this many weeks [default: unchanged]
+    #[arg(long, value_name = "COUNT")]
+    pub keep_weekly: Option<u32>,
+    /// Also keep one of each of this many months [default: unchanged]
+    #[arg(long, value_name = "COUNT")]
+    pub keep_monthly: Option<u32>,
+    /// In the cluster's schedule, read this much of each repository back in a day; 0 turns
+    /// verification off [default: unchanged, or 256Mi]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub verify_share: Option<u64>,
 }
 
 #[derive(Debug, Args)]

@@ -16,13 +16,30 @@ use crate::client::{Client, VERSION_SKEW_HINT, unexpected};
 /// Minimum timeout of a request for which a member opens a backup repository, which may be far away.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
+const UPGRADE_HINT: &str = "check the versions in `quorate nodes`, and upgrade all nodes";
+
 /// Returns whether a member runs restic before it responds.
 pub(crate) const fn opens_repository(request: &VolumeRequest) -> bool {
     matches!(
         request,
         VolumeRequest::Snapshots { .. }
             | VolumeRequest::SetTarget { target: Some(_), .. }
-            | VolumeRequest::Start { intent: Intent::Restore { .. }, .. }
+            | VolumeRequest::ResetTarget { .. }
+            | VolumeRequest::RestoreObjects { .. }
+            | VolumeRequest::Start { intent: Intent::Restore { .. } | Intent::TestRestore { .. }, .. }
+    )
+}
+
+/// Returns whether only a node with `Capability::VerifiedBackups` can decode a request.
+const fn needs_verified_backups(request: &VolumeRequest) -> bool {
+    matches!(
+        request,
+        VolumeRequest::SetFullSchedule { .. }
+            | VolumeRequest::ResetTarget { .. }
+            | VolumeRequest::Verify { .. }
+            | VolumeRequest::DeleteBackup { .. }
+            | VolumeRequest::RestoreObjects { .. }
+            | VolumeRequest::Start { intent: Intent::Undo { .. } | Intent::TestRestore { .. }, .. }
     )
 }
 
@@ -39,10 +56,14 @@ pub async fn request<T: DeserializeOwned>(client: &Client, request: VolumeReques
                 .hint(VERSION_SKEW_HINT)
         }),
         Ok(response) => Err(unexpected(&request, &response)),
+        // A node that can decode these requests refuses them with other reasons.
+        Err(error) if error.reason == Reason::BadRequest && needs_verified_backups(&request) => {
+            let because = "the node runs a release before 0.4, which does not know this request";
+            Err(ApiError::new(Reason::BadRequest, what, because).hint(UPGRADE_HINT))
+        }
         Err(error) if error.reason == Reason::BadRequest && is_older_node(&client).await => {
             let because = "the node runs a release before 0.3, which has no volume operations";
-            Err(ApiError::new(Reason::BadRequest, what, because)
-                .hint("check the versions in `quorate nodes`, and upgrade all nodes"))
+            Err(ApiError::new(Reason::BadRequest, what, because).hint(UPGRADE_HINT))
         }
         Err(error) => Err(error),
     }

@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use futures_util::future::LocalBoxFuture;
-use quorate_args::{Cluster, Get, Output, Selectors, Verb};
+use quorate_args::{Backup, Cluster, Get, Output, Selectors, Verb, restore::RestoreCommand, site::SiteCommand};
 use quorate_client::{error::CliError, session::Session, terminal::InputSource};
 
 use crate::{
@@ -60,6 +60,17 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         Verb::Ca(command) => ca::run(session, command, None).await,
         Verb::Token(arguments) => token::run(session, arguments).await,
         Verb::Volume(command) => Box::pin(volume::run(session, command, stdin)).await,
+        Verb::Backup(Backup::Setup(arguments)) => Box::pin(volume::setup::run(session, &arguments)).await,
+        Verb::Backup(Backup::Delete(arguments)) => {
+            Box::pin(volume::delete_backup::run(session, &arguments, stdin)).await
+        }
+        Verb::Restore(RestoreCommand::Claim(arguments)) => {
+            Box::pin(volume::restore::run(session, arguments, stdin)).await
+        }
+        Verb::Restore(RestoreCommand::Namespace(arguments)) => {
+            Box::pin(volume::namespace_restore::run(session, &arguments, stdin)).await
+        }
+        Verb::Site(SiteCommand::Backup(arguments)) => Box::pin(volume::site_backup::run(session, &arguments)).await,
         Verb::Image(verb) => image::run(session, verb, stdin).await,
         Verb::Kv(verb) => kv::run(session, verb, stdin).await,
         Verb::Up(_)
@@ -76,6 +87,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::Upgrade(_)
         | Verb::User(_)
         | Verb::Backup(_)
+        | Verb::Restore(RestoreCommand::Site(_))
         | Verb::Notify(_)
         | Verb::Completion { .. }
         | Verb::Man { .. }
@@ -86,6 +98,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::CopyFiles
         | Verb::FsGroup { .. }
         | Verb::ReleaseVolumes
+        | Verb::VolumeBlocks { .. }
         | Verb::VolumeRelay { .. }
         | Verb::Check(_)
         | Verb::Kinds

@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep};
 use self::filter::filter_pods;
 use crate::{
     cordon,
-    volume::evacuate::{self, Evacuation},
+    volume::evacuate::{self, Evacuation, retained},
 };
 
 /// Interval between listing the remaining pods and retrying evictions that a budget blocked.
@@ -176,6 +176,12 @@ async fn drain_dry_run(session: &mut Session<'_>, node: &str, arguments: &Drain)
     let moved = if arguments.move_volumes { evacuate::claims_on(session, node).await? } else { Vec::new() };
     for claim in &moved {
         writeln!(session.console.out, "{claim} moved (dry run)")?;
+    }
+    if arguments.move_volumes {
+        let unclaimed = Box::pin(retained::list(session, node)).await?.unwrap_or_default();
+        for volume in unclaimed.iter().filter(|volume| !retained::has_temporary_claim(volume)) {
+            writeln!(session.console.out, "pv/{} moved (dry run)", volume.name())?;
+        }
     }
     for pod in pods {
         if moved.iter().any(|claim| claim.is_named_by(&pod)) {

@@ -36,7 +36,7 @@ pub fn rewrite_archive(bytes: &[u8]) {
     let entries = list(&imported).unwrap_or_else(|error| panic!("the result is unreadable: {error}"));
     assert_confined(&entries);
     let mut exported = Vec::new();
-    let again = archive::rename_root(imported.as_slice(), ".", &mut exported, &[]).and_then(|()| list(&exported));
+    let again = archive::rename_root(imported.as_slice(), ".", &mut exported, &[]).and_then(|_| list(&exported));
     assert_eq!(again.map_err(|error| error.to_string()), Ok(entries));
 }
 
@@ -116,7 +116,12 @@ fn is_confined(path: &Path, symlinks: &BTreeSet<&Path>) -> bool {
 /// If the builder refuses one of the files.
 #[must_use]
 pub fn archive_seeds() -> Vec<Vec<u8>> {
-    let records: [(&str, &[u8]); 3] = [("path", b"./new\nline"), ("SCHILY.xattr.user.a", b"\n\xff"), ("size", b"4")];
+    let records: [(&str, &[u8]); 4] = [
+        ("path", b"./new\nline"),
+        ("SCHILY.xattr.user.a%3Db", b"\n\xff"),
+        ("SCHILY.acl.access", b"user::rwx,user:db:rw-:70,group::r-x,mask::rwx,other::---"),
+        ("size", b"4"),
+    ];
     let seeds = [seed(&Header::new_gnu(), &[]), seed(&Header::new_ustar(), &records)];
     seeds.into_iter().map(|seed| seed.unwrap_or_else(|error| panic!("a seed is invalid: {error}"))).collect()
 }

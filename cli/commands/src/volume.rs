@@ -1,22 +1,30 @@
-//! `quorate volume`: list, move, migrate, back up, restore, import and export persistent volumes.
+//! `quorate volume`: list, move, migrate, back up, verify, restore, import and export persistent volumes. The
+//! subcommands of `backup`, `restore` and `site` that reach the backup target through a cluster are here too.
 //!
 //! A move, a backup and a restore run in the cluster, and the command only records and follows them.
 //! An import and an export pass through this machine, and end with the command.
 
 mod access;
+mod backups;
 pub(crate) mod claims;
 pub mod credentials;
+pub(crate) mod delete_backup;
 pub(crate) mod evacuate;
 mod export;
 mod extract;
 pub mod follow;
-mod format;
+pub mod format;
 mod import;
 mod list;
+pub(crate) mod namespace_restore;
 mod promote;
+pub(crate) mod restore;
 mod schedule;
+pub(crate) mod setup;
+pub(crate) mod site_backup;
 mod start;
 mod target;
+mod verify;
 
 use std::io::Read;
 
@@ -35,10 +43,11 @@ pub(crate) async fn run(
         VolumeCommand::Promote(arguments) => Box::pin(promote::run(session, arguments)).await,
         VolumeCommand::Backup(arguments) => Box::pin(start::back_up(session, arguments)).await,
         VolumeCommand::Snapshots(arguments) => Box::pin(list::snapshots(session, &arguments)).await,
-        VolumeCommand::Restore(arguments) => Box::pin(start::restore(session, arguments, stdin)).await,
+        VolumeCommand::Restore(arguments) => Box::pin(restore::run(session, arguments, stdin)).await,
+        VolumeCommand::Verify(arguments) => Box::pin(verify::run(session, &arguments)).await,
         VolumeCommand::Operations(arguments) => Box::pin(list::operations(session, &arguments)).await,
         VolumeCommand::Cancel(arguments) => Box::pin(start::cancel(session, &arguments)).await,
-        VolumeCommand::Target(arguments) => Box::pin(target::run(session, arguments)).await,
+        VolumeCommand::Target(arguments) => Box::pin(target::run(session, &arguments, stdin)).await,
         VolumeCommand::Schedule(arguments) => Box::pin(schedule::run(session, &arguments)).await,
         VolumeCommand::Import(arguments) => Box::pin(import::run(session, &arguments)).await,
         VolumeCommand::Export(arguments) => Box::pin(export::run(session, &arguments)).await,

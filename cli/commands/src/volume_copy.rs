@@ -3,5 +3,6 @@
 //! The files travel as a tar archive, which the node's engine reads or extracts in a temporary pod.
 
 pub(crate) mod archive;
+pub(crate) mod attributes;
 pub mod copy_pod;
 pub mod transfer;

@@ -45,22 +45,26 @@ const SAVE_FAILED: &str = "failed to save the backup";
 const RESTORE_FAILED: &str = "failed to restore the backup";
 const READ_FAILED: &str = "failed to read the backup";
 
+const NO_VOLUMES_NOTE: &str = "backup files contain no volumes; `quorate backup setup` sets up backups of everything";
+
 /// Runs the subcommands that need no cluster. Returns `None` for the others.
 pub(crate) fn run_offline(global: &Global, verb: &Backup, console: &mut Console<'_>) -> Option<Result<(), CliError>> {
     match verb {
-        Backup::Save(_) | Backup::Schedule(_) => None,
+        Backup::Setup(_) | Backup::Delete(_) | Backup::Save(_) | Backup::Schedule(_) => None,
         Backup::Inspect { file, key } => Some(inspect(file, key, console)),
         Backup::Keygen { file } => Some(keys::generate(file, console)),
         Backup::Restore(arguments) => Some(restore(global, arguments, console)),
     }
 }
 
-/// Runs the subcommands that need a cluster.
+/// Runs the subcommands that make a cluster write backup files.
 pub(crate) async fn run(session: &mut Session<'_>, verb: Backup) -> Result<(), CliError> {
     match verb {
         Backup::Save(arguments) => save(session, &arguments).await,
         Backup::Schedule(arguments) => schedule::run(session, arguments).await,
-        Backup::Inspect { .. } | Backup::Restore(_) | Backup::Keygen { .. } => Ok(()),
+        Backup::Setup(_) | Backup::Delete(_) | Backup::Inspect { .. } | Backup::Restore(_) | Backup::Keygen { .. } => {
+            Ok(())
+        }
     }
 }
 
@@ -77,6 +81,7 @@ async fn save(session: &mut Session<'_>, arguments: &SaveBackup) -> Result<(), C
         let summary = save_to_file(&session.client, read, arguments).await?;
         print_summary(&summary, session.console.out)?;
     }
+    writeln!(session.console.err, "note: {NO_VOLUMES_NOTE}")?;
     Ok(warn_if_unencrypted(arguments, session.console.err)?)
 }
 

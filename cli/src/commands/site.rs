@@ -1,6 +1,5 @@
-//! `quorate site`: back up a whole site to the backup target, and rebuild it from there.
+//! The subcommands of `quorate site` that need no cluster: list the backups of a site, and rebuild it from them.
 
-pub(crate) mod backup;
 pub(crate) mod restore;
 pub(crate) mod snapshots;
 mod target;

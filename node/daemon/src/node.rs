@@ -96,6 +96,9 @@ pub struct NodeDeps {
     pub data_dir: Option<std::path::PathBuf>,
     /// The machine that keeps copies of replicated volumes. `None` if the node keeps none.
     pub replica_machine: Option<Arc<dyn Machine>>,
+    /// Stands in for the volumes and the backup target of a node without a data directory.
+    #[cfg(feature = "simulation")]
+    pub volume_model: Option<Arc<dyn quorate_operations::simulation::VolumeModel>>,
     /// Has the replicated volumes released when the machine shuts down.
     pub machine_shutdown: MachineShutdown,
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
@@ -218,7 +221,13 @@ impl Node {
             reports: reports.clone(),
             reasons: Arc::clone(&reasons),
             problem_cache: ProblemCache::default(),
-            volumes: NodeVolumeBackend { data_dir: deps.data_dir.clone(), reports: reports.clone() },
+            volumes: NodeVolumeBackend {
+                data_dir: deps.data_dir.clone(),
+                #[cfg(feature = "simulation")]
+                model: deps.volume_model.clone(),
+                reports: reports.clone(),
+                random: Arc::clone(random),
+            },
             images: images.clone(),
             upgrades: upgrades.clone(),
             task_registry: spawner.registry.clone(),
@@ -275,6 +284,8 @@ impl Node {
                 calls: VolumeCalls::for_leader(volume_calls.clone()),
                 images: Arc::new(images.clone()),
                 data_dir: deps.data_dir.clone(),
+                #[cfg(feature = "simulation")]
+                model: deps.volume_model.clone(),
             },
             verify_incremental: deps.verify_incremental,
             task_registry: spawner.registry.clone(),

@@ -106,6 +106,8 @@ impl SingleNode {
             upgrades: None,
             faults: NodeFaults::default(),
             replica_machine: None,
+            #[cfg(feature = "simulation")]
+            volume_model: None,
             machine_shutdown: quorate_operations::replicated::MachineShutdown::default(),
             kubelet_port: tokio::sync::watch::Sender::new(None),
             task_registry: task_registry.clone(),

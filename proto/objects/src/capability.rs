@@ -13,6 +13,7 @@ use crate::{
 
 const V0_2: Release = Release::new(0, 2, 0);
 const V0_3: Release = Release::new(0, 3, 0);
+const V0_4: Release = Release::new(0, 4, 0);
 
 /// Something that nodes can do since some release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,6 +73,8 @@ pub enum Capability {
     SecuritySettings,
     /// Takes part in `quorate upgrade`.
     Upgrades,
+    /// Verifies and deletes backups, orders them without a clock, keeps them by the calendar, and undoes restores.
+    VerifiedBackups,
     /// Moves, backs up, restores and clones volumes.
     VolumeOperations,
     /// Measures volumes, and accepts the reports of free space.
@@ -111,6 +114,7 @@ impl Capability {
             | Self::Upgrades
             | Self::VolumeOperations
             | Self::VolumeUsage => V0_3,
+            Self::VerifiedBackups => V0_4,
         }
     }
 

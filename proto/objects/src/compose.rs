@@ -50,6 +50,16 @@ pub fn is_pin_claim(claim: &Object) -> bool {
     claim.name() == PIN_CLAIM && is_of_project && claim.annotation(ROLE_ANNOTATION).is_none_or(|role| role == PIN_ROLE)
 }
 
+/// Returns whether a pod is that of an export: it runs no program, and mounts its volumes read-only.
+#[must_use]
+pub fn is_export_pod(pod: &Object) -> bool {
+    pod.annotation(FILL_SOURCE).is_some()
+        && pod.as_pod().spec().all_containers().all(|container| {
+            let has_no_program = matches!(container.command(), [program] if program == COPY_PROGRAM);
+            has_no_program && container.volume_mounts().all(|mount| mount.read_only())
+        })
+}
+
 /// Returns whether an import into a claim is running or was interrupted, so that its data is incomplete.
 #[must_use]
 pub fn is_import_unfinished(claim: &Object) -> bool {

@@ -1,4 +1,4 @@
-//! Checks of the backups of claims and of the site: failures, and schedules that are not kept.
+//! Checks of the backups of claims and of the site: failures, damage, and schedules that are not kept.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,13 @@ use quorate_objects::{
     kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS},
     meta::{age::human_duration, duration},
     object::Object,
-    record::cluster_id,
+    record::{RecordError, cluster_id},
+    snapshot::Snapshot,
 };
 use quorate_proto::{clock::Timestamp, rpc::problem::Subject};
 use quorate_storage::{
-    backup_target::BackupTarget,
-    volume_backup::{self, EVERY, Failure, History},
+    backup_target::{BackupTarget, repository::BackupRepository},
+    volume_backup::{self, EVERY, Failure, History, coverage, verification::Fault},
     volume_operation::{Action, Operation},
 };
 
@@ -53,9 +54,20 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
 
     let Some((target, cluster)) = target.zip(cluster_id(snapshot)) else { return };
     let site_backup = running.iter().find(|operation| matches!(operation.action, Action::SiteBackup { .. }));
-    for finding in check_site(&target, site_backup, inspector.now.as_second()) {
+    let mut findings = check_site(&target, site_backup, inspector.now.as_second());
+    findings.extend(check_repositories(inspector.snapshot, &target));
+    for finding in findings {
         report.add_to(Subject { kind: CLUSTER_KIND.to_owned(), namespace: None, name: cluster.to_string() }, finding);
     }
+}
+
+/// Returns the volume of a claim that reports the faults of its backups.
+fn checked_volume<'a>(snapshot: &'a Snapshot, claim: &Object) -> Option<&'a Object> {
+    // A claim without data has nothing to back up, and a lost one has a problem of its own.
+    if claim.is_terminating() || claim.as_storage().phase() != Some("Bound") {
+        return None;
+    }
+    volume_backup::local_volume(snapshot, claim)
 }
 
 fn check_claim(
@@ -65,11 +77,7 @@ fn check_claim(
     running: Option<&Operation>,
 ) -> Vec<Finding> {
     let snapshot = inspector.snapshot;
-    // A claim without data has nothing to back up, and a lost one has a problem of its own.
-    if claim.is_terminating() || claim.as_storage().phase() != Some("Bound") {
-        return Vec::new();
-    }
-    let Some(volume) = volume_backup::local_volume(snapshot, claim) else { return Vec::new() };
+    let Some(volume) = checked_volume(snapshot, claim) else { return Vec::new() };
     let namespace = claim.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
     let site = target.and_then(|target| target.schedule);
     let schedule = volume_backup::resolve_schedule(claim, namespace.map(|stored| &stored.object), site);
@@ -86,6 +94,12 @@ fn check_claim(
         let command = format!("quorate volume backup {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
         failed("BackupFailed", &failure).hint(format!("correct the cause, and run `{command}`"))
     }));
+    if volume_backup::last_backup(claim).is_some()
+        && let Some(fault) = coverage::verification(snapshot, target, claim).fault
+    {
+        let command = format!("{} --restore -n {}", claim.name(), claim.namespace().unwrap_or_default());
+        findings.push(unverified("its backups", &fault, &command));
+    }
     // The suspension is one problem of the cluster, instead of one of each claim.
     if let Some(schedule) = schedule.filter(|_| !target.is_suspended) {
         let provisioned = volume.creation_time().map_or(target.configured, Timestamp::as_second);
@@ -120,6 +134,47 @@ fn check_site(target: &BackupTarget, running: Option<&Operation>, now: i64) -> V
         findings.push(overdue("SiteBackupOverdue", &adherence, now));
     }
     findings
+}
+
+/// Checks the site's repository, and those of namespaces in which no claim reports their faults.
+fn check_repositories(snapshot: &Snapshot, target: &BackupTarget) -> Vec<Finding> {
+    let repositories = match BackupRepository::list(snapshot) {
+        Ok(repositories) => repositories,
+        Err(error) => return vec![Finding::error("BackupUnverified", error.to_string()).hint(RecordError::HINT)],
+    };
+    let mut findings = Vec::new();
+    for repository in repositories.iter().filter(|repository| repository.target == target.id) {
+        let Some(fault) = &repository.verification.fault else { continue };
+        let Some(namespace) = &repository.namespace else {
+            findings.push(unverified("the backups of the site", fault, "--site"));
+            continue;
+        };
+        let mut claims = snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace).map(|stored| stored.object.unparsed());
+        let is_reported = claims
+            .any(|claim| checked_volume(snapshot, &claim).is_some() && volume_backup::last_backup(&claim).is_some());
+        // No schedule repeats a check that could not finish there.
+        if fault.is_damage && !is_reported {
+            findings.push(unverified(
+                &format!("the backups of namespace {namespace}"),
+                fault,
+                &format!("-n {namespace}"),
+            ));
+        }
+    }
+    findings
+}
+
+/// `arguments` are those of the `quorate volume verify` that clears the finding.
+fn unverified(backups: &str, fault: &Fault, arguments: &str) -> Finding {
+    let verify = format!("`quorate volume verify {arguments}`");
+    if !fault.is_damage {
+        let finding = Finding::warning("BackupUnverified", format!("{backups} could not be verified: {}", fault.error));
+        return finding.hint(format!("correct the cause, and run {verify}"));
+    }
+    Finding::error("BackupDamaged", format!("{backups} may not restore: {}", fault.error)).hint(format!(
+        "copy the repository back from another medium; or move it aside, and run `quorate volume target reset` and \
+         `quorate site backup`; then run {verify}; docs/guides/backup.md also has a repair in place"
+    ))
 }
 
 fn failed(reason: &'static str, failure: &Failure) -> Finding {

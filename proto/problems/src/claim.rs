@@ -27,7 +27,12 @@ pub fn check(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
         // A pod that cannot be scheduled is the problem of its workload.
         Some("WaitForFirstConsumer" | "WaitForPodScheduled" | "Binding") => None,
         Some("DataLost") => {
-            let hint = "bring back a machine that has the data, or delete the claim to start with an empty volume";
+            let command =
+                format!("quorate volume restore {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+            let hint = format!(
+                "bring back a machine that has the data, run `{command}` if it has a backup, or delete the claim to \
+                 start with an empty volume"
+            );
             Some(Finding::error("DataLost", message(bound)).hint(hint).since(changed(bound), 0))
         }
         Some("ExternalProvisioning") => Some(unbound.since(changed(bound), PROVISIONING_GRACE)),

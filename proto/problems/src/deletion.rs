@@ -8,7 +8,10 @@ use quorate_objects::{
     meta::finalizers::{FOREGROUND, ORPHAN},
     object::{LEAVE_FINALIZER, Object},
 };
-use quorate_storage::persistent_volume::{self, CLAIM_IN_USE, DATA_FINALIZER, VOLUME_IN_USE};
+use quorate_storage::{
+    persistent_volume::{self, CLAIM_IN_USE, DATA_FINALIZER, VOLUME_IN_USE},
+    volume_operation::readers::pending_reader,
+};
 use serde_json::Value;
 
 use crate::report::{Report, START_GRACE, parse_time};
@@ -106,6 +109,9 @@ fn built_in_holder(inspector: Inspector<'_>, object: &Object, finalizer: &str) -
     };
     let awaited = match finalizer {
         CLAIM_IN_USE => {
+            if let Some(reader) = pending_reader(snapshot, object) {
+                return Some(format!("the finalizer {finalizer} keeps the data until {reader}"));
+            }
             let users = snapshot.pods_using_claim(object).map(|stored| &stored.object);
             let users = users.filter(|pod| pod.as_pod().node_name().is_some() && !pod.as_pod().is_finished());
             with_objects("the pods that use the claim", users.collect())

@@ -12,7 +12,10 @@ use quorate_proto::{clock::Timestamp, rpc::volume::Phase};
 use quorate_storage::{
     replicated_volume::Slot,
     volume_backup,
-    volume_operation::{Action, Operation, create::held_reason},
+    volume_operation::{
+        Action, Operation,
+        create::{Hold, held_reason},
+    },
     volume_space,
 };
 
@@ -57,7 +60,11 @@ const fn failure_reason(operation: &Operation) -> Option<&'static str> {
         Action::Restore { .. } => Some("RestoreFailed"),
         Action::Clone { .. } => Some("CloneFailed"),
         Action::Migrate { .. } => Some("MigrationFailed"),
-        Action::Backup { .. } | Action::SiteBackup { .. } => None,
+        Action::Backup { .. }
+        | Action::SiteBackup { .. }
+        | Action::Verify
+        | Action::TestRestore
+        | Action::DeleteBackup { .. } => None,
     }
 }
 
@@ -102,7 +109,12 @@ fn check_hold(claim: &Object, operations: &[&Operation]) -> Option<Finding> {
     }
     let command = format!("quorate volume restore {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
     let finding = Finding::error("VolumeHeld", format!("its pods cannot start: {because}"));
-    let hint = format!("run `{command}`, or delete the claim to start with an empty volume");
+    // A source that is being deleted goes with its last unfinished clone.
+    let hint = if Hold::of(claim) == Some(Hold::Uncloned) {
+        format!("create another clone of its source before you delete this claim, or run `{command}`")
+    } else {
+        format!("run `{command}`, or delete the claim to start with an empty volume")
+    };
     Some(finding.hint(hint).tolerated(claim.creation_time(), START_GRACE))
 }
 

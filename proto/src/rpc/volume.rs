@@ -6,7 +6,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{codec::bounded_vec, ids::RequestId, kv::txn::Document};
+pub use self::backup::{
+    BackedUpVolume, BackupSnapshot, BasicSchedule, ClaimMetadata, DEFAULT_VERIFY_BYTES, RestoredObjects, Schedule,
+    SecretDocument, TargetCredentials, TargetSettings, TargetStatus, UnprotectedData,
+};
+use crate::{codec::bounded_vec, ids::RequestId};
+
+mod backup;
 
 /// Maximum number of volumes in one operation, all of which one transaction writes.
 pub const MAX_VOLUMES: usize = 16;
@@ -63,13 +69,13 @@ pub enum VolumeRequest {
         /// `None` removes the target, and leaves the backups in it.
         target: Option<TargetSettings>,
     },
-    /// Sets the schedule of the site, which also applies to claims without another one. Response: a
-    /// [`TargetStatus`].
+    /// Sets the interval and `keep` of the site's schedule, which also applies to claims without another one.
+    /// Response: a [`TargetStatus`].
     SetSchedule {
         /// The idempotency key.
         request: RequestId,
         /// `None` ends the schedule.
-        schedule: Option<Schedule>,
+        schedule: Option<BasicSchedule>,
     },
     /// Starts a backup of the cluster's objects and loaded images. Response: its [`OperationStatus`].
     BackUpSite {
@@ -89,6 +95,49 @@ pub enum VolumeRequest {
         /// Whether to change nothing, and only report what may be lost.
         dry_run: bool,
     },
+    /// Like [`Self::SetSchedule`], with the settings that release 0.3 cannot decode.
+    SetFullSchedule {
+        /// The idempotency key.
+        request: RequestId,
+        /// The schedule.
+        schedule: Schedule,
+    },
+    /// Accepts the repositories that the target has now, in place of the recorded ones. Response: a
+    /// [`TargetStatus`].
+    ResetTarget {
+        /// The idempotency key.
+        request: RequestId,
+    },
+    /// Starts reading all data of a repository back. Response: the [`OperationStatus`].
+    Verify {
+        /// The idempotency key.
+        request: RequestId,
+        /// `None` selects the site's repository.
+        namespace: Option<String>,
+    },
+    /// Starts the deletion of a backup. Response: the [`OperationStatus`].
+    DeleteBackup {
+        /// The idempotency key.
+        request: RequestId,
+        /// `None` selects the site's repository.
+        namespace: Option<String>,
+        /// The ID of the backup, or its start.
+        id: String,
+        /// Whether the last backup of a volume or of a site may be deleted.
+        force: bool,
+    },
+    /// Creates the objects of a namespace that a site backup has and the cluster lacks. Claims of the built-in
+    /// classes are held until they are restored. Response: the [`RestoredObjects`].
+    RestoreObjects {
+        /// The idempotency key.
+        request: RequestId,
+        /// The namespace, which need not exist.
+        namespace: String,
+        /// The ID of a site backup, or its start. `None` selects the latest that has the namespace.
+        snapshot: Option<String>,
+        /// Whether to change nothing, and only report what would be created.
+        dry_run: bool,
+    },
 }
 
 impl VolumeRequest {
@@ -101,6 +150,11 @@ impl VolumeRequest {
             | Self::SetTarget { request, .. }
             | Self::SetSchedule { request, .. }
             | Self::Promote { request, .. }
+            | Self::SetFullSchedule { request, .. }
+            | Self::ResetTarget { request }
+            | Self::Verify { request, .. }
+            | Self::DeleteBackup { request, .. }
+            | Self::RestoreObjects { request, .. }
             | Self::BackUpSite { request } => Some(*request),
             Self::List { .. } | Self::Operations { .. } | Self::Snapshots { .. } | Self::Target => None,
         }
@@ -121,7 +175,7 @@ pub enum Intent {
     Backup,
     /// Replaces the volumes' contents with a backup. A claim that does not exist is created.
     Restore {
-        /// The ID of a backup, or its start. `None` selects the latest that has all claims.
+        /// The ID of a backup, or its start. `None` selects the latest that has all claims, if that is clear.
         snapshot: Option<String>,
         /// The claim in the backup, if one claim is restored under another name.
         from: Option<String>,
@@ -134,6 +188,18 @@ pub enum Intent {
         class: String,
         /// Whether pods without a controller may be deleted.
         force: bool,
+    },
+    /// Brings back the data that a restore has replaced.
+    Undo {
+        /// The ID of that restore.
+        operation: String,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
+    /// Restores a backup to scratch space on the volumes' node, and checks the restored files.
+    TestRestore {
+        /// The ID of a backup, or its start. `None` selects the volumes' latest.
+        snapshot: Option<String>,
     },
 }
 
@@ -152,7 +218,7 @@ pub enum Phase {
     Finishing,
     /// The new copy is authoritative, and the old one is deleted.
     Cleaning,
-    /// The leader deletes the backups beyond their retention.
+    /// The leader reads a share of the repository back, and deletes the backups beyond their retention.
     Pruning,
     /// The operation has failed or was cancelled, and its unfinished copy is deleted.
     Aborting,
@@ -186,7 +252,7 @@ pub struct Progress {
 pub struct OperationStatus {
     /// The ID.
     pub id: String,
-    /// `Move`, `Backup`, `Restore`, `Clone`, `Migrate` or `SiteBackup`.
+    /// `Move`, `Backup`, `Restore`, `Clone`, `Migrate`, `SiteBackup`, `Verify`, `TestRestore` or `DeleteBackup`.
     pub action: String,
     /// `None` for a backup of the site.
     pub namespace: Option<String>,
@@ -212,35 +278,9 @@ pub struct OperationStatus {
     pub created: i64,
     /// The start of the phase, as a Unix timestamp.
     pub phase_started: i64,
-}
-
-/// One complete backup of the volumes that share a pod.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct BackupSnapshot {
-    /// restic's ID of the snapshot.
-    pub id: String,
-    /// The time of the backup, as a Unix timestamp.
-    pub time: i64,
-    /// Whether a schedule started it. Retention deletes no other backup.
-    pub is_scheduled: bool,
-    /// The volumes.
-    pub volumes: Vec<BackedUpVolume>,
-}
-
-/// A volume in a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct BackedUpVolume {
-    /// The name of the claim.
-    pub claim: String,
-    /// The top-level directory in the snapshot, which is the name of the PersistentVolume.
-    pub directory: String,
-    /// The claim's storage request, in bytes.
-    pub requested_bytes: u64,
-    /// The claim's storage class, if it is replicated.
+    /// The restore whose replaced data this one brings back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub class: Option<String>,
+    pub undoes: Option<String>,
 }
 
 /// The claims of the built-in classes.
@@ -249,6 +289,9 @@ pub struct BackedUpVolume {
 pub struct VolumeList {
     /// The claims, by namespace and name.
     pub items: Vec<VolumeSummary>,
+    /// The data that no backup covers. `None` from a node of release 0.3, which does not tell.
+    #[serde(default)]
+    pub unprotected: Option<Vec<UnprotectedData>>,
 }
 
 /// One claim and its data.
@@ -278,6 +321,15 @@ pub struct VolumeSummary {
     pub replicas: Vec<CopyStatus>,
     /// The time of the last backup, as a Unix timestamp.
     pub last_backup: Option<i64>,
+    /// The time at which its backups were last read back without a fault, as a Unix timestamp.
+    #[serde(default)]
+    pub last_verified: Option<i64>,
+    /// Whether that verification read only a share of the data.
+    #[serde(default)]
+    pub is_partly_verified: bool,
+    /// The reason why a later verification has failed.
+    #[serde(default)]
+    pub verification_error: Option<String>,
     /// The schedule that applies to the claim.
     pub schedule: Option<Schedule>,
     /// The action of the operation that is running.
@@ -357,73 +409,4 @@ pub struct Promotion {
     pub loss: String,
     /// Whether both copies are in sync, so that a move switches the volume without any loss.
     pub is_in_sync: bool,
-}
-
-/// The interval and the retention of scheduled backups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Schedule {
-    /// The interval.
-    pub every_seconds: u64,
-    /// The number of scheduled backups that are kept of each claim.
-    pub keep: u32,
-}
-
-/// A backup target with its credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetSettings {
-    /// An absolute path, an `sftp:` location or an `s3:` location, in restic's notation.
-    pub location: String,
-    /// The JSON of a [`TargetCredentials`], so that kinds of credentials can be added.
-    pub credentials: SecretDocument,
-}
-
-/// A document that `Debug` does not print.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SecretDocument(pub Document);
-
-impl fmt::Debug for SecretDocument {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("SecretDocument(..)")
-    }
-}
-
-/// The credentials of a backup target.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct TargetCredentials {
-    /// The password that encrypts the backups.
-    pub password: String,
-    /// The access key ID for S3.
-    pub s3_access_key: Option<String>,
-    /// The secret access key for S3.
-    pub s3_secret_key: Option<String>,
-    /// The region for S3.
-    pub s3_region: Option<String>,
-    /// The CA certificates of an S3 server, in PEM.
-    pub ca_certificates: Option<String>,
-    /// The private key for SFTP, without a passphrase.
-    pub ssh_key: Option<String>,
-    /// The host keys of the SFTP server, in the format of `known_hosts`.
-    pub ssh_known_hosts: Option<String>,
-}
-
-impl fmt::Debug for TargetCredentials {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("TargetCredentials(..)")
-    }
-}
-
-/// The backup target, without its credentials.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct TargetStatus {
-    /// The location.
-    pub location: String,
-    /// The schedule of the site.
-    pub schedule: Option<Schedule>,
-    /// The time of the last backup of the site, as a Unix timestamp.
-    pub last_site_backup: Option<i64>,
-    /// The reason why the last backup of the site has failed.
-    pub site_backup_error: Option<String>,
 }

@@ -7,6 +7,8 @@
 
 pub mod credentials;
 pub mod location;
+pub mod repository;
+pub mod verification;
 
 use quorate_objects::{
     kinds::{CLUSTERS, Kind},
@@ -22,7 +24,7 @@ use quorate_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::location::Location;
+use self::{location::Location, verification::Verification};
 
 /// The name of the target's record.
 const TARGET: &str = "backup-target";
@@ -33,8 +35,11 @@ const CREDENTIALS: &str = "backup-credentials";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupTarget {
-    /// Changes with the location or the password, because earlier backups are then out of reach.
+    /// Changes with the location or the password, and with a reset. The records of its repositories name it.
     pub id: String,
+    /// The time at which it got its ID, as a Unix timestamp. Earlier backups may be out of reach.
+    #[serde(default)]
+    pub created: i64,
     /// The directory that holds the repositories.
     pub location: Location,
     /// The schedule of the site, which also applies to claims without another one.
@@ -45,7 +50,7 @@ pub struct BackupTarget {
     pub site_backup_error: Option<String>,
     /// The time at which the last backup of the site has failed, as a Unix timestamp.
     pub site_backup_failed: Option<i64>,
-    /// The time at which the target or its schedule was last set, as a Unix timestamp.
+    /// The time at which the target or its interval last changed, as a Unix timestamp.
     pub configured: i64,
     /// Whether scheduled backups and pruning are suspended, so that a restored cluster does not write to
     /// the target of a site that still runs. Setting the target or its schedule ends it.
@@ -72,6 +77,7 @@ impl BackupTarget {
     pub const fn new(id: String, location: Location, now: i64) -> Self {
         Self {
             id,
+            created: now,
             location,
             schedule: None,
             last_site_backup: None,
@@ -142,14 +148,16 @@ impl BackupTarget {
         self.site_backup_failed = Some(time);
     }
 
-    /// Returns the target as users see it.
+    /// Returns the target as users see it. `site` has the verifications of the site's repository.
     #[must_use]
-    pub fn status(&self) -> TargetStatus {
+    pub fn status(&self, site: Verification) -> TargetStatus {
         TargetStatus {
             location: self.location.to_string(),
             schedule: self.schedule,
             last_site_backup: self.last_site_backup,
             site_backup_error: self.site_backup_error.clone(),
+            last_site_verified: site.passed,
+            site_verification_error: site.fault.map(|fault| fault.error),
         }
     }
 }
@@ -225,7 +233,7 @@ mod tests {
         target.record_site_failure("no space", 2);
         target.record_site_success(3);
         snapshot.commit(&target.write(&snapshot, Txn::new()).unwrap()).unwrap();
-        let status = BackupTarget::read(&snapshot).unwrap().unwrap().status();
+        let status = BackupTarget::read(&snapshot).unwrap().unwrap().status(Verification::default());
         assert_eq!((status.last_site_backup, status.site_backup_error), (Some(3), None));
         assert_eq!(read_credentials(&snapshot), Some(credentials));
         assert!(snapshot.commit(&outdated).is_err());

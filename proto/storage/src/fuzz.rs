@@ -8,7 +8,7 @@ use crate::volume_backup::{self, COMMAND, FREEZE_LIMIT, ScheduleSettings};
 /// Reads a text as each backup annotation. None may be dropped without an error.
 pub fn read_backup_annotation(bytes: &[u8]) {
     let text: &str = &String::from_utf8_lossy(bytes);
-    let settings = ScheduleSettings::parse(Some(text), Some(text));
+    let settings = ScheduleSettings::parse(|_| Some(text));
     assert!(settings.every.is_some() || !settings.errors.is_empty());
     let annotations = json!({COMMAND: text, FREEZE_LIMIT: text});
     let spec = json!({});

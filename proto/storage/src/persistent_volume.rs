@@ -32,6 +32,10 @@ pub const CLAIM_IN_USE: &str = "kubernetes.io/pvc-protection";
 pub const VOLUME_IN_USE: &str = "kubernetes.io/pv-protection";
 /// The finalizer that retains a volume until its node has removed the data.
 pub const DATA_FINALIZER: &str = "quorate.dev/data";
+/// The annotation of a claim with the ID of the operation that has locked it.
+pub const LOCK: &str = "quorate.dev/volume-operation";
+/// The annotation of a claim that keeps pods from being scheduled or started. Its value is the keyword of a `Hold`.
+pub const HOLD: &str = "quorate.dev/volume-hold";
 /// Maximum number of claims per StatefulSet pod. A pod and its claims are created in one
 /// transaction.
 pub const MAX_CLAIMS: usize = 16;
@@ -244,6 +248,12 @@ pub fn cloned_claim(source: &Value) -> Option<&str> {
     let is_core = source["apiGroup"].as_str().is_none_or(str::is_empty);
     let is_claim = source["kind"].as_str() == Some(&*PERSISTENTVOLUMECLAIMS.kind);
     source["name"].as_str().filter(|_| is_core && is_claim)
+}
+
+/// Returns the name of the claim of which a claim is a clone.
+#[must_use]
+pub fn clone_source(claim: &Object) -> Option<&str> {
+    cloned_claim(claim.as_claim().data_source_ref().or(claim.as_claim().data_source())?)
 }
 
 /// Iterates over the volumes stored on `node`.

@@ -1,24 +1,34 @@
-//! The policy of volume backups: schedules, recorded results, pods' settings and retention.
+//! The policy of volume backups: schedules, recorded results, pods' settings, retention, verification, and the
+//! choice of the backup to restore.
 
 mod annotation;
+pub mod claim_metadata;
+pub mod coverage;
 mod history;
 mod pod_settings;
+pub mod restores;
 mod retention;
 mod schedule;
+pub mod selection;
 
 pub use self::{
     annotation::AnnotationError,
-    history::{FAILURE, Failure, History, LAST_BACKUP, last_backup, last_failure, record_failure, record_success},
+    history::{
+        FAILURE, Failure, History, LAST_BACKUP, last_backup, last_failure, record_failure, record_success,
+        set_last_backup,
+    },
     pod_settings::{
         BackupCommand, COMMAND, CONTAINER, DEFAULT_FREEZE_LIMIT, FREEZE_LIMIT, TIMEOUT, backup_command,
         changes_command, check_pod, freeze_limit,
     },
     retention::{DatedBackup, beyond_keep, surplus},
     schedule::{
-        DEFAULT_KEEP, EVERY, Interval, KEEP, MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS, NEVER,
-        ScheduleSettings, local_volume, resolve_schedule, schedule_of,
+        DEFAULT_KEEP, EVERY, Interval, KEEP, KEEP_DAILY, KEEP_MONTHLY, KEEP_WEEKLY, MAX_INTERVAL_SECONDS, MAX_KEEP,
+        MIN_INTERVAL_SECONDS, NEVER, SCHEDULE_ANNOTATIONS, ScheduleSettings, local_volume, resolve_schedule,
+        schedule_of,
     },
 };
+pub use crate::backup_target::verification;
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,5 @@
-//! The stored record of a move, a backup, a restore, a clone or a migration of provisioned volumes.
+//! The stored record of a move, a backup, a restore, a clone or a migration of provisioned volumes, or of work
+//! on their backups.
 //!
 //! It is an object of the internal kind `VolumeOperation`, which no API client can write. In each
 //! phase, one actor runs an idempotent step and records its outcome. Only the leader's controller
@@ -8,13 +9,18 @@
 //! |---|---|
 //! | Move | Copying (target), Stopping (node), Finishing (target), Cleaning (node) |
 //! | Migrate | Copying, Stopping, Finishing, Cleaning (node) |
-//! | Backup | Opening (leader), Copying (node), and Pruning (leader) if it is scheduled, also after a failure |
-//! | Restore | Opening (leader), Copying, Stopping, Finishing, Cleaning (node) |
+//! | Backup | Opening (leader), Copying (node), and Pruning (leader) if it is scheduled or has failed |
+//! | Restore | Opening (leader), Copying, Stopping, Finishing, Cleaning (node). An undo has no Opening. |
 //! | Clone | Copying (node) |
 //! | SiteBackup | Copying, Pruning (leader) |
+//! | Verify | Copying (leader) |
+//! | TestRestore | Opening (leader), Copying (node) |
+//! | DeleteBackup | Pruning (leader) |
 //!
 //! Invariant: a record counts only in the cluster that wrote it, so a restored backup of the store
 //! cannot make a node replace or delete data.
+
+use std::collections::BTreeMap;
 
 use quorate_objects::{
     kinds::{Kind, VOLUMEOPERATIONS},
@@ -28,19 +34,20 @@ use quorate_proto::{
         key::{Key, KeyError},
         txn::Document,
     },
-    rpc::volume::{OperationStatus, Phase, Progress},
+    rpc::volume::{ClaimMetadata, OperationStatus, Phase, Progress},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::replicated_volume::Slot;
+pub use crate::persistent_volume::{HOLD, LOCK};
+use crate::{backup_target::verification::Verdict, replicated_volume::Slot};
 
 pub mod create;
 pub mod markers;
+pub mod readers;
 
-/// The annotation of a claim with the ID of the operation that has locked it.
-pub const LOCK: &str = "quorate.dev/volume-operation";
-/// The annotation of a claim that keeps pods from being scheduled or started. See [`create::Hold`].
-pub const HOLD: &str = "quorate.dev/volume-hold";
+/// The value of [`Operation::waiting`] while a backup command is slow. The backup then leaves its node's slot to
+/// other namespaces. It is stored, so it cannot change.
+pub const AWAITS_COMMAND: &str = "waiting for the backup commands of the pods";
 
 /// An operation. Fields can only be added.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +57,7 @@ pub struct Operation {
     pub id: String,
     /// The cluster that the operation was started in.
     pub cluster: ClusterId,
-    /// The namespace of the claims. `None` for a backup of the site.
+    /// The namespace of the claims or of the repository. `None` for the site.
     pub namespace: Option<String>,
     /// What the operation does.
     pub action: Action,
@@ -77,13 +84,31 @@ pub struct Operation {
     pub is_cancelled: bool,
     /// The reason why the operation is aborted or has failed.
     pub error: Option<String>,
-    /// The ID of the backup that was written or is restored. `Opening` completes that of a restore.
+    /// The ID of the backup that was written, is restored or is deleted.
     pub snapshot: Option<String>,
     /// How long the pods were frozen, in milliseconds.
     pub frozen_millis: Option<u64>,
     /// The longest grace period of the pods that `Stopping` has deleted, which may be gone by now.
     #[serde(default)]
     pub grace_seconds: u64,
+    /// The revision at which a backup was requested. It is set when `Pending` ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    /// The test restore with which a scheduled backup ends, if one is due. It is set when `Pending` ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sample: Option<Sample>,
+    /// The restore whose replaced data this one brings back, instead of a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoes: Option<String>,
+}
+
+/// The files of a backup that a scheduled test restores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sample {
+    /// Their maximum size.
+    pub bytes: u64,
+    /// Selects them. It changes only when a test passes, so one that has failed is repeated.
+    pub seed: i64,
 }
 
 /// What has started an operation.
@@ -138,9 +163,24 @@ pub enum Action {
         /// Whether a schedule started it.
         is_scheduled: bool,
     },
+    /// Reads all data of a repository back.
+    Verify,
+    /// Restores a backup to scratch space on the volumes' node. It does not touch the volumes, so it locks no claim.
+    TestRestore,
+    /// Deletes a backup.
+    DeleteBackup {
+        /// Whether the last backup of a volume or of a site may be deleted.
+        force: bool,
+    },
 }
 
 impl Action {
+    /// Returns whether it is a backup that a schedule has started.
+    #[must_use]
+    pub const fn is_scheduled(&self) -> bool {
+        matches!(self, Self::Backup { is_scheduled: true } | Self::SiteBackup { is_scheduled: true })
+    }
+
     /// Returns the name that users see.
     #[must_use]
     pub const fn name(&self) -> &'static str {
@@ -151,12 +191,15 @@ impl Action {
             Self::Clone { .. } => "Clone",
             Self::Migrate { .. } => "Migrate",
             Self::SiteBackup { .. } => "SiteBackup",
+            Self::Verify => "Verify",
+            Self::TestRestore => "TestRestore",
+            Self::DeleteBackup { .. } => "DeleteBackup",
         }
     }
 }
 
 /// A claim of an operation, and its volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OperationVolume {
     /// The claim's name.
@@ -176,6 +219,12 @@ pub struct OperationVolume {
     /// The storage class of a replicated volume, which a backup records. It is set when `Pending` ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
+    /// What a backup records of the claim. It is set when `Pending` ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<ClaimMetadata>,
+    /// Whether the volume has the data of a restore, which a backup records. It is set when `Pending` ends.
+    #[serde(default)]
+    pub is_restored: bool,
 }
 
 /// A node. Another machine with the same name has another UID, and none of the data.
@@ -216,6 +265,13 @@ pub struct StepResult {
     pub snapshot: Option<String>,
     /// How long the pods were frozen, in milliseconds.
     pub frozen_millis: Option<u64>,
+    /// The result of a test restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Verdict>,
+    /// After the deletion of a backup, the Unix time of the latest one that remains of each of its volumes, by their
+    /// name. A backup of the site has the ID of its cluster instead.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub remaining: BTreeMap<String, Option<i64>>,
 }
 
 /// The party that runs the step of a phase.
@@ -264,6 +320,9 @@ impl Operation {
             snapshot: None,
             frozen_millis: None,
             grace_seconds: 0,
+            revision: None,
+            sample: None,
+            undoes: None,
         }
     }
 
@@ -303,12 +362,33 @@ impl Operation {
         }
     }
 
+    /// Returns whether the operation needs the backup target.
+    #[must_use]
+    pub const fn uses_repository(&self) -> bool {
+        let is_between_disks =
+            matches!(self.action, Action::Move { .. } | Action::Migrate { .. } | Action::Clone { .. });
+        !is_between_disks && self.undoes.is_none()
+    }
+
+    /// Returns whether the operation has yet to read the data of the claim with this UID, and leaves it as it is.
+    #[must_use]
+    pub fn will_read(&self, claim_uid: &str) -> bool {
+        let reads_claim = match &self.action {
+            Action::Clone { source } => source.claim_uid == claim_uid,
+            Action::Backup { .. } => self.volumes.iter().any(|volume| volume.claim_uid == claim_uid),
+            _ => false,
+        };
+        reads_claim && matches!(self.phase, Phase::Pending | Phase::Opening | Phase::Copying)
+    }
+
     /// Returns who runs the step of the current phase, if it has one.
     #[must_use]
     pub fn actor(&self) -> Option<Actor<'_>> {
         match (self.phase, &self.action) {
             (Phase::Pending | Phase::Succeeded | Phase::Failed, _) => None,
-            (Phase::Opening | Phase::Pruning, _) | (_, Action::SiteBackup { .. }) => Some(Actor::Leader),
+            (Phase::Opening | Phase::Pruning, _) | (_, Action::SiteBackup { .. } | Action::Verify) => {
+                Some(Actor::Leader)
+            }
             (Phase::Copying | Phase::Finishing | Phase::Aborting, Action::Move { target, .. }) => {
                 target.as_ref().map(Actor::Node)
             }
@@ -340,6 +420,7 @@ impl Operation {
             frozen_millis: self.frozen_millis,
             created: self.created,
             phase_started: self.phase_started,
+            undoes: self.undoes.clone(),
         }
     }
 }

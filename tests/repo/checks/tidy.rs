@@ -138,6 +138,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "node/net/peer",
             "node/api/server",
             "node/sys/fs",
+            "node/sys/offload",
             "node/storage/volume",
             "node/storage/drbd",
             "node/runtime/interface",

@@ -10,7 +10,7 @@ use quorate_proto::{
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
-use super::{check::InvariantChecker, network::Network, replication::Replication};
+use super::{check::InvariantChecker, network::Network, replication::Replication, volumes::Volumes};
 
 /// State shared by all hosts.
 pub(super) struct SimEnvironment {
@@ -23,6 +23,8 @@ pub(super) struct SimEnvironment {
     pub(super) has_keys: bool,
     /// The DRBD devices, if any host has DRBD.
     pub(super) replication: Option<Arc<Replication>>,
+    /// The disks and the backup target, if volumes have data.
+    pub(super) volumes: Option<Arc<Volumes>>,
 }
 
 /// Wall clock time at the start of a simulation: 2027-01-15T08:00:00Z.
@@ -32,11 +34,18 @@ const START_UNIX_SECS: i64 = 1_800_000_000;
 /// are idle.
 pub(super) struct SimClock {
     start: tokio::time::Instant,
+    /// The sum of the steps of the wall time, in seconds.
+    stepped: Mutex<i64>,
 }
 
 impl SimClock {
     pub(super) fn start() -> Self {
-        Self { start: tokio::time::Instant::now() }
+        Self { start: tokio::time::Instant::now(), stepped: Mutex::new(0) }
+    }
+
+    /// Steps the wall time. The monotonic time is not affected.
+    pub(super) fn step(&self, seconds: i64) {
+        *self.stepped.lock() += seconds;
     }
 
     fn elapsed(&self) -> Duration {
@@ -50,7 +59,7 @@ impl Clock for SimClock {
     }
 
     fn wall(&self) -> Timestamp {
-        let beginning = Timestamp::from_second(START_UNIX_SECS).unwrap_or(Timestamp::UNIX_EPOCH);
+        let beginning = Timestamp::from_second(START_UNIX_SECS + *self.stepped.lock()).unwrap_or(Timestamp::UNIX_EPOCH);
         beginning.checked_add(self.elapsed()).unwrap_or(Timestamp::MAX)
     }
 }

@@ -255,7 +255,7 @@ impl Host {
     }
 
     pub(super) async fn start(&mut self, world: &SimEnvironment) {
-        let SimEnvironment { settings, network, clock, random, checker, has_keys, replication } = world;
+        let SimEnvironment { settings, network, clock, random, checker, has_keys, replication, volumes } = world;
         self.incarnation += 1;
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let node_random: Arc<SimRandom> = Arc::new(SimRandom::new(random.number()));
@@ -269,8 +269,8 @@ impl Host {
                 name: self.name.clone(),
                 incarnation: self.incarnation,
                 addresses: vec![([10, 99, 0, number], 7443).into()],
-                // A fixed version makes runs identical across builds.
-                version: "0.3.0",
+                // A fixed version makes runs identical across builds. Undoing restores and deleting backups need 0.4.
+                version: if volumes.is_some() { "0.4.0" } else { "0.3.0" },
             },
             settings: settings.clone(),
             links,
@@ -281,6 +281,7 @@ impl Host {
             kubelet_dir: None,
             data_dir: None,
             replica_machine: replication.as_ref().and_then(|replication| replication.machine(&self.name)),
+            volume_model: volumes.as_ref().map(|volumes| volumes.model(&self.name)),
             machine_shutdown: MachineShutdown::default(),
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),

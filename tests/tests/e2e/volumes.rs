@@ -4,6 +4,7 @@ mod backups;
 mod files;
 mod ledger;
 mod moves;
+mod recovery;
 mod remote_targets;
 mod replicated;
 mod site;
@@ -59,12 +60,18 @@ fn wait_for_operations(cluster: &DevCluster) -> Value {
     })
 }
 
-/// Makes a directory that all hosts share the backup target. Returns it.
-fn set_directory_target(cluster: &DevCluster) -> PathBuf {
+/// Creates a directory that all hosts share, and the file `password`. Returns the directory.
+fn create_directory_target(cluster: &DevCluster) -> PathBuf {
     let target = cluster.directory().join("target");
     fs::create_dir(&target).unwrap();
     // As an editor on Windows saves it.
     fs::write(cluster.directory().join("password"), format!("\u{feff}{PASSWORD}\r\n")).unwrap();
+    target
+}
+
+/// Makes a directory that all hosts share the backup target. Returns it.
+fn set_directory_target(cluster: &DevCluster) -> PathBuf {
+    let target = create_directory_target(cluster);
     let _ = cluster.run_ok(&format!("volume target set {} --password-file password", target.display()));
     target
 }

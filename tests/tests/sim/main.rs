@@ -1,5 +1,6 @@
 //! Deterministic simulations of whole clusters and of the store.
 
+mod backups;
 mod membership;
 mod randomized;
 mod replicated;

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     compose_state::observed_storage::list_if_allowed,
     volume_copy::{
-        copy_pod::{CopyPod, PodModel},
+        copy_pod::{CopyPod, PodModel, check_claim_remains},
         transfer::RemoteDirectory,
     },
 };
@@ -40,6 +40,13 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for that deletion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// What a command does with the files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Import,
+    Export,
+}
+
 /// Returns the time that one step of a transfer may take.
 pub(super) fn step_timeout(arguments: &TransferArgs) -> Duration {
     if arguments.timeout.is_zero() { UNLIMITED } else { arguments.timeout }
@@ -48,9 +55,6 @@ pub(super) fn step_timeout(arguments: &TransferArgs) -> Duration {
 /// Fails if no pod could mount the claim's files now.
 pub(super) fn check_mountable(claim: &Object, what: &str) -> Result<(), ApiError> {
     let refused = |because: &str| ApiError::new(Reason::Conflict, what, because);
-    if claim.is_terminating() {
-        return Err(refused("the claim is being deleted"));
-    }
     if claim.as_storage().is_block() {
         return Err(refused("the claim is a block device, which has no files"));
     }
@@ -63,26 +67,43 @@ pub(super) fn check_mountable(claim: &Object, what: &str) -> Result<(), ApiError
     }
 }
 
+/// Fails unless the copy pod has kept the claim until now. A node that removes a volume's data does not stop a
+/// read of it, which then ends like a complete one.
+pub(super) async fn check_held(session: &Session<'_>, claim: &Object, pod: &str, what: &str) -> Result<(), ApiError> {
+    Box::pin(check_claim_remains(session, claim, what)).await?;
+    match Box::pin(session.find(&PODS, pod)).await? {
+        Some(stored) if stored.as_pod().is_active() => Ok(()),
+        _ => {
+            let error = ApiError::new(Reason::Conflict, what, format!("pod/{pod} was stopped during the copy"));
+            Err(error.hint("run the command again to repeat the copy"))
+        }
+    }
+}
+
 /// Runs `work` on the root of a claim. The pod is named after `purpose`, and is deleted afterwards,
 /// also if a signal ends the work.
 pub(super) async fn with_files(
     session: &mut Session<'_>,
     claim: &Object,
-    purpose: &str,
+    purpose: Purpose,
     timeout: Duration,
     work: impl AsyncFnOnce(&mut Session<'_>, RemoteDirectory) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let name = dns_label(&format!("{}-volume-{purpose}", claim.name()));
+    let suffix = match purpose {
+        Purpose::Import => "import",
+        Purpose::Export => "export",
+    };
+    let name = dns_label(&format!("{}-volume-{suffix}", claim.name()));
     // An interrupted command may have left its pod behind.
     let existing = Box::pin(session.find(&PODS, &name)).await?;
-    if let Some(leftover) = existing.filter(|pod| pod.annotation(FILL_SOURCE).is_some()) {
+    let mut leftover = existing.filter(|pod| pod.annotation(FILL_SOURCE).is_some());
+    // That pod may be all that keeps a deleted claim and its data.
+    let reused = leftover.take_if(|pod| claim.is_terminating() && pod.as_pod().is_active());
+    if let Some(leftover) = leftover {
         remove(session, &leftover).await?;
     }
     let mut model = model_spec(claim.name(), placement(session, claim).await?);
-    let build = |namespace: &str, spec: &Value| {
-        let model = PodModel { spec, container: CONTAINER, is_running: false };
-        CopyPod::new(namespace, name.clone(), model, &[claim.name()])
-    };
+    let build = |namespace: &str, spec: &Value| copy_pod(namespace, &name, spec, claim, purpose);
 
     // The first poll installs the handlers, so that no signal can leave the new pod behind.
     let mut signal = Box::pin(terminal::wait_for_termination_signal());
@@ -90,7 +111,11 @@ pub(super) async fn with_files(
         return Err(CliError::Exit(code?));
     }
     let mut copier = build(session.namespace(), &model);
-    let pod = match Box::pin(session.create(&copier.manifest)).await {
+    let created = match reused {
+        Some(pod) => Ok(pod),
+        None => Box::pin(session.create(&copier.manifest)).await,
+    };
+    let pod = match created {
         // A quota rejects a container that omits a resource which it counts.
         Err(error) if error.reason == Reason::Forbidden => {
             let requests = json!({"cpu": "0", "memory": "0"});
@@ -113,6 +138,16 @@ pub(super) async fn with_files(
         session.warn(&[format!("failed to delete pod/{}: {}", copier.name(), error.because)])?;
     }
     outcome
+}
+
+fn copy_pod(namespace: &str, name: &str, spec: &Value, claim: &Object, purpose: Purpose) -> CopyPod {
+    let model = PodModel { spec, container: CONTAINER, is_running: false };
+    let mut copier = CopyPod::new(namespace, name.to_owned(), model, &[claim.name()]);
+    copier.required_claim = Some(claim.clone());
+    if purpose == Purpose::Export {
+        copier.make_read_only();
+    }
+    copier
 }
 
 /// Returns the spec of a pod whose node the copy pod may take.
@@ -159,7 +194,59 @@ async fn remove(session: &Session<'_>, pod: &Object) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::testing::{MockTransport, not_found, objects, run};
+    use quorate_objects::compose::is_export_pod;
+    use quorate_proto::rpc::Response;
+
     use super::*;
+
+    fn claim(uid: &str) -> Value {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data", "uid": uid}})
+    }
+
+    fn pod_for(purpose: Purpose) -> CopyPod {
+        let claim = Object::from_value(claim("first")).unwrap();
+        copy_pod("default", "copier", &model_spec("data", json!({})), &claim, purpose)
+    }
+
+    #[test]
+    fn only_the_pod_of_an_export_may_start_on_a_deleted_claim() {
+        for (purpose, expected) in [(Purpose::Export, true), (Purpose::Import, false)] {
+            assert_eq!(is_export_pod(&Object::from_value(pod_for(purpose).manifest).unwrap()), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pod_is_not_used_after_its_claim_was_deleted_or_replaced() {
+        let copier = pod_for(Purpose::Export);
+        for answer in [Response::Error(not_found("pvc/data")), objects(&[claim("second")])] {
+            let pod = objects(std::slice::from_ref(&copier.manifest));
+            let transport = MockTransport::new([Ok(vec![pod]), Ok(vec![answer])]);
+            let deadline = Instant::now() + UNLIMITED;
+            let printed = run(&transport, async |session| copier.wait_until_usable(session, deadline).await).await;
+            assert!(printed.contains("the claim was deleted meanwhile"), "{printed}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_counts_only_if_its_claim_and_its_pod_remain() {
+        let original = Object::from_value(claim("first")).unwrap();
+        let pod = objects(&[pod_for(Purpose::Export).manifest]);
+        for (uid, pod, expected) in [
+            ("first", pod.clone(), None),
+            ("second", pod, Some("the claim was deleted meanwhile")),
+            ("first", Response::Error(not_found("pod/copier")), Some("pod/copier was stopped during the copy")),
+        ] {
+            let transport = MockTransport::new([Ok(vec![objects(&[claim(uid)])]), Ok(vec![pod])]);
+            let mut because = None;
+            run(&transport, async |session| {
+                because = check_held(session, &original, "copier", "failed").await.err().map(|error| error.because);
+                Ok(())
+            })
+            .await;
+            assert_eq!(because.as_deref(), expected);
+        }
+    }
 
     #[test]
     fn pod_follows_the_workload_and_needs_no_registry() {

@@ -13,7 +13,7 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::volume::{VolumeList, VolumeRequest, VolumeSummary},
+    rpc::volume::{UnprotectedData, VolumeList, VolumeRequest, VolumeSummary},
 };
 
 /// Maximum number of edits between a mistyped name and a suggestion.
@@ -21,10 +21,20 @@ const MAX_TYPOS: usize = 2;
 
 /// Lists the claims of the built-in classes.
 pub(crate) async fn summaries(session: &Session<'_>, all_namespaces: bool) -> Result<Vec<VolumeSummary>, ApiError> {
+    Ok(list(session, all_namespaces).await?.items)
+}
+
+/// Like [`summaries`], with the data that no backup covers.
+pub(super) async fn list(session: &Session<'_>, all_namespaces: bool) -> Result<VolumeList, ApiError> {
     let namespace = (!all_namespaces).then(|| session.namespace().to_owned());
-    let request = VolumeRequest::List { namespace };
-    let list: VolumeList = volumes::request(&session.client, request, "failed to list volumes").await?;
-    Ok(list.items)
+    volumes::request(&session.client, VolumeRequest::List { namespace }, "failed to list volumes").await
+}
+
+/// Returns the listed claim that has this data. There is none if backups cannot include the data.
+pub(super) fn summary_of<'a>(list: &'a VolumeList, data: &UnprotectedData) -> Option<&'a VolumeSummary> {
+    let namespace = data.namespace.as_deref()?;
+    let claim = data.object.strip_prefix("pvc/")?;
+    list.items.iter().find(|summary| summary.namespace == namespace && summary.claim == claim)
 }
 
 /// Gets a claim in the session's namespace.

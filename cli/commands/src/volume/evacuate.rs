@@ -1,6 +1,9 @@
 //! `--move-volumes` of `quorate drain` and `quorate leave`: move all volumes off a cordoned node.
 //!
-//! Invariant: success means that a list taken after the last move shows no claim on the node.
+//! Invariant: success means that a list taken after the last move shows no claim on the node, and that no
+//! retained volume is left there.
+
+pub(crate) mod retained;
 
 use std::fmt;
 
@@ -85,14 +88,21 @@ pub(crate) async fn claims_on(session: &Session<'_>, node: &str) -> Result<Vec<L
 pub(crate) async fn move_volumes(session: &mut Session<'_>, evacuation: Evacuation<'_>) -> Result<(), CliError> {
     let Evacuation { node, force, deadline } = evacuation;
     let what = format!("failed to move the volumes of node/{node}");
+    let mut may_list_volumes = true;
     for _ in 0..MAX_ROUNDS {
+        let unclaimed = if may_list_volumes { Box::pin(retained::list(session, node)).await? } else { None };
+        may_list_volumes = unclaimed.is_some();
+        let unclaimed = unclaimed.unwrap_or_default();
+        let has_temporary_claims = Box::pin(retained::reconcile(session, &unclaimed, node, deadline)).await?;
+
         // The operations are read first, so that a move that commits in between is not started again.
         let request = VolumeRequest::Operations { namespace: None, id: None };
         let mut resumed: Vec<OperationStatus> = volumes::request(&session.client, request, &what).await?;
         let mut remaining = claims_on(session, node).await?;
         resumed.retain(|operation| is_moving_away(operation, node, &remaining));
         remaining.retain(|claim| !resumed.iter().any(|operation| claim.is_part_of(operation)));
-        if resumed.is_empty() && remaining.is_empty() {
+        // A temporary claim that has moved meanwhile is deleted in the next round.
+        if resumed.is_empty() && remaining.is_empty() && !has_temporary_claims {
             return Ok(());
         }
 

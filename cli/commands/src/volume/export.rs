@@ -1,7 +1,7 @@
 //! `quorate volume export`: copy a claim to a local directory or tar archive.
 //!
 //! Invariant: the files are written under a temporary name, and get their own only after the node has
-//! confirmed the end of the transfer.
+//! confirmed the end of the transfer, and the claim has been seen to outlast it.
 
 use std::{
     fs,
@@ -24,13 +24,15 @@ use quorate_proto::error::{ApiError, Reason};
 use tempfile::NamedTempFile;
 
 use super::{
-    access, claims,
+    access::{self, Purpose},
+    claims,
     extract::{self, Staging},
 };
 use crate::{
     copy::with_path,
     volume_copy::{
         archive,
+        attributes::AttributeFilter,
         transfer::{Download, RemoteDirectory},
     },
 };
@@ -73,6 +75,9 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ExportArgs) -> Re
     if is_import_unfinished(&claim) {
         session.warn(&["the volume is incomplete: an import into it is running or was interrupted".to_owned()])?;
     }
+    if claim.is_terminating() {
+        session.warn(&["the claim is being deleted, so this may be the last chance to export it".to_owned()])?;
+    }
     let users = Box::pin(claims::users(session, &claim)).await?;
     if !users.is_empty() {
         session.warn(&[format!(
@@ -87,25 +92,35 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ExportArgs) -> Re
     let copy = async |session: &mut Session<'_>, source: RemoteDirectory| -> Result<(), CliError> {
         let client = session.client.clone();
         let label = format!("Exporting pvc/{}", claim.name());
+        let pod = source.pod.clone();
         let download = Download { client: &client, source, label, stall_timeout: timeout };
-        match destination {
-            Destination::Stdout => Box::pin(to_stdout(&download, &mut session.console)).await?,
+        let attributes = match destination {
+            Destination::Stdout => {
+                let attributes = Box::pin(to_stdout(&download, &mut session.console)).await?;
+                access::check_held(session, &claim, &pod, &what).await?;
+                attributes
+            }
             Destination::Archive { file, is_gzip } => {
                 let write = move |from: ChannelReader| write_archive(from, file, is_gzip);
-                let file = Box::pin(download.receive(write, session.console.err)).await?;
+                let (file, attributes) = Box::pin(download.receive(write, session.console.err)).await?;
+                access::check_held(session, &claim, &pod, &what).await?;
                 persist(file, &arguments.path, arguments.force).map_err(local_error)?;
+                attributes
             }
             Destination::Directory(staging) => {
                 let write = move |from: ChannelReader| extract::extract(from, staging);
                 let extracted = Box::pin(download.receive(write, session.console.err)).await?;
-                for note in extracted.persist().map_err(local_error)? {
+                access::check_held(session, &claim, &pod, &what).await?;
+                let omissions = extracted.persist().map_err(local_error)?;
+                for note in omissions.notes {
                     writeln!(session.console.err, "note: {note}")?;
                 }
+                omissions.attributes
             }
-        }
-        Ok(())
+        };
+        Ok(session.warn(attributes.warning().as_slice())?)
     };
-    Box::pin(access::with_files(session, &claim, "export", timeout, copy)).await?;
+    Box::pin(access::with_files(session, &claim, Purpose::Export, timeout, copy)).await?;
     if format != Format::Stdout {
         writeln!(session.console.out, "pvc/{} exported to {}", claim.name(), arguments.path.display())?;
     }
@@ -159,16 +174,21 @@ fn prepare(path: &Path, format: Format) -> io::Result<Destination> {
     })
 }
 
-fn write_archive(from: impl io::Read, mut file: NamedTempFile, is_gzip: bool) -> io::Result<NamedTempFile> {
-    if is_gzip {
+fn write_archive(
+    from: impl io::Read,
+    mut file: NamedTempFile,
+    is_gzip: bool,
+) -> io::Result<(NamedTempFile, AttributeFilter)> {
+    let attributes = if is_gzip {
         let mut encoder = GzEncoder::new(&mut file, Compression::fast());
-        archive::rename_root(from, ".", &mut encoder, &[])?;
+        let attributes = archive::rename_root(from, ".", &mut encoder, &[])?;
         encoder.finish()?;
+        attributes
     } else {
-        archive::rename_root(from, ".", &mut file, &[])?;
-    }
+        archive::rename_root(from, ".", &mut file, &[])?
+    };
     file.as_file().sync_all()?;
-    Ok(file)
+    Ok((file, attributes))
 }
 
 fn persist(file: NamedTempFile, path: &Path, force: bool) -> io::Result<()> {
@@ -177,7 +197,7 @@ fn persist(file: NamedTempFile, path: &Path, force: bool) -> io::Result<()> {
     atomic_file::sync_parent(path)
 }
 
-async fn to_stdout(download: &Download<'_>, console: &mut Console<'_>) -> Result<(), CliError> {
+async fn to_stdout(download: &Download<'_>, console: &mut Console<'_>) -> Result<AttributeFilter, CliError> {
     let Console { out, err } = console;
     let (sender, mut chunks) = chunk_channel();
     let write = move |from: ChannelReader| archive::rename_root(from, ".", ChannelWriter(sender), &[]);
@@ -188,7 +208,7 @@ async fn to_stdout(download: &Download<'_>, console: &mut Console<'_>) -> Result
         }
         Ok::<(), CliError>(out.flush()?)
     };
-    tokio::try_join!(receive, forward).map(drop)
+    tokio::try_join!(receive, forward).map(|(attributes, ())| attributes)
 }
 
 #[cfg(test)]
@@ -220,7 +240,7 @@ mod tests {
         assert!(write_archive(io::empty(), create(), true).is_err());
         fs::write(&path, "earlier").unwrap();
         let empty_archive = [0; 1024];
-        let written = write_archive(empty_archive.as_slice(), create(), true).unwrap();
+        let (written, _) = write_archive(empty_archive.as_slice(), create(), true).unwrap();
         assert_eq!(persist(written, &path, false).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read_to_string(&path).unwrap(), "earlier");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);

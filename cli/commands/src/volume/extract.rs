@@ -1,4 +1,5 @@
-//! Extraction of a volume's untrusted archive into a local directory, with its owners, modes and links.
+//! Extraction of a volume's untrusted archive into a local directory, with its owners, modes, links,
+//! extended attributes and ACLs.
 //!
 //! Invariant: every entry is created anew, in a directory that this extraction has created. No symbolic
 //! link is therefore followed, wherever it points.
@@ -14,12 +15,18 @@ use std::{
 use nix::unistd::{geteuid, syncfs};
 use quorate_fs::{atomic_file::directory_of, if_exists};
 use quorate_tar::{
-    Dialect, Entry, Kind, Metadata, Reader,
+    Attribute, Dialect, Entry, Kind, Metadata, Reader, attributes,
     extract::{Options, create_at, finish_directory},
 };
 use tempfile::TempDir;
 
-use crate::{copy::with_path, volume_copy::archive};
+use crate::{
+    copy::with_path,
+    volume_copy::{
+        archive,
+        attributes::{AttributeFilter, Destination},
+    },
+};
 
 /// The start of the name of an export that is being written.
 pub(super) const TEMPORARY_PREFIX: &str = ".quorate-export-";
@@ -48,31 +55,47 @@ impl Staging {
     }
 }
 
+/// What an extraction has not kept.
+pub(super) struct Omissions {
+    pub(super) notes: Vec<String>,
+    pub(super) attributes: AttributeFilter,
+}
+
+impl Omissions {
+    /// Sets attributes on the file at `place`, and records those that its file system refuses.
+    fn add_attributes(&mut self, place: &Path, path: &Path, added: &[Attribute]) -> io::Result<()> {
+        attributes::add(place, added, |attribute, error| {
+            self.attributes.record_loss(path, &attribute.name, &format!("the destination refused them: {error}"));
+        })
+    }
+}
+
 /// A complete copy of a volume that is not yet in its place.
 pub(super) struct Extracted {
     staging: Staging,
     options: Options,
     /// The directories by relative path. Their metadata is set last, because it may forbid writing.
     directories: BTreeMap<PathBuf, Metadata>,
-    notes: Vec<String>,
+    omissions: Omissions,
 }
 
 /// Extracts the engine's archive of `DIRECTORY/.`, in which a directory precedes its entries.
 pub(super) fn extract(from: impl Read, staging: Staging) -> io::Result<Extracted> {
     let keeps_owners = geteuid().is_root();
     let options = Options { keeps_owners, requires_capabilities: false };
-    let mut extracted = Extracted { staging, options, directories: BTreeMap::new(), notes: Vec::new() };
+    let omissions = Omissions { notes: Vec::new(), attributes: AttributeFilter::new(Destination::Directory) };
+    let mut extracted = Extracted { staging, options, directories: BTreeMap::new(), omissions };
     let mut reader = Reader::new(from, Dialect::Gnu);
     fs::create_dir(extracted.tree())?;
     while let Some(mut entry) = reader.next_entry()? {
-        // A volume must not grant capabilities on this machine.
-        entry.metadata.attributes.clear();
         let path = archive::relative(&entry.path)?;
+        extracted.omissions.attributes.apply(&path, &mut entry);
         extracted.add(entry, &mut reader, &path).map_err(|error| with_path(&path, &error))?;
     }
     archive::expect_end(reader)?;
     if !keeps_owners {
-        extracted.notes.push("the files belong to you; export as root or to an archive to keep their owners".into());
+        let note = "the files belong to you; export as root or to an archive to keep their owners";
+        extracted.omissions.notes.push(note.to_owned());
     }
     Ok(extracted)
 }
@@ -92,7 +115,7 @@ impl Extracted {
         }
     }
 
-    fn add(&mut self, entry: Entry, reader: &mut Reader<impl Read>, path: &Path) -> io::Result<()> {
+    fn add(&mut self, mut entry: Entry, reader: &mut Reader<impl Read>, path: &Path) -> io::Result<()> {
         match &entry.kind {
             Kind::Directory => {
                 if !path.as_os_str().is_empty() {
@@ -101,20 +124,25 @@ impl Extracted {
                 self.directories.insert(path.to_owned(), entry.metadata);
             }
             Kind::File { .. } | Kind::Symlink { .. } | Kind::Fifo => {
-                create_at(&self.place_of(path)?, &entry, reader, self.options)?;
+                let place = self.place_of(path)?;
+                let added = std::mem::take(&mut entry.metadata.attributes);
+                create_at(&place, &entry, reader, self.options)?;
+                self.omissions.add_attributes(&place, path, &added)?;
             }
             Kind::HardLink { target } => {
                 fs::hard_link(self.place_of(&archive::relative(target)?)?, self.place_of(path)?)?;
             }
-            Kind::Device { .. } | Kind::Unknown(_) => self.notes.push(format!("skipped {}: a device", path.display())),
+            Kind::Device { .. } | Kind::Unknown(_) => {
+                self.omissions.notes.push(format!("skipped {}: a device", path.display()));
+            }
         }
         Ok(())
     }
 
-    /// Moves the files to their destination, durably. Returns notes about what was not kept.
-    pub(super) fn persist(self) -> io::Result<Vec<String>> {
+    /// Moves the files to their destination, durably.
+    pub(super) fn persist(self) -> io::Result<Omissions> {
         let tree = self.tree();
-        let Self { staging, options, directories, notes } = self;
+        let Self { staging, options, directories, mut omissions } = self;
         let Staging { directory, destination, is_merged } = staging;
         // The handle is opened first, because a mode may forbid reading.
         let file_system = File::open(&tree)?;
@@ -123,14 +151,20 @@ impl Extracted {
         merge(&tree, &destination)?;
         directory.close()?;
         // Entries come before their directories.
-        for (path, metadata) in directories.iter().rev() {
+        for (path, mut metadata) in directories.into_iter().rev() {
+            let added = std::mem::take(&mut metadata.attributes);
             if is_merged && path.as_os_str().is_empty() {
+                for attribute in &added {
+                    omissions.attributes.record_loss(&path, &attribute.name, "a directory with files keeps its own");
+                }
                 continue;
             }
-            finish_directory(&destination.join(path), metadata, options).map_err(|error| with_path(path, &error))?;
+            let place = destination.join(&path);
+            finish_directory(&place, &metadata, options).map_err(|error| with_path(&path, &error))?;
+            omissions.add_attributes(&place, &path, &added).map_err(|error| with_path(&path, &error))?;
         }
         syncfs(&file_system)?;
-        Ok(notes)
+        Ok(omissions)
     }
 }
 
@@ -162,12 +196,16 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, symlink};
 
+    use quorate_tar::{
+        Writer, acl,
+        pack::{Fidelity, Source},
+    };
     use tar::{Builder, EntryType, Header};
 
     use super::*;
 
     /// Exports entries below the root. Each is a name, a type, and a content or target.
-    fn export(entries: &[(&str, EntryType, &str)], to: &Path) -> io::Result<Vec<String>> {
+    fn export(entries: &[(&str, EntryType, &str)], to: &Path) -> io::Result<Omissions> {
         let mut builder = Builder::new(Vec::new());
         for (name, kind, text) in [("./", EntryType::Directory, "")].iter().chain(entries) {
             let mut header = Header::new_gnu();
@@ -206,6 +244,40 @@ mod tests {
         assert_eq!(fs::read_link(to.join("soft")).unwrap(), Path::new("/nowhere"));
         assert!(fs::metadata(to.join("pipe")).unwrap().file_type().is_fifo());
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn attributes_and_acls_are_kept_or_named_in_one_warning() {
+        let text = "user::r-x,user:4321:rw-,group::---,mask::rw-,other::---";
+        let oversized = "x".repeat(65 << 10);
+        let root = [("quorate.complete", "1"), ("SCHILY.acl.default", text)];
+        let file =
+            [("SCHILY.acl.access", text), ("user.a", "\0\n"), ("user.large", oversized.as_str()), ("trusted.b", "1")];
+        let mut writer = Writer::new(Vec::new());
+        for (name, kind, mode, records) in
+            [("./", Kind::Directory, 0o750, root.as_slice()), ("./a", Kind::File { size: 0 }, 0o560, file.as_slice())]
+        {
+            let mut entry = Entry::new(name, kind, mode);
+            for (name, value) in records {
+                entry.metadata.attributes.push(Attribute { name: (*name).into(), value: (*value).into() });
+            }
+            acl::convert_text(&mut entry.metadata, |_| None);
+            writer.append(&entry, io::empty()).unwrap();
+        }
+        let parent = tempfile::tempdir().unwrap();
+        let to = parent.path().join("data");
+        let extracted = extract(writer.finish().unwrap().as_slice(), Staging::create(&to).unwrap()).unwrap();
+        let warning = extracted.persist().unwrap().attributes.warning().unwrap();
+        assert!(warning.contains("trusted.b, first on ./a: only an export to an archive"), "{warning}");
+        assert!(warning.contains("user.large, first on ./a: the destination refused them"), "{warning}");
+
+        let mut stored = Vec::new();
+        let source = Source::local(&to, Path::new("top"), Fidelity::Exact).unwrap();
+        source.pack_with_attributes(io::sink(), |entry| stored.push(entry.metadata.clone())).unwrap();
+        let [root, file] = stored.as_slice() else { panic!("{stored:?}") };
+        assert!(root.attribute(acl::DEFAULT).is_some());
+        assert_eq!(file.attribute(acl::ACCESS), root.attribute(acl::DEFAULT));
+        assert_eq!((file.attribute(b"user.a"), file.mode), (Some(b"\0\n".as_slice()), 0o560));
     }
 
     #[test]

@@ -34,6 +34,10 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const CONTINUES: &str = "the operation continues in the cluster; `quorate volume operations` shows its progress, and \
     `quorate volume cancel` stops it";
 
+const REPAIR_HINT: &str = "if the repository is damaged, copy it back from another medium; or move it aside, and run \
+    `quorate volume target reset` and `quorate site backup`; then verify it again; docs/guides/backup.md also has a \
+    repair in place";
+
 /// How long a command waits for its operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wait {
@@ -57,6 +61,8 @@ impl Wait {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goal {
     Success,
+    /// A success without an error, such as a backup into a damaged repository has.
+    CleanSuccess,
     Cancellation,
 }
 
@@ -115,13 +121,27 @@ impl OperationFollower {
     }
 
     /// Waits for all operations, and fails with the errors of all.
-    pub(super) async fn finish(mut self, session: &mut Session<'_>) -> Result<(), CliError> {
-        self.wait_for_running(session).await?;
+    pub(super) async fn finish(self, session: &mut Session<'_>) -> Result<(), CliError> {
+        self.finish_before(session, &mut []).await
+    }
+
+    /// Like [`Self::finish`], and keeps the operations up to date that are followed `later`. Their records could
+    /// expire meanwhile.
+    pub(super) async fn finish_before(
+        mut self,
+        session: &mut Session<'_>,
+        later: &mut [OperationStatus],
+    ) -> Result<(), CliError> {
+        self.wait_before(session, later).await?;
         CliError::if_any(self.errors)
     }
 
     /// Waits for the operations that were added so far.
     pub(super) async fn wait_for_running(&mut self, session: &mut Session<'_>) -> Result<(), CliError> {
+        self.wait_before(session, &mut []).await
+    }
+
+    async fn wait_before(&mut self, session: &mut Session<'_>, later: &mut [OperationStatus]) -> Result<(), CliError> {
         let Wait::Until(deadline) = self.wait else { return self.print_recorded(session) };
         let namespace = session.namespace().to_owned();
         let bar = Progress::spinner("Running");
@@ -129,7 +149,7 @@ impl OperationFollower {
         let mut is_outdated = false;
         let poll = async || -> Result<_, CliError> {
             // The operations were current when they were added.
-            let polled = if is_outdated { self.poll(&session.client).await } else { Ok(()) };
+            let polled = if is_outdated { self.poll(&session.client, &mut *later).await } else { Ok(()) };
             is_outdated = true;
             self.remove_ended(session)?;
             let Some(first) = self.running.first() else { return Ok(Step::Done(())) };
@@ -155,7 +175,7 @@ impl OperationFollower {
 
     fn print_recorded(&mut self, session: &mut Session<'_>) -> Result<(), CliError> {
         let change = match self.goal {
-            Goal::Success => "started",
+            Goal::Success | Goal::CleanSuccess => "started",
             Goal::Cancellation => "is being cancelled",
         };
         for Followed { status, .. } in self.running.drain(..) {
@@ -165,17 +185,12 @@ impl OperationFollower {
         Ok(())
     }
 
-    async fn poll(&mut self, client: &Client) -> Result<(), ApiError> {
-        let what = "failed to read the operation";
+    async fn poll(&mut self, client: &Client, later: &mut [OperationStatus]) -> Result<(), ApiError> {
         for followed in &mut self.running {
-            let id = followed.status.id.clone();
-            let request = VolumeRequest::Operations { namespace: followed.status.namespace.clone(), id: Some(id) };
-            let mut found: Vec<OperationStatus> = volumes::request(client, request, what).await?;
-            let Some(status) = found.pop() else {
-                let because = format!("operation {} is no longer recorded", followed.status.id);
-                return Err(ApiError::new(Reason::NotFound, what, because).hint("see `quorate volume list`"));
-            };
-            followed.status = status;
+            followed.status = reread(client, &followed.status).await?;
+        }
+        for status in later.iter_mut().filter(|status| !status.phase.is_final()) {
+            *status = reread(client, status).await?;
         }
         Ok(())
     }
@@ -189,6 +204,14 @@ impl OperationFollower {
             match conclusion(self.goal, &status, &namespace) {
                 Ok(line) => writeln!(session.console.out, "{line}")?,
                 Err(error) => self.errors.push(error),
+            }
+            let Some(flaw) = status.error.as_deref().filter(|_| status.phase == Phase::Succeeded) else { continue };
+            let subject = format::subject(&status, &namespace);
+            if self.goal == Goal::CleanSuccess {
+                let what = format!("failed to {} {subject} completely", format::verb(&status));
+                self.errors.push(ApiError::new(Reason::Conflict, what, flaw));
+            } else {
+                session.warn(&[format!("{subject}: {flaw}")])?;
             }
         }
         Ok(())
@@ -214,6 +237,16 @@ impl OperationFollower {
     }
 }
 
+async fn reread(client: &Client, status: &OperationStatus) -> Result<OperationStatus, ApiError> {
+    let what = "failed to read the operation";
+    let request = VolumeRequest::Operations { namespace: status.namespace.clone(), id: Some(status.id.clone()) };
+    let mut found: Vec<OperationStatus> = volumes::request(client, request, what).await?;
+    found.pop().ok_or_else(|| {
+        let because = format!("operation {} is no longer recorded", status.id);
+        ApiError::new(Reason::NotFound, what, because).hint("see `quorate volume list`")
+    })
+}
+
 /// Returns whether a later poll may succeed. A node that changes its role or its CA briefly rejects
 /// valid credentials.
 const fn is_transient(error: &ApiError) -> bool {
@@ -223,11 +256,13 @@ const fn is_transient(error: &ApiError) -> bool {
 /// Returns the line that reports an operation that has ended as the command wanted.
 fn conclusion(goal: Goal, status: &OperationStatus, namespace: &str) -> Result<String, ApiError> {
     match (goal, status.phase == Phase::Succeeded) {
-        (Goal::Success, true) => Ok(format::result(status, namespace)),
-        (Goal::Success, false) => {
+        (Goal::Success | Goal::CleanSuccess, true) => Ok(format::result(status, namespace)),
+        (Goal::Success | Goal::CleanSuccess, false) => {
             let what = format!("failed to {} {}", format::verb(status), format::subject(status, namespace));
             let because = status.error.as_deref().unwrap_or("the operation was cancelled");
-            Err(ApiError::new(Reason::Conflict, what, because))
+            let error = ApiError::new(Reason::Conflict, what, because);
+            let is_verification = matches!(status.action.as_str(), "Verify" | "TestRestore");
+            Err(if is_verification { error.hint(REPAIR_HINT) } else { error })
         }
         (Goal::Cancellation, false) => Ok(format!("operation {} cancelled", status.id)),
         (Goal::Cancellation, true) => {

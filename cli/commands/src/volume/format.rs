@@ -5,18 +5,48 @@ use quorate_client::output::short_backup_id;
 use quorate_objects::meta::{age::human_duration, duration};
 use quorate_proto::{
     clock::Timestamp,
-    rpc::volume::{OperationStatus, Progress, Schedule},
+    rpc::volume::{DEFAULT_VERIFY_BYTES, OperationStatus, Progress, Schedule, UnprotectedData},
 };
 
 /// The cell of a value that does not exist.
 pub(super) const NONE: &str = "<none>";
 
+/// The warning in place of the data that no backup covers, if the node does not list it.
+pub(super) const UNKNOWN_COVERAGE: &str = "the node runs a release before 0.4, which does not name the data that \
+    backups leave out, such as host paths and claims of other classes";
+
+/// The time by which a backup may lie in the future and still be called new.
+const TOLERATED_SKEW_SECONDS: i64 = 300;
+
 pub(super) fn size(bytes: u64) -> String {
     HumanBytes(bytes).to_string()
 }
 
+/// Formats the size of a backup, which release 0.3 did not record.
+#[must_use]
+pub fn backup_size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "<unknown>".to_owned(), size)
+}
+
+/// Formats the size and the age of a backup for a sentence. `time` is a Unix timestamp.
+#[must_use]
+pub fn size_and_age(bytes: Option<u64>, time: i64, now: Timestamp) -> String {
+    let amount = bytes.map_or_else(|| "unknown size".to_owned(), size);
+    if time.saturating_sub(now.as_second()) > TOLERATED_SKEW_SECONDS {
+        return format!("{amount}, dated in the future");
+    }
+    format!("{amount}, {} old", age(time, now))
+}
+
+/// Formats a Unix timestamp as in RFC 3339.
+#[must_use]
+pub fn timestamp(time: i64) -> String {
+    Timestamp::from_second(time).map_or_else(|_| "<invalid>".to_owned(), |time| time.to_string())
+}
+
 /// Formats the time since a Unix timestamp. The clock of this machine may be behind.
-pub(super) fn age(time: i64, now: Timestamp) -> String {
+#[must_use]
+pub fn age(time: i64, now: Timestamp) -> String {
     human_duration(now.as_second().saturating_sub(time).max(0))
 }
 
@@ -25,10 +55,30 @@ pub(super) fn ago(time: Option<i64>, now: Timestamp) -> String {
 }
 
 pub(super) fn schedule(schedule: Option<Schedule>) -> String {
-    match schedule {
-        Some(Schedule { every_seconds, keep }) => format!("every {}, keep {keep}", duration::format(every_seconds)),
-        None => "off".to_owned(),
+    let Some(schedule) = schedule else { return "off".to_owned() };
+    let mut parts = vec![format!("every {}, keep {}", duration::format(schedule.every_seconds), schedule.keep)];
+    let counts = [(schedule.keep_daily, "daily"), (schedule.keep_weekly, "weekly"), (schedule.keep_monthly, "monthly")];
+    for (count, period) in counts {
+        if count > 0 {
+            parts.push(format!("{count} {period}"));
+        }
     }
+    parts.join(", ")
+}
+
+/// Like [`schedule`], with the verification unless it is the default, which also stands for that of release 0.3.
+pub(super) fn cluster_schedule(cluster: Option<Schedule>) -> String {
+    let text = schedule(cluster);
+    match cluster.map(|cluster| cluster.verify_bytes) {
+        None | Some(DEFAULT_VERIFY_BYTES) => text,
+        Some(0) => format!("{text}, no verification"),
+        Some(bytes) => format!("{text}, verify {} a day", size(bytes)),
+    }
+}
+
+/// Returns the warning about data that no backup covers.
+pub(super) fn unprotected(data: &UnprotectedData) -> String {
+    format!("not protected: {data}")
 }
 
 pub(super) fn progress(progress: Progress) -> String {
@@ -43,18 +93,32 @@ pub(super) fn claim(namespace: &str, name: &str, current: &str) -> String {
     if namespace == current { format!("pvc/{name}") } else { format!("pvc/{name} in namespace {namespace}") }
 }
 
-/// Names what an operation works on, with its namespace unless that is `current`.
+/// Names what an operation works on. Claims come with their namespace unless that is `current`.
 pub(super) fn subject(operation: &OperationStatus, current: &str) -> String {
-    match &operation.namespace {
-        Some(namespace) => claim(namespace, &operation.claims.join(", pvc/"), current),
-        None => "the site".to_owned(),
+    let namespace = operation.namespace.as_deref();
+    match (operation.action.as_str(), namespace) {
+        ("Verify", _) => format!("the backups of {}", repository(namespace)),
+        ("DeleteBackup", _) => {
+            let id = short_backup_id(operation.snapshot.as_deref().unwrap_or(NONE));
+            format!("backup {id} of {}", repository(namespace))
+        }
+        (_, Some(namespace)) => claim(namespace, &operation.claims.join(", pvc/"), current),
+        (_, None) => repository(None),
     }
+}
+
+/// Names the owner of a repository.
+pub(super) fn repository(namespace: Option<&str>) -> String {
+    namespace.map_or_else(|| "the site".to_owned(), |namespace| format!("namespace {namespace}"))
 }
 
 /// Returns the verb of an operation, as in "failed to ...".
 pub(super) fn verb(operation: &OperationStatus) -> String {
     match operation.action.as_str() {
         "Backup" | "SiteBackup" => "back up".to_owned(),
+        "Restore" if operation.undoes.is_some() => "undo the restore of".to_owned(),
+        "TestRestore" => "test the restore of".to_owned(),
+        "DeleteBackup" => "delete".to_owned(),
         action => action.to_lowercase(),
     }
 }
@@ -68,7 +132,13 @@ pub(super) fn result(operation: &OperationStatus, current: &str) -> String {
         ("Backup", Some(millis @ 1..)) => format!("{subject} backed up as snapshot {snapshot}, frozen for {millis} ms"),
         ("Backup" | "SiteBackup", _) => format!("{subject} backed up as snapshot {snapshot}"),
         ("Migrate", _) => format!("{subject} migrated to a replicated volume"),
-        ("Restore", _) => format!("{subject} restored from snapshot {snapshot}"),
+        ("Restore", _) => match &operation.undoes {
+            Some(undone) => format!("{subject} reverted to the data from before restore {undone}"),
+            None => format!("{subject} restored from snapshot {snapshot}"),
+        },
+        ("Verify", _) => format!("{subject} verified"),
+        ("TestRestore", _) => format!("{subject} passed a test restore of snapshot {snapshot}"),
+        ("DeleteBackup", _) => format!("{subject} deleted"),
         (action, _) => format!("{subject}: {action} succeeded"),
     }
 }

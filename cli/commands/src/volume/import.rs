@@ -28,11 +28,15 @@ use quorate_storage::volume_operation::LOCK;
 use quorate_tar::{BLOCK_BYTES, is_first_block};
 use tokio::sync::oneshot;
 
-use super::{access, claims};
+use super::{
+    access::{self, Purpose},
+    claims,
+};
 use crate::{
     copy::with_path,
     volume_copy::{
         archive,
+        attributes::AttributeFilter,
         transfer::{Contents, RemoteDirectory, Upload},
     },
 };
@@ -71,12 +75,16 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ImportArgs) -> Re
         is_unfinished = true;
         let label = format!("Importing into pvc/{}", claim.name());
         let upload = Upload { client: &client, destination, label, stall_timeout: timeout };
-        Box::pin(send(&upload, source, &what, session.console.err)).await?;
+        let mut attributes = Box::pin(send(&upload, source, &what, session.console.err)).await?;
         mark(session, &claim, true, &what).await?;
         is_unfinished = false;
-        Ok(())
+        for sample in attributes.take_samples() {
+            let stored = Box::pin(upload.destination.metadata(&client, &sample.path)).await;
+            attributes.check_sample(&sample, stored);
+        }
+        Ok(session.warn(attributes.warning().as_slice())?)
     };
-    let imported = Box::pin(access::with_files(session, &claim, "import", timeout, fill)).await;
+    let imported = Box::pin(access::with_files(session, &claim, Purpose::Import, timeout, fill)).await;
     if is_unfinished {
         let name = claim.name();
         session.warn(&[format!("pvc/{name} is incomplete, and no pod starts on it until an import succeeds")])?;
@@ -88,7 +96,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ImportArgs) -> Re
 /// Fails if something else works on the claim.
 async fn check_claim(session: &Session<'_>, claim: &Object, force: bool, what: &str) -> Result<(), ApiError> {
     access::check_mountable(claim, what)?;
-    check_unlocked(claim, what)?;
+    check_writable(claim, what)?;
     if force {
         return Ok(());
     }
@@ -105,8 +113,11 @@ async fn check_claim(session: &Session<'_>, claim: &Object, force: bool, what: &
     Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
 }
 
-/// Fails during an operation, which could lose the imported files or back up half of them.
-fn check_unlocked(claim: &Object, what: &str) -> Result<(), ApiError> {
+/// Fails during a deletion or an operation, which could lose the imported files or back up half of them.
+fn check_writable(claim: &Object, what: &str) -> Result<(), ApiError> {
+    if claim.is_terminating() {
+        return Err(ApiError::new(Reason::Conflict, what, "the claim is being deleted"));
+    }
     let Some(id) = claim.annotation(LOCK) else { return Ok(()) };
     let error = ApiError::new(Reason::Conflict, what, format!("operation {id} is working on it"));
     Err(error.hint("try again when `quorate volume operations` shows that it has ended"))
@@ -123,7 +134,7 @@ async fn mark(session: &Session<'_>, claim: &Object, is_complete: bool, what: &s
         if is_complete {
             marked.set(&["metadata", "annotations", POPULATED], "true");
         } else {
-            check_unlocked(stored, what)?;
+            check_writable(stored, what)?;
             marked.unset(&["metadata", "annotations", POPULATED]);
         }
         Ok(marked)
@@ -131,9 +142,14 @@ async fn mark(session: &Session<'_>, claim: &Object, is_complete: bool, what: &s
     Box::pin(session.edit(&PERSISTENTVOLUMECLAIMS, claim.name(), false, edit)).await.map(drop)
 }
 
-async fn send(upload: &Upload<'_>, source: Source, what: &str, err: &mut dyn Write) -> Result<(), CliError> {
+async fn send(
+    upload: &Upload<'_>,
+    source: Source,
+    what: &str,
+    err: &mut dyn Write,
+) -> Result<AttributeFilter, CliError> {
     let stream = match source {
-        Source::Directory(directory) => return Box::pin(upload.copy_local(&directory, None, err)).await,
+        Source::Directory(directory) => return Box::pin(upload.import_local(&directory, err)).await,
         Source::Archive(stream) => stream,
     };
     let (sender, chunks) = chunk_channel();

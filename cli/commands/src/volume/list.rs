@@ -6,7 +6,7 @@ use quorate_args::{
 };
 use quorate_client::{
     error::CliError,
-    output::{self, TableWriter, progress::Progress, short_backup_id},
+    output::{self, TableWriter, short_backup_id},
     session::{Filter, Session},
     volumes,
 };
@@ -14,37 +14,59 @@ use quorate_objects::{compose::is_import_unfinished, kinds::PERSISTENTVOLUMECLAI
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
-    rpc::volume::{BackupSnapshot, OperationStatus, VolumeList, VolumeRequest, VolumeSummary},
+    rpc::volume::{OperationStatus, VolumeList, VolumeRequest, VolumeSummary},
 };
 
 use super::{
-    claims,
+    backups, claims,
     format::{self, NONE},
 };
 
 const OPERATIONS_FAILED: &str = "failed to list volume operations";
 
+/// Maximum number of warnings about data that no backup covers.
+const MAX_UNPROTECTED_WARNINGS: usize = 20;
+
 pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> Result<(), CliError> {
-    let items = claims::summaries(session, arguments.all_namespaces).await?;
+    let list = claims::list(session, arguments.all_namespaces).await?;
     if arguments.output == StatusOutput::Json {
-        return output::json(&VolumeList { items }, session.console.out);
+        return output::json(&list, session.console.out);
     }
-    let headings =
-        ["NAMESPACE", "CLAIM", "STATUS", "NODE", "USED", "REQUESTED", "COPIES", "LAST BACKUP", "SCHEDULE", "OPERATION"];
+    let headings = [
+        "NAMESPACE",
+        "CLAIM",
+        "STATUS",
+        "NODE",
+        "USED",
+        "REQUESTED",
+        "COPIES",
+        "LAST BACKUP",
+        "VERIFIED",
+        "SCHEDULE",
+        "OPERATION",
+    ];
     let now = session.clock.wall();
-    let rows = items.iter().map(|summary| volume_row(summary, now)).collect();
+    let rows = list.items.iter().map(|summary| volume_row(summary, now)).collect();
     print_table(session, &headings, rows, arguments.all_namespaces)?;
-    if items.is_empty() {
-        return Ok(());
-    }
-    for summary in &items {
+    for summary in &list.items {
         let name = format::claim(&summary.namespace, &summary.claim, session.namespace());
         for copy in summary.replicas.iter().filter(|copy| copy.waiting.is_some()) {
             session.warn(&[format!("{name}: {copy}")])?;
         }
+        if let Some(error) = &summary.verification_error {
+            session.warn(&[format!("{name}: the verification of its backups has failed: {error}")])?;
+        }
+    }
+    session.warn(&unprotected_warnings(&list))?;
+    if list.items.is_empty() {
+        return Ok(());
     }
     let filter = Filter { all_namespaces: arguments.all_namespaces, ..Filter::default() };
     let stored = session.list(&PERSISTENTVOLUMECLAIMS, &filter).await?;
+    for claim in stored.iter().filter(|claim| claim.is_terminating()) {
+        let name = format::claim(claim.namespace().unwrap_or_default(), claim.name(), session.namespace());
+        session.warn(&[format!("{name} is being deleted; until nothing uses it, you can back it up or export it")])?;
+    }
     for claim in stored.iter().filter(|claim| is_import_unfinished(claim)) {
         let name = format::claim(claim.namespace().unwrap_or_default(), claim.name(), session.namespace());
         session.warn(&[format!("{name} is incomplete: an import into it is running or was interrupted")])?;
@@ -67,9 +89,35 @@ fn volume_row(summary: &VolumeSummary, now: Timestamp) -> Vec<String> {
         format::size(summary.requested_bytes),
         copies_cell(summary),
         format::ago(summary.last_backup, now),
+        verified_cell(summary, now),
         format::schedule(summary.schedule),
         summary.operation.as_deref().unwrap_or(NONE).to_owned(),
     ]
+}
+
+fn verified_cell(summary: &VolumeSummary, now: Timestamp) -> String {
+    if summary.verification_error.is_some() {
+        return "failed".to_owned();
+    }
+    let ago = format::ago(summary.last_verified, now);
+    let is_partial = summary.last_verified.is_some() && summary.is_partly_verified;
+    if is_partial { format!("{ago} (in part)") } else { ago }
+}
+
+/// Names the data that no backup covers, except the claims whose last backup the table shows as `never`.
+fn unprotected_warnings(list: &VolumeList) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for data in list.unprotected.iter().flatten() {
+        if claims::summary_of(list, data).is_none_or(|summary| summary.last_backup.is_some()) {
+            warnings.push(format::unprotected(data));
+        }
+    }
+    let omitted = warnings.len().saturating_sub(MAX_UNPROTECTED_WARNINGS);
+    if omitted > 0 {
+        warnings.truncate(MAX_UNPROTECTED_WARNINGS);
+        warnings.push(format!("not protected: {omitted} more, which `-o json` lists"));
+    }
+    warnings
 }
 
 /// Returns the number of current copies, and the state of each copy of a replicated volume.
@@ -82,41 +130,22 @@ fn copies_cell(summary: &VolumeSummary) -> String {
 }
 
 pub(super) async fn snapshots(session: &mut Session<'_>, arguments: &SnapshotsArgs) -> Result<(), CliError> {
-    let namespace = session.namespace().to_owned();
-    let request = VolumeRequest::Snapshots { namespace: namespace.clone(), claim: arguments.claim.clone() };
-    let progress = Progress::spinner("Reading the backup target");
-    let listed = volumes::request::<Vec<BackupSnapshot>>(&session.client, request, "failed to list backups").await;
-    drop(progress);
-    let snapshots = match listed {
-        Ok(snapshots) => snapshots,
-        Err(error) => return Err(claims::with_suggestion(session, error, arguments.claim.as_slice()).await.into()),
-    };
+    let snapshots = backups::list(session, arguments.claim.as_deref()).await?;
     if arguments.output == StatusOutput::Json {
         return output::json(&snapshots, session.console.out);
     }
-    let now = session.clock.wall();
-    let rows = snapshots.iter().map(|snapshot| snapshot_row(snapshot, &namespace, now)).collect();
-    print_table(session, &["NAMESPACE", "ID", "TIME", "AGE", "TRIGGER", "CLAIMS"], rows, false)?;
-    if snapshots.is_empty()
-        && arguments.claim.is_some()
-        && let Some(hint) = claims::suggestion(session, arguments.claim.as_slice()).await
-    {
-        writeln!(session.console.err, "hint: {hint}")?;
+    if snapshots.is_empty() {
+        session.print_no_resources(true)?;
+        if arguments.claim.is_some()
+            && let Some(hint) = claims::suggestion(session, arguments.claim.as_slice()).await
+        {
+            writeln!(session.console.err, "hint: {hint}")?;
+        }
+        return Ok(());
     }
-    Ok(())
-}
-
-fn snapshot_row(snapshot: &BackupSnapshot, namespace: &str, now: Timestamp) -> Vec<String> {
-    let claims: Vec<&str> = snapshot.volumes.iter().map(|volume| volume.claim.as_str()).collect();
-    let trigger = if snapshot.is_scheduled { "schedule" } else { "manual" };
-    vec![
-        namespace.to_owned(),
-        short_backup_id(&snapshot.id).to_owned(),
-        Timestamp::from_second(snapshot.time).map_or_else(|_| "<invalid>".to_owned(), |time| time.to_string()),
-        format::age(snapshot.time, now),
-        trigger.to_owned(),
-        claims.join(","),
-    ]
+    let stored = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+    let origins = backups::Origins::new(&stored, arguments.claim.as_slice());
+    Ok(origins.print_table(&snapshots, session.clock.wall(), session.console.out)?)
 }
 
 pub(super) async fn operations(session: &mut Session<'_>, arguments: &OperationsArgs) -> Result<(), CliError> {
@@ -147,6 +176,7 @@ fn operation_row(operation: &OperationStatus, now: Timestamp) -> Vec<String> {
         details.extend(operation.waiting.clone());
         details.extend(operation.progress.map(format::progress));
     }
+    details.extend(operation.undoes.as_deref().map(|id| format!("undoes {id}")));
     details.extend(operation.snapshot.as_deref().map(|id| format!("snapshot {}", short_backup_id(id))));
     vec![
         operation.namespace.as_deref().unwrap_or(NONE).to_owned(),

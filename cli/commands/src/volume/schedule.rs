@@ -2,7 +2,7 @@
 //!
 //! The first two are annotations, which a manifest can also set. The cluster's is part of the backup target.
 
-use quorate_args::volume::ScheduleArgs;
+use quorate_args::volume::{ScheduleArgs, ScheduleFlags};
 use quorate_client::{
     error::CliError,
     output::TableWriter,
@@ -17,10 +17,11 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::volume::{Schedule, TargetStatus, VolumeRequest},
+    rpc::volume::{BasicSchedule, Schedule, TargetStatus, VolumeRequest},
 };
 use quorate_storage::volume_backup::{
-    DEFAULT_KEEP, EVERY, Interval, KEEP, MAX_KEEP, MIN_INTERVAL_SECONDS, NEVER, ScheduleSettings, resolve_schedule,
+    DEFAULT_KEEP, EVERY, Interval, KEEP, KEEP_DAILY, KEEP_MONTHLY, KEEP_WEEKLY, MAX_KEEP, MIN_INTERVAL_SECONDS, NEVER,
+    SCHEDULE_ANNOTATIONS, ScheduleSettings, resolve_schedule,
 };
 use serde_json::{Value, json};
 
@@ -30,6 +31,9 @@ const SET_FAILED: &str = "failed to set the backup schedule";
 
 /// The interval of a new schedule, unless the user names one.
 const DEFAULT_EVERY_SECONDS: u64 = 24 * 3600;
+
+/// The cluster's new schedule, unless the user changes it.
+pub(super) const DEFAULT: Schedule = Schedule::new(DEFAULT_EVERY_SECONDS, DEFAULT_KEEP);
 
 /// What a claim or a namespace inherits, as far as the user may read it.
 struct Inherited {
@@ -41,9 +45,12 @@ struct Inherited {
 }
 
 pub(super) async fn run(session: &mut Session<'_>, arguments: &ScheduleArgs) -> Result<(), CliError> {
-    check_limits(arguments)?;
+    check_limits(&arguments.flags)?;
     if arguments.cluster {
         return cluster(session, arguments).await;
+    }
+    if arguments.flags.verify_share.is_some() {
+        return Err(CliError::usage(SET_FAILED, "only the cluster's schedule has --verify-share", "add --cluster"));
     }
     // This also finds a cluster that would store the annotations and ignore them.
     let inherited = Box::pin(read_inherited(session, arguments.claim.is_some())).await?;
@@ -71,39 +78,78 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ScheduleArgs) -> 
     }
     TableWriter::default().print(&rows, session.console.out)?;
     if inherited.is_target_missing && effective.is_some() {
-        session.warn(&["no backup runs until `quorate volume target set` has set a target".to_owned()])?;
+        session.warn(&["no backup runs until `quorate backup setup` has set a target".to_owned()])?;
     }
     Ok(())
 }
 
-fn check_limits(arguments: &ScheduleArgs) -> Result<(), CliError> {
-    if arguments.every.is_some_and(|every| every.as_secs() < MIN_INTERVAL_SECONDS || every.subsec_nanos() != 0) {
+pub(super) fn check_limits(flags: &ScheduleFlags) -> Result<(), CliError> {
+    let stop_hint = "`quorate volume schedule --off` stops scheduled backups";
+    if flags.every.is_some_and(|every| every.as_secs() < MIN_INTERVAL_SECONDS || every.subsec_nanos() != 0) {
         let because = format!("--every must be whole seconds, and at least {}", duration::format(MIN_INTERVAL_SECONDS));
-        return Err(CliError::usage(SET_FAILED, because, "use --off to stop scheduled backups"));
+        return Err(CliError::usage(SET_FAILED, because, stop_hint));
     }
-    if arguments.keep.is_some_and(|keep| !(1..=MAX_KEEP).contains(&keep)) {
-        let because = format!("--keep must be from 1 to {MAX_KEEP}");
-        return Err(CliError::usage(SET_FAILED, because, "use --off to stop scheduled backups"));
+    if flags.keep.is_some_and(|keep| !(1..=MAX_KEEP).contains(&keep)) {
+        return Err(CliError::usage(SET_FAILED, format!("--keep must be from 1 to {MAX_KEEP}"), stop_hint));
+    }
+    if [flags.keep_daily, flags.keep_weekly, flags.keep_monthly].into_iter().flatten().any(|count| count > MAX_KEEP) {
+        let because = format!("--keep-daily, --keep-weekly and --keep-monthly must be from 0 to {MAX_KEEP}");
+        return Err(CliError::usage(SET_FAILED, because, "use a longer period to keep older backups"));
     }
     Ok(())
 }
 
 async fn cluster(session: &mut Session<'_>, arguments: &ScheduleArgs) -> Result<(), CliError> {
     let mut schedule = target::current(session).await?.and_then(|target| target.schedule);
-    if arguments.off || arguments.every.is_some() || arguments.keep.is_some() {
-        let current = schedule.unwrap_or(Schedule { every_seconds: DEFAULT_EVERY_SECONDS, keep: DEFAULT_KEEP });
-        let wanted = Schedule {
-            every_seconds: arguments.every.map_or(current.every_seconds, |every| every.as_secs()),
-            keep: arguments.keep.unwrap_or(current.keep),
-        };
-        let wanted = (!arguments.off).then_some(wanted);
-        let request = VolumeRequest::SetSchedule { request: session.client.request_id(), schedule: wanted };
-        let stored: Option<TargetStatus> = volumes::request(&session.client, request, SET_FAILED).await?;
-        schedule = stored.and_then(|target| target.schedule);
+    if arguments.off {
+        schedule = set_basic(session, None).await?.schedule;
+    } else if arguments.flags != ScheduleFlags::default() {
+        let wanted = with_flags(schedule.unwrap_or(DEFAULT), &arguments.flags);
+        schedule = set(session, schedule, wanted).await?.schedule;
     }
-    let text = format::schedule(schedule);
+    let text = format::cluster_schedule(schedule);
     let rows = [vec!["SCOPE", "SCHEDULE"], vec!["cluster", text.as_str()]];
     Ok(TableWriter::default().print(&rows, session.console.out)?)
+}
+
+/// Returns `base` with the settings that the flags name.
+pub(super) fn with_flags(base: Schedule, flags: &ScheduleFlags) -> Schedule {
+    Schedule {
+        every_seconds: flags.every.map_or(base.every_seconds, |every| every.as_secs()),
+        keep: flags.keep.unwrap_or(base.keep),
+        keep_daily: flags.keep_daily.unwrap_or(base.keep_daily),
+        keep_weekly: flags.keep_weekly.unwrap_or(base.keep_weekly),
+        keep_monthly: flags.keep_monthly.unwrap_or(base.keep_monthly),
+        verify_bytes: flags.verify_share.unwrap_or(base.verify_bytes),
+    }
+}
+
+/// Returns the settings of a schedule that release 0.3 has.
+pub(super) const fn basic_part(schedule: Schedule) -> BasicSchedule {
+    BasicSchedule { every_seconds: schedule.every_seconds, keep: schedule.keep }
+}
+
+/// Changes the cluster's schedule, with the request that release 0.3 knows if that is enough.
+pub(super) async fn set(
+    session: &Session<'_>,
+    current: Option<Schedule>,
+    wanted: Schedule,
+) -> Result<TargetStatus, ApiError> {
+    let basic = basic_part(wanted);
+    if basic.merge(current) == wanted {
+        return set_basic(session, Some(basic)).await;
+    }
+    let request = VolumeRequest::SetFullSchedule { request: session.client.request_id(), schedule: wanted };
+    volumes::request(&session.client, request, SET_FAILED).await
+}
+
+/// Changes the interval and `keep` of the cluster's schedule. `None` ends it.
+pub(super) async fn set_basic(
+    session: &Session<'_>,
+    schedule: Option<BasicSchedule>,
+) -> Result<TargetStatus, ApiError> {
+    let request = VolumeRequest::SetSchedule { request: session.client.request_id(), schedule };
+    volumes::request(&session.client, request, SET_FAILED).await
 }
 
 async fn read_inherited(session: &Session<'_>, is_claim: bool) -> Result<Inherited, ApiError> {
@@ -128,22 +174,33 @@ async fn read_inherited(session: &Session<'_>, is_claim: bool) -> Result<Inherit
 /// schedule applies now.
 fn annotation_change(arguments: &ScheduleArgs, is_running: bool) -> Option<Value> {
     if arguments.inherit {
-        return Some(json!({EVERY: null, KEEP: null}));
+        return Some(Value::Object(
+            SCHEDULE_ANNOTATIONS.into_iter().map(|key| (key.to_owned(), Value::Null)).collect(),
+        ));
     }
     if arguments.off {
         return Some(json!({EVERY: NEVER}));
     }
-    if arguments.every.is_none() && arguments.keep.is_none() {
+    let flags = &arguments.flags;
+    if *flags == ScheduleFlags::default() {
         return None;
     }
     let mut annotations = json!({});
-    let every = arguments.every.map(|every| every.as_secs());
+    let every = flags.every.map(|every| every.as_secs());
     // A retention alone would start no backup.
     if let Some(seconds) = every.or_else(|| (!is_running).then_some(DEFAULT_EVERY_SECONDS)) {
         annotations[EVERY] = duration::format(seconds).into();
     }
-    if let Some(keep) = arguments.keep {
-        annotations[KEEP] = keep.to_string().into();
+    let counts = [
+        (KEEP, flags.keep),
+        (KEEP_DAILY, flags.keep_daily),
+        (KEEP_WEEKLY, flags.keep_weekly),
+        (KEEP_MONTHLY, flags.keep_monthly),
+    ];
+    for (key, count) in counts {
+        if let Some(count) = count {
+            annotations[key] = count.to_string().into();
+        }
     }
     Some(annotations)
 }
@@ -157,7 +214,7 @@ fn row(scope: &str, object: &Object, effective: Option<Schedule>, is_partial: bo
         None if is_partial => "see `quorate volume list`".to_owned(),
         _ => format::schedule(effective),
     };
-    let source = match (own.every.is_some(), own.keep.is_some()) {
+    let source = match (own.every.is_some(), own.has_retention()) {
         (true, _) => "own",
         (false, true) => "own retention",
         (false, false) => "inherited",
@@ -184,13 +241,15 @@ mod tests {
 
     #[test]
     fn flags_change_only_the_annotations_that_they_name() {
+        let removal = json!({EVERY: null, KEEP: null, KEEP_DAILY: null, KEEP_WEEKLY: null, KEEP_MONTHLY: null});
         for (flags, is_running, expected) in [
             ("", false, None),
             ("--every 90m", false, Some(json!({EVERY: "90m"}))),
             ("--keep 3", true, Some(json!({KEEP: "3"}))),
             ("--keep 3", false, Some(json!({EVERY: "24h", KEEP: "3"}))),
             ("--off", true, Some(json!({EVERY: "never"}))),
-            ("--inherit", true, Some(json!({EVERY: null, KEEP: null}))),
+            ("--keep-daily 0 --keep-monthly 6", true, Some(json!({KEEP_DAILY: "0", KEEP_MONTHLY: "6"}))),
+            ("--inherit", true, Some(removal)),
         ] {
             let words = ["quorate", "volume", "schedule"].into_iter().chain(flags.split_whitespace());
             let Verb::Volume(VolumeCommand::Schedule(arguments)) = quorate_args::parse(words).unwrap().verb else {

@@ -1,13 +1,9 @@
-//! `quorate volume move`, `migrate`, `backup`, `restore` and `cancel`: record operations, and follow them.
+//! `quorate volume move`, `migrate`, `backup` and `cancel`: record operations, and follow them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::{BufReader, Read},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_args::volume::{BackupArgs, CancelArgs, MigrateArgs, MoveArgs, RestoreArgs};
-use quorate_client::{confirmation::ask, error::CliError, output::progress::Progress, session::Session, volumes};
-use quorate_objects::kinds::PERSISTENTVOLUMECLAIMS;
+use quorate_args::volume::{BackupArgs, CancelArgs, MigrateArgs, MoveArgs};
+use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{Intent, MAX_VOLUMES, OperationStatus, VolumeRequest},
@@ -43,9 +39,7 @@ pub(super) async fn migrate(session: &mut Session<'_>, arguments: MigrateArgs) -
 
 pub(super) async fn back_up(session: &mut Session<'_>, arguments: BackupArgs) -> Result<(), CliError> {
     let groups = if arguments.all {
-        let mut bound = claims::summaries(session, arguments.all_namespaces).await?;
-        bound.retain(|summary| summary.volume.is_some());
-        bound.into_iter().map(|it| ClaimGroup { namespace: it.namespace, claims: vec![it.claim] }).collect()
+        bound_claims(session, arguments.all_namespaces).await?
     } else {
         group_by_node(session, arguments.claims).await?
     };
@@ -54,6 +48,13 @@ pub(super) async fn back_up(session: &mut Session<'_>, arguments: BackupArgs) ->
     }
     let follower = OperationFollower::new(Goal::Success, Wait::start(arguments.wait));
     start_all(session, groups, &Intent::Backup, follower).await
+}
+
+/// Returns a group for each claim that has a volume.
+pub(super) async fn bound_claims(session: &Session<'_>, all_namespaces: bool) -> Result<Vec<ClaimGroup>, ApiError> {
+    let mut bound = claims::summaries(session, all_namespaces).await?;
+    bound.retain(|summary| summary.volume.is_some());
+    Ok(bound.into_iter().map(|it| ClaimGroup { namespace: it.namespace, claims: vec![it.claim] }).collect())
 }
 
 /// Groups claims of the session's namespace, because an operation's volumes are all on one node.
@@ -76,62 +77,6 @@ async fn group_by_node(session: &Session<'_>, names: Vec<String>) -> Result<Vec<
     Ok(groups)
 }
 
-pub(super) async fn restore(
-    session: &mut Session<'_>,
-    arguments: RestoreArgs,
-    stdin: &mut dyn Read,
-) -> Result<(), CliError> {
-    let RestoreArgs { claims: mut names, snapshot, from, force, yes, wait } = arguments;
-    let what = "failed to restore";
-    names.sort();
-    names.dedup();
-    if names.len() > MAX_VOLUMES {
-        let because = format!("{} claims exceed the limit of {MAX_VOLUMES} per restore", names.len());
-        return Err(CliError::usage(what, because, "restore them with several commands"));
-    }
-    if from.is_some() && names.len() > 1 {
-        return Err(CliError::usage(what, "--from applies to one claim", "restore each with a command of its own"));
-    }
-    if !yes {
-        confirm_restore(session, &names, snapshot.as_deref(), stdin).await?;
-    }
-    let group = ClaimGroup { namespace: session.namespace().to_owned(), claims: names };
-    let progress = Progress::spinner("Looking for the backup");
-    let operation = start(session, &group, &Intent::Restore { snapshot, from, force }).await?;
-    drop(progress);
-    follow::follow(session, vec![operation], wait).await
-}
-
-/// Asks before data is replaced. A claim that does not exist or has no volume has nothing to lose.
-async fn confirm_restore(
-    session: &mut Session<'_>,
-    names: &[String],
-    snapshot: Option<&str>,
-    stdin: &mut dyn Read,
-) -> Result<(), CliError> {
-    let mut replaced = Vec::new();
-    for name in names {
-        match session.find(&PERSISTENTVOLUMECLAIMS, name).await {
-            Ok(Some(claim)) if claim.as_claim().bound_volume().is_some() => replaced.push(format!("pvc/{name}")),
-            Ok(_) => {}
-            Err(error) => return Err(claims::with_suggestion(session, error, names).await.into()),
-        }
-    }
-    if replaced.is_empty() {
-        return Ok(());
-    }
-    let replaced = replaced.join(", ");
-    let backup = snapshot.map_or_else(|| "the latest backup".to_owned(), |id| format!("snapshot {id}"));
-    let namespace = session.namespace();
-    let question = format!("Stop the pods of {replaced} in namespace {namespace}, and replace all data with {backup}?");
-    if ask(&question, &mut BufReader::new(stdin), &mut session.console)? {
-        return Ok(());
-    }
-    let because = "the restore was not confirmed; nothing was changed";
-    let error = ApiError::new(Reason::BadRequest, format!("failed to restore {replaced}"), because);
-    Err(error.hint("answer y, or use --yes").into())
-}
-
 pub(super) async fn cancel(session: &mut Session<'_>, arguments: &CancelArgs) -> Result<(), CliError> {
     let found = list::find_operation(session, &arguments.id).await?;
     let what = format!("failed to cancel operation {}", found.id);
@@ -149,6 +94,17 @@ pub(super) async fn start_all(
     groups: Vec<ClaimGroup>,
     intent: &Intent,
     mut follower: OperationFollower,
+) -> Result<(), CliError> {
+    add_all(session, groups, intent, &mut follower).await?;
+    follower.finish(session).await
+}
+
+/// Like [`start_all`], but returns once all operations are recorded.
+pub(super) async fn add_all(
+    session: &mut Session<'_>,
+    groups: Vec<ClaimGroup>,
+    intent: &Intent,
+    follower: &mut OperationFollower,
 ) -> Result<(), CliError> {
     // An operation also takes the claims that share a pod with its own.
     let mut covered: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -172,15 +128,22 @@ pub(super) async fn start_all(
             Err(error) => follower.add_error(error),
         }
     }
-    follower.finish(session).await
+    Ok(())
 }
 
-async fn start(session: &Session<'_>, group: &ClaimGroup, intent: &Intent) -> Result<OperationStatus, ApiError> {
+/// Records one operation.
+pub(super) async fn start(
+    session: &Session<'_>,
+    group: &ClaimGroup,
+    intent: &Intent,
+) -> Result<OperationStatus, ApiError> {
     let verb = match intent {
         Intent::Move { .. } => "move",
         Intent::Backup => "back up",
         Intent::Restore { .. } => "restore",
         Intent::Migrate { .. } => "migrate",
+        Intent::Undo { .. } => "undo the restore of",
+        Intent::TestRestore { .. } => "test the restore of",
     };
     let subject = format::claim(&group.namespace, &group.claims.join(", pvc/"), session.namespace());
     let request = VolumeRequest::Start {

@@ -1,8 +1,10 @@
-//! `quorate volume target`: show, set and remove the place to which backups are written.
+//! `quorate volume target`: show, set, reset and remove the place to which backups are written.
+
+use std::io::{self, Read};
 
 use quorate_args::{
     StatusOutput,
-    volume::{TargetArgs, TargetCommand},
+    volume::{TargetArgs, TargetCommand, TargetLocationArgs},
 };
 use quorate_client::{
     error::CliError,
@@ -15,27 +17,38 @@ use quorate_proto::{
     rpc::volume::{TargetStatus, VolumeRequest},
 };
 
-use super::{credentials, format};
+use super::{backups, credentials, format};
 
 const PASSWORD_NOTE: &str =
     "keep the password outside the cluster: it cannot be recovered, and nobody can read the backups without it";
+
+const RESET_FAILED: &str = "failed to reset the backup target";
+const RESET_QUESTION: &str = "Whoever has created the repositories that are in the target now can read all later \
+    backups, and no volume counts as backed up until its next backup. Accept them in place of the recorded ones?";
 
 /// Returns the backup target, if one is set.
 pub(super) async fn current(session: &Session<'_>) -> Result<Option<TargetStatus>, ApiError> {
     volumes::request(&session.client, VolumeRequest::Target, "failed to read the backup target").await
 }
 
-pub(super) async fn run(session: &mut Session<'_>, arguments: TargetArgs) -> Result<(), CliError> {
+pub(super) async fn run(
+    session: &mut Session<'_>,
+    arguments: &TargetArgs,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
     let client = session.client.clone();
     let target: Option<TargetStatus> = match &arguments.command {
         None => current(session).await?,
-        Some(TargetCommand::Set(set)) => {
-            let secrets = credentials::read(&set.location, &set.credentials, true)?;
-            let settings = credentials::settings(&set.location, &secrets)?;
-            let request = VolumeRequest::SetTarget { request: client.request_id(), target: Some(settings) };
-            let _progress = Progress::spinner("Opening the backup target");
-            let stored = volumes::request(&client, request, "failed to set the backup target").await?;
-            writeln!(session.console.err, "note: {PASSWORD_NOTE}")?;
+        Some(TargetCommand::Set(location)) => Some(set(session, location).await?),
+        Some(TargetCommand::Reset { yes }) => {
+            if !*yes {
+                backups::confirm(session, RESET_QUESTION, RESET_FAILED, stdin)?;
+            }
+            let progress = Progress::spinner("Opening the backup target");
+            let request = VolumeRequest::ResetTarget { request: client.request_id() };
+            let stored = volumes::request(&client, request, RESET_FAILED).await?;
+            drop(progress);
+            writeln!(session.console.err, "note: `quorate site backup` writes new backups of everything")?;
             stored
         }
         Some(TargetCommand::Remove) => {
@@ -48,14 +61,35 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: TargetArgs) -> Res
     if arguments.output == StatusOutput::Json {
         return output::json(&target, session.console.out);
     }
-    let Some(target) = target else {
-        return Ok(writeln!(session.console.out, "No backup target is set. `quorate volume target set` sets one.")?);
-    };
+    match target {
+        Some(target) => print(session, &target)?,
+        None => writeln!(session.console.out, "No backup target is set. `quorate backup setup` sets one.")?,
+    }
+    Ok(())
+}
+
+/// Reads the credentials, and makes the location the cluster's backup target.
+pub(super) async fn set(session: &mut Session<'_>, arguments: &TargetLocationArgs) -> Result<TargetStatus, CliError> {
+    let secrets = credentials::read(&arguments.location, &arguments.credentials, true)?;
+    let settings = credentials::settings(&arguments.location, &secrets)?;
+    let request = VolumeRequest::SetTarget { request: session.client.request_id(), target: Some(settings) };
+    let progress = Progress::spinner("Opening the backup target");
+    let stored = volumes::request(&session.client, request, "failed to set the backup target").await?;
+    drop(progress);
+    writeln!(session.console.err, "note: {PASSWORD_NOTE}")?;
+    Ok(stored)
+}
+
+pub(super) fn print(session: &mut Session<'_>, target: &TargetStatus) -> io::Result<()> {
+    let now = session.clock.wall();
+    let row = |label: &str, value: &str| vec![label.to_owned(), value.to_owned()];
     let mut rows = vec![
-        vec!["Location:".to_owned(), target.location],
-        vec!["Schedule:".to_owned(), format::schedule(target.schedule)],
-        vec!["Last site backup:".to_owned(), format::ago(target.last_site_backup, session.clock.wall())],
+        row("Location:", &target.location),
+        row("Schedule:", &format::cluster_schedule(target.schedule)),
+        row("Last site backup:", &format::ago(target.last_site_backup, now)),
     ];
-    rows.extend(target.site_backup_error.map(|error| vec!["Site backup error:".to_owned(), error]));
-    Ok(TableWriter::default().print(&rows, session.console.out)?)
+    rows.extend(target.site_backup_error.as_deref().map(|error| row("Site backup error:", error)));
+    rows.push(row("Site verified:", &format::ago(target.last_site_verified, now)));
+    rows.extend(target.site_verification_error.as_deref().map(|error| row("Verification error:", error)));
+    TableWriter::default().print(&rows, session.console.out)
 }

@@ -1,5 +1,7 @@
 //! Tests for the output and the requests of `quorate volume`, and of `--move-volumes`.
 
+mod backups;
+
 use quorate_client::testing::{MockTransport, changed, objects};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -84,19 +86,6 @@ async fn backup_of_all_takes_claims_that_share_a_pod_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restore_replaces_data_only_after_a_confirmation() {
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
-        "spec": {"volumeName": "v"}});
-    for (input, is_started) in [("", false), ("n\n", false), ("y\r\n", true)] {
-        let found = Ok(vec![objects(std::slice::from_ref(&claim))]);
-        let transport = MockTransport::new([found, answer(&operation("Restore", "Pending"))]);
-        let printed = run_with_transport(&transport, "quorate volume restore data --no-wait", input).await;
-        assert_eq!(transport.requests().iter().any(|it| matches!(it, Request::Volume(_))), is_started, "{printed}");
-        assert_eq!(printed.contains("operation op1 started"), is_started, "{printed}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn older_cluster_is_told_apart_from_a_bad_request() {
     for (probe, is_older) in [(refusal(Reason::BadRequest), true), (answer(&Value::Null), false)] {
         let printed = run_command("quorate volume list", "", vec![refusal(Reason::BadRequest), probe]).await;
@@ -109,11 +98,13 @@ async fn node_leaves_only_after_its_volumes_have_moved() {
     for (end, has_left) in [("Succeeded", true), ("Aborting", false)] {
         let transport = MockTransport::new([
             node(),
+            empty_list(),
             answer(&json!([])),
             claims_on("n1"),
             empty_list(),
             answer(&operation("Move", "Pending")),
             polled("Move", end),
+            empty_list(),
             answer(&json!([])),
             claims_on("n2"),
             node(),
@@ -129,10 +120,12 @@ async fn repeated_drain_follows_the_move_that_is_running() {
     let responses = vec![
         node(),
         empty_list(),
+        empty_list(),
         polled("Move", "Copying"),
         claims_on("n1"),
         empty_list(),
         polled("Move", "Succeeded"),
+        empty_list(),
         polled("Move", "Succeeded"),
         claims_on("n2"),
         empty_list(),

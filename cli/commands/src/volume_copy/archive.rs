@@ -12,22 +12,40 @@ use std::{
 
 use quorate_proto::rpc::streaming::MAX_DATA;
 use quorate_tar::{
-    Attribute, Dialect, Kind, Reader, Writer, as_path,
+    Dialect, Kind, Metadata, Reader, Writer, as_path,
     pack::{Fidelity, Source},
 };
 
+use super::attributes::{AttributeFilter, Destination};
 use crate::copy::{plain_path, with_path};
-
-/// The namespaces of Linux's extended attributes. It cannot store others, such as macOS's `com.apple.`.
-const XATTR_NAMESPACES: [&str; 4] = ["security.", "system.", "trusted.", "user."];
 
 /// Archives a local directory. Returns the sockets and devices, which are left out.
 pub(crate) fn pack(directory: &Path, root: &str, to: impl Write) -> io::Result<Vec<PathBuf>> {
+    open_directory(directory, root)?.pack(BufWriter::with_capacity(MAX_DATA, to))
+}
+
+/// Like [`pack`], with the extended attributes and ACLs that a volume may get.
+pub(crate) fn pack_with_attributes(
+    directory: &Path,
+    root: &str,
+    to: impl Write,
+) -> io::Result<(Vec<PathBuf>, AttributeFilter)> {
+    let mut filter = AttributeFilter::new(Destination::Volume);
+    let output = BufWriter::with_capacity(MAX_DATA, to);
+    let skipped = open_directory(directory, root)?.pack_with_attributes(output, |entry| {
+        let below_root = as_path(&entry.path).components().skip(Path::new(root).components().count());
+        let path: PathBuf = below_root.collect();
+        filter.apply(&path, entry);
+    })?;
+    Ok((skipped, filter))
+}
+
+fn open_directory(directory: &Path, root: &str) -> io::Result<Source> {
     let path = directory.canonicalize().map_err(|error| with_path(directory, &error))?;
     if !path.is_dir() {
         return Err(with_path(directory, &io::ErrorKind::NotADirectory.into()));
     }
-    Source::local(&path, Path::new(root), Fidelity::Exact)?.pack(BufWriter::with_capacity(MAX_DATA, to))
+    Source::local(&path, Path::new(root), Fidelity::Exact)
 }
 
 /// Like [`pack`], but archives only the file or directory `sub_path` of the directory.
@@ -56,9 +74,22 @@ pub(crate) fn has_files(from: impl Read) -> io::Result<bool> {
     Ok(false)
 }
 
+/// Returns the metadata of an archive's first entry, and reads no further.
+pub(crate) fn first_metadata(from: impl Read) -> io::Result<Metadata> {
+    let entry = Reader::new(from, Dialect::Gnu).next_entry()?;
+    entry.map(|entry| entry.metadata).ok_or_else(|| io::Error::other("the archive is empty"))
+}
+
 /// Copies an archive of `DIRECTORY/.` to one of `root`, without the `excluded` paths. The copy has only
-/// what the engine can extract, so the holes of a sparse file are filled.
-pub(crate) fn rename_root(from: impl Read, root: &str, to: impl Write, excluded: &[PathBuf]) -> io::Result<()> {
+/// what the engine can extract, so the holes of a sparse file are filled. The root of an export is `.`.
+pub(crate) fn rename_root(
+    from: impl Read,
+    root: &str,
+    to: impl Write,
+    excluded: &[PathBuf],
+) -> io::Result<AttributeFilter> {
+    let is_export = root == ".";
+    let mut filter = AttributeFilter::new(if is_export { Destination::Archive } else { Destination::Volume });
     let mut reader = Reader::new(from, Dialect::Gnu);
     let mut writer = Writer::new(BufWriter::with_capacity(MAX_DATA, to));
     let below_root = |path: &Path| Path::new(root).join(path).into_os_string().into_vec();
@@ -88,9 +119,9 @@ pub(crate) fn rename_root(from: impl Read, root: &str, to: impl Write, excluded:
         }
         if !excluded.iter().any(|excluded| path.starts_with(excluded)) {
             // In an export, only the root's own name has a dot.
-            let is_bare = root == "." && !path.as_os_str().is_empty();
+            let is_bare = is_export && !path.as_os_str().is_empty();
             entry.path = if is_bare { path.clone().into_os_string().into_vec() } else { below_root(&path) };
-            entry.metadata.attributes.retain(is_storable);
+            filter.apply(&path, &mut entry);
             writer.append(&entry, &mut reader).map_err(|error| failed(error.into()))?;
         }
         if is_symlink {
@@ -98,15 +129,12 @@ pub(crate) fn rename_root(from: impl Read, root: &str, to: impl Write, excluded:
         }
     }
     expect_end(reader)?;
-    writer.finish().map(drop)
+    writer.finish()?;
+    Ok(filter)
 }
 
 fn is_behind_symlink(path: &Path, symlinks: &BTreeSet<PathBuf>) -> bool {
     path.ancestors().skip(1).any(|parent| symlinks.contains(parent))
-}
-
-fn is_storable(attribute: &Attribute) -> bool {
-    XATTR_NAMESPACES.iter().any(|namespace| attribute.name.starts_with(namespace.as_bytes()))
 }
 
 /// Reads the rest of an archive whose entries have been read. An error of the stream may follow them.
@@ -130,6 +158,7 @@ mod tests {
         },
     };
 
+    use quorate_tar::{Attribute, attributes, container::fill_volume, root::Root};
     use tar::{Archive, Builder, EntryType, Header};
 
     use super::*;
@@ -327,6 +356,53 @@ mod tests {
         let kept = entry.pax_extensions().unwrap().unwrap();
         let keys: Vec<&str> = kept.map(|record| record.unwrap().key().unwrap()).collect();
         assert_eq!(keys, ["SCHILY.xattr.user.note"]);
+    }
+
+    /// Returns the attributes of a directory and of its entries.
+    fn attributes_below(directory: &Path) -> BTreeSet<String> {
+        let mut found = BTreeSet::new();
+        let source = Source::local(directory, Path::new("top"), Fidelity::Exact).unwrap();
+        let packed = source.pack_with_attributes(io::sink(), |entry| {
+            for Attribute { name, value } in &entry.metadata.attributes {
+                found.insert(format!("{} {} {value:?}", entry.path.escape_ascii(), name.escape_ascii()));
+            }
+        });
+        packed.unwrap();
+        found
+    }
+
+    #[test]
+    fn directory_and_archive_of_tar_give_a_volume_the_same_attributes() {
+        let source = tempfile::tempdir().unwrap();
+        let from = source.path();
+        fs::create_dir(from.join("plain")).unwrap();
+        for name in ["plain/file", "other", "shared"] {
+            fs::write(from.join(name), "text").unwrap();
+        }
+        let text = "user::rwx,user:4321:rw-,group::---,mask::rw-,other::---";
+        let record = |name: &str| Attribute { name: name.into(), value: text.into() };
+        let note = Attribute { name: b"user.a=b".to_vec(), value: b"\0\n\xff".to_vec() };
+        for (path, added) in
+            [("", vec![record("SCHILY.acl.default"), note]), ("shared", vec![record("SCHILY.acl.access")])]
+        {
+            let mut metadata = Metadata { attributes: added, ..Metadata::default() };
+            quorate_tar::acl::convert_text(&mut metadata, |_| None);
+            attributes::add(&from.join(path), &metadata.attributes, |_, error| panic!("{error}")).unwrap();
+        }
+        let expected = attributes_below(from);
+        assert_eq!(expected.len(), 3, "{expected:?}");
+
+        let mut packed = Vec::new();
+        assert_eq!(pack_with_attributes(from, ROOT, &mut packed).unwrap().1.warning(), None);
+        // Without the binary form, the ACLs come from their text.
+        let flags = ["--acls", "--xattrs", "--xattrs-exclude=system.*", "-cf", "-", "."];
+        #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+        let written = std::process::Command::new("tar").args(flags).current_dir(from).output().unwrap();
+        for upload in [packed, renamed(&written.stdout)] {
+            let to = tempfile::tempdir().unwrap();
+            fill_volume(&Root::new(File::open(to.path()).unwrap().into()), "/", upload.as_slice()).unwrap();
+            assert_eq!(attributes_below(&to.path().join(ROOT)), expected);
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use quorate_compose::dns_label;
 use quorate_objects::{
     compose::{COPY_PROGRAM, FILL_SOURCE},
     json_list::items,
-    kinds::PODS,
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
 };
 use quorate_proto::{
@@ -59,6 +59,8 @@ pub struct CopyPod {
     name: String,
     /// The names of the mounted claims, for messages.
     subject: String,
+    /// The claim that must not be deleted or replaced while the pod starts.
+    pub(crate) required_claim: Option<Object>,
 }
 
 /// The pod whose placement, image and resources a copy pod takes.
@@ -82,7 +84,17 @@ impl CopyPod {
             "metadata": {"name": name, "namespace": namespace, "annotations": {FILL_SOURCE: "pod"}},
             "spec": pod_spec(model.spec, model.container, &claims, model.is_running),
         });
-        Self { manifest, namespace: namespace.to_owned(), name, subject: Vec::from_iter(claims).join(", ") }
+        let subject = Vec::from_iter(claims).join(", ");
+        Self { manifest, namespace: namespace.to_owned(), name, subject, required_claim: None }
+    }
+
+    /// Mounts the claims read-only, which lets the pod start on a claim that is being deleted.
+    pub(crate) fn make_read_only(&mut self) {
+        for container in self.manifest["spec"]["containers"].as_array_mut().into_iter().flatten() {
+            for mount in container.get_mut("volumeMounts").and_then(Value::as_array_mut).into_iter().flatten() {
+                mount["readOnly"] = json!(true);
+            }
+        }
     }
 
     /// Returns the pod's name.
@@ -116,6 +128,9 @@ impl CopyPod {
         let mut reported: Option<String> = None;
         loop {
             let pod = session.get(&PODS, &self.name, ReadConsistency::Linearizable).await?;
+            if let Some(claim) = &self.required_claim {
+                Box::pin(check_claim_remains(session, claim, &format!("failed to prepare volume {subject}"))).await?;
+            }
             match readiness(&pod) {
                 Readiness::Usable => return Ok(()),
                 Readiness::Failed(cause) => {
@@ -137,6 +152,14 @@ impl CopyPod {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+}
+
+/// Fails if a claim is gone. A pod names its claims, so it would take a new and empty one of the same name.
+pub(crate) async fn check_claim_remains(session: &Session<'_>, claim: &Object, what: &str) -> Result<(), ApiError> {
+    match session.find(&PERSISTENTVOLUMECLAIMS, claim.name()).await? {
+        Some(stored) if stored.uid() == claim.uid() => Ok(()),
+        _ => Err(ApiError::new(Reason::Conflict, what, "the claim was deleted meanwhile")),
     }
 }
 

@@ -24,9 +24,10 @@ use quorate_proto::{
         streaming::{Connect, Input, StreamKind},
     },
 };
+use quorate_tar::Metadata;
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
-use super::archive;
+use super::{archive, attributes::AttributeFilter};
 
 /// Number of bytes between two lines of progress, where no bar is drawn.
 const REPORT_INTERVAL: u64 = 256 << 20;
@@ -114,6 +115,13 @@ impl RemoteDirectory {
         }
     }
 
+    /// Returns the metadata of the entry at a relative path, which is empty for the directory itself.
+    pub(crate) async fn metadata(&self, client: &Client, sub_path: &Path) -> Result<Metadata, ApiError> {
+        let is_root = sub_path.as_os_str().is_empty();
+        let path = if is_root { inside(&self.path) } else { format!("{}/{}", self.path, sub_path.display()) };
+        self.read(client, path, archive::first_metadata).await
+    }
+
     /// Streams an archive of `path` in this container to `consume`, which may stop before the end.
     async fn read<T: Send + 'static>(
         &self,
@@ -192,6 +200,10 @@ impl Download<'_> {
     }
 }
 
+fn report_skipped(skipped: &[PathBuf], err: &mut dyn Write) -> io::Result<()> {
+    skipped.iter().try_for_each(|path| writeln!(err, "note: skipped {}: a socket or a device", path.display()))
+}
+
 /// A copy into one claim.
 pub struct Upload<'a> {
     /// The client that sends the files.
@@ -222,16 +234,41 @@ impl Upload<'_> {
         sub_path: Option<&str>,
         err: &mut dyn Write,
     ) -> Result<(), CliError> {
-        let (sender, chunks) = chunk_channel();
         let source = directory.to_owned();
         let part = sub_path.map(str::to_owned);
         let root = self.root();
-        let pack = move || match part {
-            Some(part) => archive::pack_part(&source, &part, &root, ChannelWriter(sender)),
-            None => archive::pack(&source, &root, ChannelWriter(sender)),
+        let pack = move |to: ChannelWriter| match part {
+            Some(part) => archive::pack_part(&source, &part, &root, to),
+            None => archive::pack(&source, &root, to),
         };
+        let skipped = Box::pin(self.send_packed(directory, pack, err)).await?;
+        Ok(report_skipped(&skipped, err)?)
+    }
+
+    /// Like [`Self::copy_local`], for a whole directory with its extended attributes and ACLs.
+    pub(crate) async fn import_local(
+        &self,
+        directory: &Path,
+        err: &mut dyn Write,
+    ) -> Result<AttributeFilter, CliError> {
+        let source = directory.to_owned();
+        let root = self.root();
+        let pack = move |to: ChannelWriter| archive::pack_with_attributes(&source, &root, to);
+        let (skipped, filter) = Box::pin(self.send_packed(directory, pack, err)).await?;
+        report_skipped(&skipped, err)?;
+        Ok(filter)
+    }
+
+    /// Extracts the archive of a local directory that `pack` writes on a blocking thread.
+    async fn send_packed<T: Send + 'static>(
+        &self,
+        directory: &Path,
+        pack: impl FnOnce(ChannelWriter) -> io::Result<T> + Send + 'static,
+        err: &mut dyn Write,
+    ) -> Result<T, CliError> {
+        let (sender, chunks) = chunk_channel();
         let produce = async {
-            let packed = spawn_blocking(pack).await;
+            let packed = spawn_blocking(move || pack(ChannelWriter(sender))).await;
             packed.map_err(io::Error::other).flatten().map_err(|error| {
                 let hint = match error.kind() {
                     io::ErrorKind::PermissionDenied => "run the command as a user who can read every file",
@@ -242,11 +279,7 @@ impl Upload<'_> {
                 ApiError::new(Reason::Invalid, what, because).hint(hint)
             })
         };
-        let skipped = self.send(chunks, produce, err).await?;
-        for path in skipped {
-            writeln!(err, "note: skipped {}: a socket or a device", path.display())?;
-        }
-        Ok(())
+        self.send(chunks, produce, err).await
     }
 
     /// Copies a directory of a container, without the `excluded` paths inside it.
@@ -259,7 +292,7 @@ impl Upload<'_> {
         let (sender, chunks) = chunk_channel();
         let root = self.root();
         let rename = move |from: ChannelReader| archive::rename_root(from, &root, ChannelWriter(sender), &excluded);
-        self.send(chunks, source.read(self.client, inside(&source.path), rename), err).await
+        self.send(chunks, source.read(self.client, inside(&source.path), rename), err).await.map(drop)
     }
 
     /// Extracts the archive that `produce` writes to `chunks`.

@@ -12,6 +12,8 @@ use quorate_proto::{
 };
 use serde_json::json;
 
+use super::NO_VOLUMES_NOTE;
+
 const SET_FAILED: &str = "failed to set the backup schedule";
 
 pub(super) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) -> Result<(), CliError> {
@@ -54,7 +56,11 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) ->
         session.warn(&warnings)?;
         Some(schedule)
     };
-    Ok(print(schedule.as_ref(), session.console.out)?)
+    print(schedule.as_ref(), session.console.out)?;
+    if schedule.is_some() {
+        writeln!(session.console.err, "note: {NO_VOLUMES_NOTE}")?;
+    }
+    Ok(())
 }
 
 fn reference() -> Reference {

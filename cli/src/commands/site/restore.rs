@@ -1,10 +1,12 @@
-//! `quorate site restore`: rebuild a site from its backup target, with this machine as its first node.
+//! `quorate site restore` and `quorate restore site`: rebuild a site from its backup target, with this machine as its
+//! first node.
 //!
 //! The command restores the store and leaves a plan in the data directory, from which the daemon
 //! restores the volumes and images. It then only starts the node and follows that work.
 //!
 //! Invariant: a repeated command continues the restore that it began, even with `--fresh`.
 
+mod choice;
 mod follow;
 mod report;
 
@@ -29,11 +31,12 @@ use quorate_node::{
     },
 };
 use quorate_operations::site::{
-    catalog::{self, SiteBackup},
+    catalog::SiteBackup,
     offline::{DownloadedSite, SiteTarget},
     plan::{RestoreOptions, SitePlan},
 };
 use quorate_proto::{
+    clock::Clock as _,
     error::{ApiError, Reason},
     random::Random,
 };
@@ -53,6 +56,13 @@ const RESTORE_FAILED: &str = "failed to restore the site";
 /// Time for the node to become Ready, as in `quorate init`.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// What the command restores from.
+enum Source<'a> {
+    /// The plan of a restore that it has begun earlier.
+    Saved(Box<SitePlan>),
+    Backup(&'a SiteBackup),
+}
+
 pub(crate) async fn run(
     global: &Global,
     contexts: &Path,
@@ -66,31 +76,39 @@ pub(crate) async fn run(
     let progress = Progress::spinner("Reading the backup target");
     let backups = target.backups().await?;
     drop(progress);
-    let selected = catalog::select(&backups, arguments.snapshot.as_deref()).map_err(|error| {
-        ApiError::new(Reason::NotFound, RESTORE_FAILED, error.to_string())
-            .hint("`quorate site snapshots` lists the backups, and `quorate site backup` writes one")
-    })?;
-    let begun = saved_plan(&node.data)?.filter(|plan| is_continued(plan, &arguments, &target, selected));
+    let now = SystemClock::start().wall();
+    let is_continued =
+        |plan: &SitePlan| plan.location == *target.location() && choice::is_continued(plan, &arguments, &backups, now);
+    let begun = saved_plan(&node.data)?.filter(is_continued);
+    // A refusal comes before the service is prepared.
+    let source = match begun {
+        Some(plan) => Source::Saved(Box::new(plan)),
+        None => Source::Backup(choice::select(&backups, &arguments, now, &mut console)?),
+    };
     let mut service = None;
     if is_service {
-        let discards_node = arguments.fresh && begun.is_none();
+        let discards_node = arguments.fresh && matches!(source, Source::Backup(_));
         service = Some(ServicePlan::new(RESTORE_FAILED, arguments.node.explicit.clone(), discards_node).await?);
     }
 
-    let plan = if let Some(plan) = begun {
-        writeln!(console.out, "Continuing the restore of site backup {}.", short_backup_id(&plan.backup))?;
-        plan
-    } else {
-        report::print_choice(selected, &backups, &mut console)?;
-        let options = RestoreOptions {
-            backup: selected,
-            is_point_in_time: arguments.snapshot.is_some(),
-            minimum_nodes: arguments.nodes,
-            resumes_schedules: arguments.resume_schedules,
-        };
-        let store =
-            StoreRestore { target: &target, node: &node, service: service.as_ref(), dry_run: arguments.dry_run };
-        Box::pin(store.run(global, &backups, &options, &mut console)).await?
+    let mut plan = match source {
+        Source::Saved(plan) => {
+            writeln!(console.out, "Continuing the restore of site backup {}.", short_backup_id(&plan.backup))?;
+            *plan
+        }
+        Source::Backup(selected) => {
+            report::print_choice(selected, now, &mut console)?;
+            let options = RestoreOptions {
+                backup: selected,
+                is_point_in_time: arguments.snapshot.is_some(),
+                minimum_nodes: arguments.nodes,
+                resumes_schedules: arguments.resume_schedules,
+                now: now.as_second(),
+            };
+            let store =
+                StoreRestore { target: &target, node: &node, service: service.as_ref(), dry_run: arguments.dry_run };
+            Box::pin(store.run(global, &backups, &options, &mut console)).await?
+        }
     };
     report::print_plan(&plan, &mut console)?;
     let Some(service) = service else {
@@ -108,7 +126,7 @@ pub(crate) async fn run(
         clock: Arc::new(SystemClock::start()),
         console,
     };
-    let followed = Box::pin(follow::run(&mut session, &plan, arguments.wait)).await;
+    let followed = Box::pin(follow::run(&mut session, &mut plan, arguments.wait)).await;
     report::print_warnings(&plan, &mut session.console)?;
     followed?;
     if !arguments.wait.no_wait {
@@ -141,16 +159,6 @@ fn saved_plan(data: &Path) -> Result<Option<SitePlan>, ApiError> {
         Ok(Some(node)) if !node.left => site_plan::read(data, node.cluster),
         Ok(_) | Err(_) => Ok(None),
     }
-}
-
-/// Returns whether the command asks for the restore that `plan` describes.
-fn is_continued(plan: &SitePlan, arguments: &SiteRestoreArgs, target: &SiteTarget, selected: &SiteBackup) -> bool {
-    let has_same_flags = plan.location == *target.location()
-        && plan.minimum_nodes == arguments.nodes
-        && plan.resumes_schedules == arguments.resume_schedules;
-    // The latest backup may be a newer one by now. Only `--fresh` starts again with that.
-    let accepts_older = arguments.snapshot.is_none() && !arguments.fresh;
-    !arguments.dry_run && has_same_flags && (plan.backup == selected.id || accepts_older)
 }
 
 /// The restore of the store into the data directory.

@@ -38,7 +38,7 @@ pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
 pub use self::destination::{Connection, Destination, Security};
 pub use self::id_token::IdToken;
 pub use self::node_report::NodeReport;
-pub use self::volumes::VolumeBackend;
+pub use self::volumes::{SiteObjects, VolumeBackend};
 
 /// A stream of changes with one item per revision.
 pub type ChangeStream = BoxStream<'static, Result<Arc<[Change]>, ApiError>>;

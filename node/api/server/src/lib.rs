@@ -58,8 +58,8 @@ pub use self::{
     autoscaler_client::AutoscalerClient,
     backend::{
         ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Connection, Credential, DeliveryStream,
-        Destination, IdToken, KeyValue, NodeReport, ObjectStore, QueryError, Security, User, UserInfo, VolumeBackend,
-        WatchEnd, WriteResult,
+        Destination, IdToken, KeyValue, NodeReport, ObjectStore, QueryError, Security, SiteObjects, User, UserInfo,
+        VolumeBackend, WatchEnd, WriteResult,
     },
     budgets::{BudgetExceeded, BudgetPermit, Budgets, LARGE_MESSAGE_SIZE, Party, PartyBudgets, Resource},
     errors::{FieldError, FieldReason, StatusError},

@@ -3,6 +3,8 @@
 //! The in-memory store behaves like the real one: transactions compare, request IDs are
 //! deduplicated, and changes are ordered and complete.
 
+pub(crate) mod site_backup;
+
 use std::{
     collections::BTreeMap,
     io,
@@ -39,19 +41,19 @@ use quorate_proto::{
     rpc::{
         ClusterStatus, Logs, Reference, TokenInfo,
         image::{ImageRequest, ImageResponse, LoadedImage},
-        volume::{BackedUpVolume, BackupSnapshot, TargetCredentials, VolumeList},
+        volume::{BackedUpVolume, BackupSnapshot, ClaimMetadata, TargetCredentials, VolumeList},
         write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
     },
     testing::{FakeClock, SeededRandom},
 };
-use quorate_storage::backup_target::location::Location;
+use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
 use serde_json::{Value, json};
 use tokio::{net::TcpStream, sync::watch};
 
 use crate::{
     backend::{
         ApiSettings, Caller, ChangeStream, ClusterBackend, Connection, DeliveryStream, Destination, KeyValue,
-        ObjectStore, QueryError, VolumeBackend, WatchEnd,
+        ObjectStore, QueryError, SiteObjects, VolumeBackend, WatchEnd,
     },
     handlers::Api,
     pipeline::{RequestContext, WritePlan},
@@ -570,21 +572,52 @@ impl VolumeBackend for StubBackend {
         VolumeList::default()
     }
 
-    async fn check_target(&self, _target: &Location, _credentials: &TargetCredentials) -> Result<(), ApiError> {
-        Ok(())
+    async fn check_target(
+        &self,
+        _snapshot: &Snapshot,
+        target: &BackupTarget,
+        _credentials: &TargetCredentials,
+    ) -> Result<BackupRepository, ApiError> {
+        Ok(BackupRepository { target: target.id.clone(), ..BackupRepository::default() })
     }
 
-    async fn snapshots(&self, _snapshot: &Snapshot, _namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
+    async fn snapshots(&self, _snapshot: &Snapshot, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
         let volume = |claim: &str| BackedUpVolume {
             claim: claim.to_owned(),
             directory: claim.to_owned(),
             requested_bytes: 1 << 30,
-            class: None,
+            metadata: Some(ClaimMetadata {
+                labels: [("app".to_owned(), "shop".to_owned())].into(),
+                annotations: [("quorate.dev/backup-every".to_owned(), "6h".to_owned())].into(),
+                ..ClaimMetadata::default()
+            }),
+            ..BackedUpVolume::default()
         };
         let volumes = vec![volume("db"), volume("wal")];
         let backup =
-            |id: &str| BackupSnapshot { id: id.to_owned(), time: 0, is_scheduled: false, volumes: volumes.clone() };
-        Ok(vec![backup("aa01"), backup("aa02")])
+            |id: &str| BackupSnapshot { id: id.to_owned(), volumes: volumes.clone(), ..BackupSnapshot::default() };
+        let mut backups = vec![backup("aa01"), backup("aa02")];
+        if namespace == "reused" {
+            // The claim was created again between the backups.
+            backups[1].volumes[0].directory = "second".to_owned();
+        }
+        Ok(backups)
+    }
+
+    async fn site_objects(
+        &self,
+        _snapshot: &Snapshot,
+        _namespace: &str,
+        _id: Option<&str>,
+        _now: i64,
+    ) -> Result<SiteObjects, ApiError> {
+        Ok(SiteObjects {
+            id: "cc01".to_owned(),
+            time: 60,
+            cluster: "7".to_owned(),
+            revision: None,
+            objects: site_backup::objects(),
+        })
     }
 }
 

@@ -14,7 +14,10 @@ use quorate_objects::{
     kinds::PERSISTENTVOLUMECLAIMS,
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::kv::txn::Txn;
+use quorate_proto::{
+    clock::{Timestamp, time_between},
+    kv::txn::Txn,
+};
 use quorate_storage::{
     backup_target::{self, BackupTarget},
     volume_backup::{self, History, Interval, ScheduleSettings},
@@ -30,8 +33,8 @@ use crate::{
     state::ClusterState,
 };
 
-/// The longest wait for a due time, in seconds. The wall clock may be stepped meanwhile.
-const MAX_WAIT: u64 = 600;
+/// The longest wait for a due time. The wall clock may be stepped meanwhile.
+const MAX_WAIT: Duration = Duration::from_secs(600);
 
 /// The error of a backup whose record has ended without a recorded result.
 const CANCELLED: &str = "it was cancelled";
@@ -115,11 +118,11 @@ fn active_target(objects: &Snapshot) -> Option<BackupTarget> {
 
 /// Returns whether the Unix time `due` has come, and otherwise requests a reconcile for then.
 fn is_due(due: i64, context: &ReconcileContext<'_>, decision: &mut Decision) -> bool {
-    let remaining = u64::try_from(due.saturating_sub(context.wall.as_second())).unwrap_or_default();
-    if remaining > 0 {
-        decision.wake_at(context.now + Duration::from_secs(remaining.min(MAX_WAIT)));
+    let remaining = time_between(context.wall, Timestamp::from_second(due).unwrap_or(Timestamp::MAX));
+    if !remaining.is_zero() {
+        decision.wake_at(context.now + remaining.min(MAX_WAIT));
     }
-    remaining == 0
+    remaining.is_zero()
 }
 
 /// Returns whether a claim has complete data that can be read now. The backups of an unreachable node

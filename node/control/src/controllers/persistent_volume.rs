@@ -14,7 +14,8 @@
 //! If another scheduler selects the node, or a pod names it, this controller binds or provisions the
 //! volume for that node.
 //!
-//! A claim whose data source is another claim gets its volume from a clone operation.
+//! A claim whose data source is another claim gets its volume from a clone operation. A deleted
+//! claim also remains until its backups and clones have read it.
 //!
 //! Invariant: a volume is released only if the snapshot has no claim with the UID that it is bound
 //! to.

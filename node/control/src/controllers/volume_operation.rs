@@ -1,4 +1,4 @@
-//! Controller of volume operations: moves, migrations, backups, restores and clones.
+//! Controller of volume operations: moves, migrations, backups, restores, clones and verifications.
 //!
 //! It decides on all operations together, because they compete for claims, nodes and repositories.
 //! Each gets a transaction of its own, with the new phase and all effects of that phase.
@@ -20,6 +20,7 @@ use crate::{
     state::ClusterState,
 };
 
+mod backups;
 mod change;
 mod commit;
 mod ending;
@@ -65,13 +66,8 @@ const fn precedence(operation: &Operation) -> u8 {
             Phase::Pending,
             Action::Move { .. } | Action::Migrate { .. } | Action::Restore { .. } | Action::Clone { .. },
         ) => 1,
-        (Phase::Pending, Action::Backup { is_scheduled } | Action::SiteBackup { is_scheduled }) => {
-            if *is_scheduled {
-                3
-            } else {
-                2
-            }
-        }
+        (Phase::Pending, action) if action.is_scheduled() => 3,
+        (Phase::Pending, _) => 2,
         _ => 0,
     }
 }

@@ -1,25 +1,32 @@
 //! The API server's access to the usage of volumes and to the backup target.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use async_trait::async_trait;
-use quorate_apiserver::VolumeBackend;
+use quorate_apiserver::{SiteObjects, VolumeBackend};
 use quorate_objects::snapshot::Snapshot;
-use quorate_operations::keeper::queries;
+use quorate_operations::keeper::queries::{self, WantedNamespace};
 use quorate_proto::{
     error::{ApiError, Reason},
+    random::Random,
     rpc::volume::{BackupSnapshot, TargetCredentials, VolumeList},
 };
-use quorate_storage::backup_target::location::Location;
+use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
 
-use crate::{metrics::reports::NodeReports, volume_usage};
+use crate::{metrics::reports::NodeReports, recovery::backup, volume_usage};
 
 /// Serves the volume requests that reach this member.
 pub(crate) struct NodeVolumeBackend {
     /// The absolute path of the data directory. `None` on a simulated node.
     pub data_dir: Option<PathBuf>,
+    #[cfg(feature = "simulation")]
+    pub model: Option<Arc<dyn quorate_operations::simulation::VolumeModel>>,
     /// Asks nodes for the usage of their volumes.
     pub reports: NodeReports,
+    pub random: Arc<dyn Random>,
 }
 
 impl NodeVolumeBackend {
@@ -32,6 +39,10 @@ impl NodeVolumeBackend {
 #[async_trait]
 impl VolumeBackend for NodeVolumeBackend {
     fn is_simulated(&self) -> bool {
+        #[cfg(feature = "simulation")]
+        if self.model.is_some() {
+            return false;
+        }
         self.data_dir.is_none()
     }
 
@@ -39,15 +50,40 @@ impl VolumeBackend for NodeVolumeBackend {
         volume_usage::list(&self.reports, snapshot, namespace).await
     }
 
-    async fn check_target(&self, target: &Location, credentials: &TargetCredentials) -> Result<(), ApiError> {
+    async fn check_target(
+        &self,
+        snapshot: &Snapshot,
+        target: &BackupTarget,
+        credentials: &TargetCredentials,
+    ) -> Result<BackupRepository, ApiError> {
+        #[cfg(feature = "simulation")]
+        if let Some(model) = &self.model {
+            return Ok(model.open_target(target));
+        }
         let data_dir = self.data_dir()?;
         target
+            .location
             .check_outside(data_dir)
             .map_err(|error| ApiError::new(Reason::Invalid, "failed to set the backup target", error.to_string()))?;
-        queries::check_target(target, credentials, data_dir).await
+        queries::check_target(snapshot, target, credentials, data_dir).await
     }
 
     async fn snapshots(&self, snapshot: &Snapshot, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
-        queries::snapshots(snapshot, self.data_dir()?, namespace, None).await
+        #[cfg(feature = "simulation")]
+        if let Some(model) = &self.model {
+            return Ok(model.backups(namespace));
+        }
+        queries::snapshots(snapshot, self.data_dir()?, namespace).await
+    }
+
+    async fn site_objects(
+        &self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        id: Option<&str>,
+        now: i64,
+    ) -> Result<SiteObjects, ApiError> {
+        let load = |contents: &[u8], name: &str| backup::load_with_secrets(contents, name, namespace, &self.random);
+        queries::site_objects(snapshot, self.data_dir()?, WantedNamespace { namespace, id, now }, &load).await
     }
 }

@@ -364,6 +364,8 @@ async fn prepare(
         },
         kubelet_dir,
         replica_machine: (!simulated).then(|| Arc::new(HostMachine::new(&data_dir)) as _),
+        #[cfg(feature = "simulation")]
+        volume_model: None,
         machine_shutdown: MachineShutdown::default(),
         data_dir: (!simulated).then_some(data_dir),
         verify_incremental: false,

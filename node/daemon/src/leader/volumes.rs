@@ -25,12 +25,19 @@ pub(crate) struct VolumeDeps {
     pub images: Arc<dyn ImageArchives>,
     /// The absolute path of the data directory. `None` on a simulated node.
     pub data_dir: Option<PathBuf>,
+    #[cfg(feature = "simulation")]
+    pub model: Option<Arc<dyn quorate_operations::simulation::VolumeModel>>,
 }
 
 /// Starts the tasks, which end when `end` is cancelled.
 pub(super) fn spawn(leader: &LeaderTasks, spawner: &Spawner, end: &CancellationToken) {
-    let VolumeDeps { calls, images, data_dir } = leader.volumes.clone();
+    let VolumeDeps { calls, images, data_dir, .. } = leader.volumes.clone();
     let snapshots = leader.snapshots.clone();
+    #[cfg(feature = "simulation")]
+    if let Some(model) = &leader.volumes.model {
+        spawner.spawn_until(KEEPER_TASK, end, |_| model.run_steps(calls, None, snapshots));
+        return;
+    }
     let Some(data_dir) = data_dir else {
         spawner.spawn_until(KEEPER_TASK, end, |task| simulated::refuse_steps(calls, None, snapshots, task));
         return;
@@ -49,6 +56,7 @@ pub(super) fn spawn(leader: &LeaderTasks, spawner: &Spawner, end: &CancellationT
         snapshots,
         data_dir,
         clock: Arc::clone(&leader.clock),
+        random: Arc::clone(&leader.random),
         site: SiteSources { store: Arc::new(store), images },
     };
     spawner.spawn_until(KEEPER_TASK, end, |task| keeper::run(keeper, task));

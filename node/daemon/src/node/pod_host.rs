@@ -306,6 +306,10 @@ impl AgentTask {
             self.spawner.spawn_until(VOLUME_TASK, &shutdown, |task| runner::run(host.clone(), task));
         } else {
             self.spawner.spawn_until(VOLUME_TASK, &shutdown, |task| {
+                #[cfg(feature = "simulation")]
+                if let Some(model) = &deps.volume_model {
+                    return model.run_steps(self.volume_calls, Some(deps.local.node), self.agent_snapshots);
+                }
                 simulated::refuse_steps(self.volume_calls, Some(deps.local.node), self.agent_snapshots, task)
             });
         }

@@ -23,7 +23,8 @@ use std::{
 };
 
 use quorate_fs::if_exists;
-use quorate_objects::snapshot::Snapshot;
+use quorate_mesh::ClusterKey;
+use quorate_objects::{kinds::SECRETS, object::Object, snapshot::Snapshot};
 use quorate_operations::site::plan::SitePlan;
 use quorate_proto::{
     clock::Clock,
@@ -41,7 +42,7 @@ pub use crate::recovery::member_cleanup::CleanupSummary;
 use crate::{
     cluster_config::ClusterSettings,
     data_dir::{self, DataDir, DataDirError, RecoveryKind},
-    keys::{sealer::SecretSealer, state},
+    keys::{envelope, sealer::SecretSealer, state},
     membership::{
         bootstrap::{self, BootstrapCredentials, NewCluster, OnBootstrap},
         registration,
@@ -272,12 +273,37 @@ impl Read for ObservedFile<'_> {
     }
 }
 
-/// Verifies an unencrypted backup and returns its API objects. `name` identifies it in errors.
+/// Verifies an unencrypted backup and returns its API objects, whose Secrets are still sealed. `name` identifies it
+/// in errors.
 ///
 /// # Errors
 /// Fails if the backup is truncated or corrupt.
 pub fn load_objects(contents: &[u8], name: &str) -> Result<Snapshot, ApiError> {
     load(contents, name).map(|(_, objects)| objects)
+}
+
+/// Like [`load_objects`], but decrypts the Secrets of one namespace with the data keys in the backup.
+pub(crate) fn load_with_secrets(
+    contents: &[u8],
+    name: &str,
+    namespace: &str,
+    random: &Arc<dyn Random>,
+) -> Result<Snapshot, ApiError> {
+    let mut objects = load_objects(contents, name)?;
+    let unusable = |error: &dyn std::error::Error| {
+        restore_error(Reason::Invalid, format!("{name}: its Secrets cannot be decrypted: {}", chain(error)))
+    };
+    // The node's own keyring must not learn retired keys, or those of another cluster.
+    let sealer = SecretSealer::new(ClusterKey::generate(&**random), Arc::clone(random));
+    sealer.learn(&state::KeyState::read(&objects).map_err(|error| unusable(&error))?);
+    let secrets: Vec<_> = objects.list_in(&SECRETS, namespace).cloned().collect();
+    for sealed in secrets {
+        let mut document = sealed.object.to_document();
+        envelope::open(&sealed.key, &mut document, &sealer).map_err(|error| unusable(&error))?;
+        let secret = Object::from_document(&document).map_err(|error| unusable(&error))?;
+        objects.replace(&sealed.key, Some(sealed.with_object(secret)));
+    }
+    Ok(objects)
 }
 
 /// Loads all API objects into memory, where every node holds them anyway. `name` identifies the

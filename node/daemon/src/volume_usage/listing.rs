@@ -17,13 +17,14 @@ use quorate_objects::{
 use quorate_offload::offload;
 use quorate_proto::{
     error::chain,
-    rpc::volume::{Schedule, VolumeList, VolumeSummary},
+    rpc::volume::{VolumeList, VolumeSummary},
 };
 use quorate_storage::{
     backup_target::BackupTarget,
     persistent_volume,
     replicated_volume::ReplicatedVolume,
-    volume_backup, volume_copies,
+    volume_backup::{self, coverage},
+    volume_copies,
     volume_operation::{LOCK, Operation, create::Hold},
     volume_space,
 };
@@ -52,7 +53,7 @@ pub(crate) async fn list(reports: &NodeReports, snapshot: &Snapshot, namespace: 
         let usage = item.node.as_ref().and_then(|node| by_node.get(node));
         item.used_bytes = usage.zip(item.volume.as_ref()).and_then(|(usage, volume)| usage.get(volume).copied());
     }
-    VolumeList { items }
+    VolumeList { items, unprotected: Some(offload(|| coverage::unprotected(snapshot, namespace))) }
 }
 
 fn can_measure(snapshot: &Snapshot, node: &str) -> bool {
@@ -77,16 +78,16 @@ async fn fetch(reports: &NodeReports, node: &str, report: &NodeReport) -> Result
 
 /// Describes the claims, without their usage. It omits what is in unreadable records, which are problems.
 pub(super) fn summarize_all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<VolumeSummary> {
-    let site = BackupTarget::read(snapshot).unwrap_or_default().and_then(|target| target.schedule);
+    let target = BackupTarget::read(snapshot).unwrap_or_default();
     let claims: Vec<_> = match namespace {
         Some(namespace) => snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace).collect(),
         None => snapshot.list(&PERSISTENTVOLUMECLAIMS).collect(),
     };
-    claims.into_iter().filter_map(|claim| summarize(snapshot, &claim.object, site)).collect()
+    claims.into_iter().filter_map(|claim| summarize(snapshot, &claim.object, target.as_ref())).collect()
 }
 
 /// Returns `None` for a claim of another provisioner.
-fn summarize(snapshot: &Snapshot, claim: &Object, site: Option<Schedule>) -> Option<VolumeSummary> {
+fn summarize(snapshot: &Snapshot, claim: &Object, target: Option<&BackupTarget>) -> Option<VolumeSummary> {
     let volume = volume_backup::local_volume(snapshot, claim);
     let is_unbound = claim.as_claim().bound_volume().is_none();
     let awaits_local_volume = is_unbound && persistent_volume::builtin_class(snapshot, claim).is_some();
@@ -106,6 +107,8 @@ fn summarize(snapshot: &Snapshot, claim: &Object, site: Option<Schedule>) -> Opt
     } else {
         replicas.iter().map(|copy| u32::from(copy.state.is_current())).sum()
     };
+    let site = target.and_then(|target| target.schedule);
+    let verification = target.map(|target| coverage::verification(snapshot, target, claim)).unwrap_or_default();
     Some(VolumeSummary {
         namespace: namespace.to_owned(),
         claim: claim.name().to_owned(),
@@ -118,6 +121,9 @@ fn summarize(snapshot: &Snapshot, claim: &Object, site: Option<Schedule>) -> Opt
         copies,
         replicas,
         last_backup: volume_backup::last_backup(claim),
+        last_verified: verification.passed,
+        is_partly_verified: verification.is_partial,
+        verification_error: verification.fault.map(|fault| fault.error),
         schedule: volume_backup::resolve_schedule(claim, namespace_object, site),
         operation: operation.map(|(_, operation)| operation.action.name().to_owned()),
     })

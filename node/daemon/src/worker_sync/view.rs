@@ -257,8 +257,10 @@ impl ViewBuilder {
             return is_shared.then(|| Entry::part(stored, &projection::node(object), false));
         }
         if CLUSTERS.matches_key(key) {
-            let is_shared = !backup_target::is_target_key(key) && !backup_target::is_credentials_key(key);
-            return is_shared.then(|| Entry::part(stored, &projection::cluster(object), false));
+            let is_about_backups = backup_target::is_target_key(key)
+                || backup_target::is_credentials_key(key)
+                || backup_target::repository::is_repository_key(key);
+            return (!is_about_backups).then(|| Entry::part(stored, &projection::cluster(object), false));
         }
         if !self.is_shared_whole(key, object) {
             return None;

@@ -7,6 +7,7 @@ pub enum CopyRights {
     /// It reads no more than the container's user could. It cannot write, because no cgroup would be
     /// charged for that.
     User,
-    /// It reads and writes as root, and keeps the owners of the files. This fills and exports volumes.
+    /// It reads and writes as root, and keeps the owners of the files. This fills and exports volumes. It
+    /// reads all extended attributes of a volume, and writes only those that a pod could set.
     Node,
 }

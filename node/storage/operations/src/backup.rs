@@ -1,27 +1,28 @@
-//! The steps in which a node writes a backup of its volumes, or downloads one.
+//! The steps in which a node writes a backup of its volumes, downloads one, or tests its restore.
 //!
 //! Invariant: a snapshot gets the tag `complete` only after it is known to hold all volumes at one
 //! point in time. An attempt that ends earlier leaves a snapshot that nothing lists or restores.
 
 pub(crate) mod access;
+pub(crate) mod download;
 mod point_in_time;
 pub(super) mod snapshots;
+pub(crate) mod test_restore;
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use quorate_fs::atomic_file;
-use quorate_proto::{
-    limits::backoff::Backoff,
-    rpc::volume::{BackedUpVolume, Progress},
+use quorate_proto::{limits::backoff::Backoff, rpc::volume::BackedUpVolume};
+use quorate_storage::{
+    volume_backup::selection,
+    volume_operation::{AWAITS_COMMAND, Action, StepResult},
 };
-use quorate_storage::volume_operation::{Action, StepResult};
 use quorate_volume::{
     error::VolumeError,
     files,
-    layout::WorkDir,
-    repository::{self, Repository, RepositoryError, SnapshotId},
-    space,
+    repository::{self, Provenance, Repository, RepositoryError, SnapshotId},
 };
+use tokio::time::timeout;
 
 use self::point_in_time::{Method, Volumes};
 use super::step::{Step, StepError};
@@ -29,8 +30,8 @@ use super::step::{Step, StepError};
 /// The file in the work directory that shows that an attempt has begun.
 const ATTEMPTED: &str = "attempted";
 
-/// The directory in the work directory to which restic restores.
-const DOWNLOAD: &str = "download";
+/// The time after which a backup command counts as slow.
+const SLOW_COMMAND: Duration = Duration::from_secs(5);
 
 /// The longest time between two attempts to write to a locked repository.
 const MAX_LOCK_DELAY: Duration = Duration::from_secs(20);
@@ -42,22 +43,46 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    fn new(step: &'a Step) -> Result<Self, StepError> {
+    /// Checks that this node sees the repository that the cluster has on record.
+    async fn open(step: &'a Step) -> Result<Self, StepError> {
         let missing = || StepError::Failed("the step was given no backup repository".to_owned());
         let access = step.repository.as_ref().ok_or_else(missing)?;
-        let repository = access::repository(access, &step.host.data_dir).with_process_lock(step.work.lock());
-        Ok(Self { step, repository })
+        let cache = access::cache_directory(&step.host.data_dir);
+        let repository = Repository::new(access.location.clone(), access.credentials.clone(), &cache);
+        let session = Self { step, repository: repository.with_process_lock(step.work.lock()) };
+        if let Some(fingerprint) = &access.fingerprint {
+            session.repository.check_identity(fingerprint).await.map_err(|error| session.error(&error))?;
+        }
+        session.repository.open_once().await.map_err(|error| session.error(&error))?;
+        Ok(session)
     }
 
     fn error(&self, error: &RepositoryError) -> StepError {
         access::step_error(error, &self.step.operation, self.step.host.clock.wall().as_second())
     }
 
+    /// Returns the backup that the operation names, and the directory of each of its claims in it.
+    async fn find_backup(&self) -> Result<(SnapshotId, Vec<String>), StepError> {
+        let operation = &self.step.operation;
+        let unselected = || StepError::Failed("the operation names no backup".to_owned());
+        let id = operation.snapshot.as_deref().and_then(SnapshotId::parse).ok_or_else(unselected)?;
+        let backups = self.repository.backups(&operation.cluster.to_string()).await;
+        let backups = backups.map_err(|error| self.error(&error))?;
+        let backup = selection::find(&backups, id.as_str()).map_err(|error| StepError::Failed(error.to_string()))?;
+        let mut directories = Vec::new();
+        for volume in &operation.volumes {
+            let claim = volume.restore_from.as_deref().unwrap_or(&volume.claim);
+            let lacking = || StepError::Failed(format!("the backup lacks the claim {claim}"));
+            directories.push(selection::volume_of(backup, claim).ok_or_else(lacking)?.directory.clone());
+        }
+        Ok((id, directories))
+    }
+
     /// Repeats `write` while the repository is locked, for up to [`access::LOCK_RETRY_SECONDS`]. A new
     /// attempt at the step would disturb the pods again.
-    async fn when_unlocked<Write>(&self, write: impl Fn() -> Write) -> Result<SnapshotId, RepositoryError>
+    async fn when_unlocked<T, Write>(&self, write: impl Fn() -> Write) -> Result<T, RepositoryError>
     where
-        Write: Future<Output = Result<SnapshotId, RepositoryError>>,
+        Write: Future<Output = Result<T, RepositoryError>>,
     {
         // Two backups that collide get different delays from their IDs.
         let spread = self.step.operation.id.bytes().map(u64::from).sum::<u64>() * 37 % 1000;
@@ -79,35 +104,59 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Runs the pods' backup commands, and writes the volumes as one snapshot.
+/// Writes the volumes as one snapshot, and tests its restore if that is due.
 pub(crate) async fn back_up(step: &Step) -> Result<StepResult, StepError> {
-    let session = Session::new(step)?;
-    let repository = &session.repository;
     // A target that does not work is noticed before the pods are disturbed.
-    repository.open_once().await.map_err(|error| session.error(&error))?;
-    if begin_attempt(step).await?
-        && let Some(id) = recover(&session).await.map_err(|error| session.error(&error))?
-    {
-        return Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis: None });
+    let session = Box::pin(Session::open(step)).await?;
+    let repository = &session.repository;
+    let failed = |error: RepositoryError| session.error(&error);
+    if begin_attempt(step).await? {
+        Box::pin(repository.remove_stale_locks()).await.map_err(failed)?;
     }
-
-    let names = step.volumes()?;
-    let describe = |index: usize| BackedUpVolume {
-        claim: step.operation.volumes[index].claim.clone(),
-        directory: names[index].clone(),
-        requested_bytes: step.operation.volumes[index].requested_bytes,
-        class: step.operation.volumes[index].class.clone(),
+    let existing = repository.snapshots().await.map_err(failed)?;
+    let operation = Some(step.operation.id.as_str());
+    // An interrupted attempt may have completed the backup.
+    let (id, frozen) = match existing.iter().rfind(|found| found.is_complete() && found.operation() == operation) {
+        Some(own) => (own.id.clone(), None),
+        None => Box::pin(write(&session, repository::next_sequence(&existing))).await?,
     };
-    let described: Vec<BackedUpVolume> = (0..names.len()).map(describe).collect();
-    let is_scheduled = step.operation.action == Action::Backup { is_scheduled: true };
-    let tags = repository::backup_tags(&step.operation.id, is_scheduled, &described);
-    let volumes = Volumes::find(&session, &names, &tags).await?;
+    let frozen_millis = frozen.map(|frozen| u64::try_from(frozen.as_millis()).unwrap_or(u64::MAX));
+    let mut verdict = None;
+    if let Some(sample) = step.operation.sample {
+        verdict = Box::pin(test_restore::of_sample(&session, &id, sample)).await;
+    }
+    Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis, verdict, ..StepResult::default() })
+}
+
+/// Runs the pods' backup commands, and writes a complete snapshot. Returns its ID, and how long the pods were frozen.
+async fn write(session: &Session<'_>, sequence: u64) -> Result<(SnapshotId, Option<Duration>), StepError> {
+    let (step, repository) = (session.step, &session.repository);
+    let operation = &step.operation;
+    let names = step.volumes()?;
+    let mut described = Vec::new();
+    for (volume, name) in operation.volumes.iter().zip(&names) {
+        described.push(BackedUpVolume {
+            claim: volume.claim.clone(),
+            directory: name.clone(),
+            requested_bytes: volume.requested_bytes,
+            class: volume.class.clone(),
+            is_restored: volume.is_restored,
+            metadata: volume.metadata.clone(),
+        });
+    }
+    let is_scheduled = operation.action == Action::Backup { is_scheduled: true };
+    let provenance = Provenance { cluster: operation.cluster.to_string(), sequence, revision: operation.revision };
+    let tags = repository::backup_tags(&operation.id, is_scheduled, &provenance, &described);
+    let volumes = Volumes::find(session, &names, &tags).await?;
 
     let claims = step.claims();
-    Box::pin(step.host.agent.run_backup_commands(step.namespace(), &claims)).await?;
+    let commands = Box::pin(step.host.agent.run_backup_commands(step.namespace(), &claims));
+    show_if_slow(step, AWAITS_COMMAND, commands).await?;
+    let turn = step.backup_slots.acquire(step.namespace());
+    let _slot = show_if_slow(step, "waiting for the node's other backups", turn).await;
 
     let written = Box::pin(volumes.write()).await?;
-    let marked = session.when_unlocked(|| repository.mark_complete(&written.id)).await;
+    let marked = session.when_unlocked(|| repository.mark_complete(&written.snapshot)).await;
     let id = marked.map_err(|error| session.error(&error))?;
     // Only such a snapshot has the volumes' own inodes, with ctimes that every later write changes.
     if written.method == Method::InPlace
@@ -115,8 +164,26 @@ pub(crate) async fn back_up(step: &Step) -> Result<StepResult, StepError> {
     {
         tracing::warn!(%error, "failed to record a backup as the parent of the next one");
     }
-    let frozen_millis = written.frozen.map(|frozen| u64::try_from(frozen.as_millis()).unwrap_or(u64::MAX));
-    Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis })
+    Ok((id, written.frozen))
+}
+
+/// Removes the lock that an interrupted restic has left. Only its own machine can tell that it has ended, and the
+/// leader could not delete its data for 30 minutes.
+pub(crate) async fn unlock(step: &Step) -> Result<(), StepError> {
+    let session = Box::pin(Session::open(step)).await?;
+    Box::pin(session.repository.remove_stale_locks()).await.map_err(|error| session.error(&error))
+}
+
+/// Awaits `work`, and shows `reason` as what the step waits for once that has taken [`SLOW_COMMAND`].
+async fn show_if_slow<T>(step: &Step, reason: &str, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    if let Ok(result) = timeout(SLOW_COMMAND, &mut work).await {
+        return result;
+    }
+    step.waiting(reason.to_owned());
+    let result = work.await;
+    step.resume();
+    result
 }
 
 /// Records an attempt, and returns whether there was an earlier one.
@@ -128,108 +195,4 @@ async fn begin_attempt(step: &Step) -> Result<bool, VolumeError> {
         Ok(is_repeated)
     })
     .await
-}
-
-/// Removes the lock of an interrupted attempt, and returns its backup if it has completed one.
-async fn recover(session: &Session<'_>) -> Result<Option<SnapshotId>, RepositoryError> {
-    Box::pin(session.repository.remove_stale_locks()).await?;
-    let operation = Some(session.step.operation.id.as_str());
-    let snapshots = session.repository.snapshots().await?;
-    let own = snapshots.into_iter().rfind(|snapshot| snapshot.is_complete() && snapshot.operation() == operation);
-    Ok(own.map(|snapshot| snapshot.id))
-}
-
-/// Restores the operation's backup to the staged copies of its volumes, and syncs them.
-pub(crate) async fn download(step: &Step) -> Result<StepResult, StepError> {
-    let session = Session::new(step)?;
-    let repository = &session.repository;
-    let failed = |error: RepositoryError| session.error(&error);
-    let names = step.volumes()?;
-    let unselected = || StepError::Failed("the operation names no backup".to_owned());
-    let id = step.operation.snapshot.as_deref().and_then(SnapshotId::parse).ok_or_else(unselected)?;
-
-    let backups = repository.backups().await.map_err(failed)?;
-    let claims = access::restored_claims(&step.operation);
-    let backup = repository::select(&backups, Some(id.as_str()), &claims)
-        .map_err(|error| StepError::Failed(error.to_string()))?;
-    let mut downloads: Vec<Download> = Vec::new();
-    for (index, volume) in step.operation.volumes.iter().enumerate() {
-        let saved = backup.volumes.iter().find(|saved| saved.claim == claims[index]);
-        let saved = saved.ok_or_else(|| StepError::Failed(format!("the backup lacks the claim {}", claims[index])))?;
-        let work = step.place(volume).await?.work;
-        let position = downloads.iter().position(|download| download.work.path() == work.path());
-        let position = position.unwrap_or_else(|| {
-            downloads.push(Download { work, directories: Vec::new(), names: Vec::new(), bytes: 0 });
-            downloads.len() - 1
-        });
-        downloads[position].directories.push(saved.directory.clone());
-        downloads[position].names.push(names[index].clone());
-    }
-
-    // The size includes holes. If restic skips them, only a watch can tell whether the data fits.
-    let restores_holes = repository.restores_holes().await.map_err(failed)?;
-    for download in &mut downloads {
-        download.reset().await?;
-        download.bytes = Box::pin(repository.restore_size(&id, &download.directories)).await.map_err(failed)?;
-        space::check(&download.work, if restores_holes { 0 } else { download.bytes }).await?;
-    }
-    let total_bytes = downloads.iter().map(|download| download.bytes).fold(0, u64::saturating_add);
-    let mut done_before = 0_u64;
-    for download in &downloads {
-        let on_progress = move |bytes: u64| {
-            step.progress(Progress { done_bytes: done_before.saturating_add(bytes.min(download.bytes)), total_bytes });
-        };
-        on_progress(0);
-        Box::pin(download.run(&session, &id, &on_progress)).await?;
-        on_progress(download.bytes);
-        done_before = done_before.saturating_add(download.bytes);
-    }
-    Ok(StepResult::default())
-}
-
-/// The volumes of a restore that are on one file system: all local ones, or a replicated one.
-struct Download {
-    work: WorkDir,
-    /// The volumes' directories in the backup.
-    directories: Vec<String>,
-    /// The volumes' names, in the same order.
-    names: Vec<String>,
-    /// The size of their files.
-    bytes: u64,
-}
-
-impl Download {
-    /// Removes what an earlier attempt has left, which may not have reached the disk.
-    async fn reset(&self) -> Result<(), VolumeError> {
-        let target = self.work.path().join(DOWNLOAD);
-        files::remove(&target).await?;
-        for name in &self.names {
-            files::remove(&self.work.staged(name)?).await?;
-        }
-        files::blocking("create", &target, |path| atomic_file::create_directory(path, 0o700)).await
-    }
-
-    async fn run(
-        &self,
-        session: &Session<'_>,
-        id: &SnapshotId,
-        on_progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<(), StepError> {
-        let target = self.work.path().join(DOWNLOAD);
-        let repository = session.repository.clone().with_process_lock(self.work.lock());
-        let restore = async {
-            let restored = repository.restore(id, &self.directories, &target, on_progress).await;
-            if matches!(restored, Err(RepositoryError::DiskFull { .. })) {
-                // restic can be faster than the watch, and does not say which disk is full.
-                space::check(&self.work, 0).await?;
-            }
-            restored.map_err(|error| session.error(&error))
-        };
-        space::watch(&self.work, Box::pin(restore)).await?;
-        for (directory, name) in self.directories.iter().zip(&self.names) {
-            let (restored, staged) = (target.join(directory), self.work.staged(name)?);
-            files::blocking("rename", &restored, move |restored| std::fs::rename(restored, staged)).await?;
-        }
-        Ok(files::sync(self.work.path()).await?)
-    }
 }

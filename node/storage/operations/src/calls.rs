@@ -40,8 +40,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct Assignment {
     /// The current record.
     pub operation: Operation,
-    /// The repository of the operation's namespace, or that of the site. The leader gets it in all of its
-    /// steps, and a node in the `Copying` phase of a backup or a restore.
+    /// The repository of the operation's namespace, for a node's step that reads or writes a backup.
     pub repository: Option<RepositoryAccess>,
 }
 
@@ -50,8 +49,11 @@ pub(crate) struct Assignment {
 pub(crate) struct RepositoryAccess {
     /// The repository itself, and not its target.
     pub location: Location,
-    /// The leader gets the administrator's password, and a node the one derived for the namespace.
+    /// They have the password that is derived for the namespace.
     pub credentials: TargetCredentials,
+    /// The recorded identity of the repository. A leader of release 0.3 records none.
+    #[serde(default)]
+    pub fingerprint: Option<String>,
 }
 
 /// News about a running step.

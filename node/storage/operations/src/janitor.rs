@@ -1,4 +1,5 @@
-//! Removal of the work directories and snapshots of operations that have ended.
+//! Removal of the work directories and snapshots of operations that have ended, and of the data that restores have
+//! replaced.
 //!
 //! A frozen replicated volume hangs whatever touches it, and whatever waits for a program that does. Each
 //! job therefore has its own task, which is neither cancelled nor started again while it runs.
@@ -10,7 +11,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use quorate_proto::task_health::TaskHandle;
 use quorate_storage::volume_operation::Operation;
-use quorate_volume::layout::Layout;
+use quorate_volume::layout::{Layout, replaced::Room};
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -28,12 +29,20 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// How long a pass waits for its jobs. A later pass gets the outcome of those that take longer.
 const JOB_WAIT: Duration = Duration::from_secs(10);
 
+/// The room above the reserve at which replaced data is deleted, so that pods do not use the reserve up between
+/// two passes.
+const DISK_MARGIN: u64 = 256 << 20;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
     /// The work directory of the operation with this ID, on the node's disk.
     LocalWork(String),
     /// The work directories in the replicated volume that is mounted here.
     ReplicatedWork(PathBuf),
+    /// The replaced data on the node's disk, or in the replicated volume that is mounted here.
+    Replaced(Option<PathBuf>),
     Snapshots,
 }
 
@@ -74,25 +83,34 @@ impl Jobs {
 /// Makes a pass at the start, and after each change of the operations. It never returns.
 pub(super) async fn run(host: &VolumeHost, operations_changed: &Notify, task: &TaskHandle) {
     let mut jobs = Jobs::default();
+    let mut hour_started = host.clock.now();
     loop {
-        task.report(Box::pin(sweep(host, &mut jobs)).await);
+        let has_hour_passed = host.clock.now().since(hour_started) >= HOUR;
+        if has_hour_passed {
+            hour_started = host.clock.now();
+        }
+        task.report(Box::pin(sweep(host, &mut jobs, u64::from(has_hour_passed))).await);
         timeout(INTERVAL, operations_changed.notified()).await.unwrap_or_default();
     }
 }
 
-/// Tries each job, and returns the last failure.
-async fn sweep(host: &VolumeHost, jobs: &mut Jobs) -> Result<(), StepError> {
+/// Tries each job, and returns the last failure. Replaced data gets older by `hours`.
+async fn sweep(host: &VolumeHost, jobs: &mut Jobs, hours: u64) -> Result<(), StepError> {
+    for root in mounted_roots(host).into_iter().map(Some).chain([None]) {
+        let job = Job::Replaced(root);
+        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job, hours)));
+    }
     for id in host.layout().work_ids().await? {
         let job = Job::LocalWork(id);
-        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job)));
+        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job, hours)));
     }
     for root in mounted_roots(host) {
         let job = Job::ReplicatedWork(root);
-        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job)));
+        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job, hours)));
     }
     let directories = jobs.collect(JOB_WAIT).await;
     // Snapshots come last, because the mounts in a work directory keep them open.
-    jobs.start(Job::Snapshots, Box::pin(run_job(host.clone(), Job::Snapshots)));
+    jobs.start(Job::Snapshots, Box::pin(run_job(host.clone(), Job::Snapshots, hours)));
     jobs.collect(JOB_WAIT).await.and(directories)
 }
 
@@ -100,7 +118,7 @@ fn mounted_roots(host: &VolumeHost) -> Vec<PathBuf> {
     host.replicated_mounts.borrow().values().flatten().map(|mount| mount.root.clone()).collect()
 }
 
-async fn run_job(host: VolumeHost, job: Job) -> Result<(), StepError> {
+async fn run_job(host: VolumeHost, job: Job, hours: u64) -> Result<(), StepError> {
     match job {
         Job::LocalWork(id) => remove_if_ended(&host, &host.layout(), &id).await,
         Job::ReplicatedWork(root) => {
@@ -111,6 +129,8 @@ async fn run_job(host: VolumeHost, job: Job) -> Result<(), StepError> {
             }
             result
         }
+        Job::Replaced(None) => Ok(host.layout().expire_replaced(hours, Room::Disk { needed: DISK_MARGIN }).await?),
+        Job::Replaced(Some(root)) => Ok(Layout::new(&root).expire_replaced(hours, Room::Volume { needed: 0 }).await?),
         Job::Snapshots => snapshots::remove_abandoned(&host).await,
     }
 }

@@ -1,12 +1,15 @@
-//! The leader's task that runs its steps of volume operations: opening and pruning repositories, and
+//! The leader's task that runs its steps of volume operations: opening, checking and pruning repositories, and
 //! backups of the site.
 //!
 //! Steps of different namespaces run concurrently, and those of one namespace in turn.
 //!
 //! Invariant: pruning starts only while no other operation uses the namespace's repository.
 
+mod context;
+mod pruning;
 pub mod queries;
 mod steps;
+mod verification;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -16,16 +19,20 @@ use quorate_objects::{
     kinds::VOLUMEOPERATIONS,
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::{clock::Clock, rpc::volume::Phase, task_health::TaskHandle};
+use quorate_proto::{clock::Clock, random::Random, rpc::volume::Phase, task_health::TaskHandle};
 use quorate_storage::volume_operation::{Actor, Operation};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument as _;
 
-use self::steps::{LeaderStep, RepositoryState};
-use super::{calls::VolumeCalls, site::SiteSources, step::driver};
+use self::context::LeaderStep;
+use super::{
+    calls::{Assignment, VolumeCalls},
+    site::SiteSources,
+    step::driver,
+};
 
-/// Maximum number of restics that open repositories at once, and again of those that prune.
+/// Maximum number of restics that open repositories at once, and again of those that prune or check one.
 const MAX_CONCURRENT: usize = 4;
 
 /// The dependencies of the task.
@@ -40,6 +47,8 @@ pub struct Keeper {
     pub data_dir: PathBuf,
     /// The cluster's clock.
     pub clock: Arc<dyn Clock>,
+    /// The source of request IDs.
+    pub random: Arc<dyn Random>,
     /// The sources of site backups.
     pub site: SiteSources,
 }
@@ -48,9 +57,10 @@ pub struct Keeper {
 struct Shared {
     keeper: Keeper,
     task: TaskHandle,
-    /// Pruning can take long, so it has permits of its own.
+    /// Pruning can take long, and a check of all data even longer, so each has permits of its own.
     opening: Semaphore,
     pruning: Semaphore,
+    checking: Semaphore,
 }
 
 struct Running {
@@ -63,11 +73,11 @@ pub fn run(keeper: Keeper, task: TaskHandle) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut snapshots = keeper.snapshots.clone();
         task.succeeded();
-        let (opening, pruning) = (Semaphore::new(MAX_CONCURRENT), Semaphore::new(MAX_CONCURRENT));
-        let shared = Arc::new(Shared { keeper, task, opening, pruning });
+        let [opening, pruning, checking] = std::array::from_fn(|_| Semaphore::new(MAX_CONCURRENT));
+        let shared = Arc::new(Shared { keeper, task, opening, pruning, checking });
         let tracker = TaskTracker::new();
         let mut running = BTreeMap::<String, Running>::new();
-        let mut repositories = BTreeMap::<Option<String>, Arc<Mutex<RepositoryState>>>::new();
+        let mut turns = BTreeMap::<Option<String>, Arc<Mutex<()>>>::new();
         let mut seen: Vec<Arc<Stored>> = Vec::new();
         loop {
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
@@ -79,9 +89,9 @@ pub fn run(keeper: Keeper, task: TaskHandle) -> BoxFuture<'static, ()> {
                 for (id, operation) in due {
                     running.entry(id).or_insert_with(|| {
                         let phase = operation.phase;
-                        let state = Arc::clone(repositories.entry(operation.namespace).or_default());
+                        let turn = Arc::clone(turns.entry(operation.namespace).or_default());
                         let span = tracing::info_span!("volume_step", operation = %operation.id, ?phase);
-                        let step = Box::pin(drive(Arc::clone(&shared), state, operation.id, phase)).instrument(span);
+                        let step = Box::pin(drive(Arc::clone(&shared), turn, operation.id, phase)).instrument(span);
                         Running { phase, _task: AbortOnDropHandle::new(tracker.spawn(step)) }
                     });
                 }
@@ -102,7 +112,9 @@ fn due_steps(snapshot: &Snapshot) -> BTreeMap<String, Operation> {
     due.map(|operation| (operation.id.clone(), operation)).collect()
 }
 
-async fn drive(shared: Arc<Shared>, state: Arc<Mutex<RepositoryState>>, id: String, phase: Phase) {
-    let attempt = |assignment, news| LeaderStep { shared: &shared, state: &state, news }.run(assignment);
+async fn drive(shared: Arc<Shared>, turn: Arc<Mutex<()>>, id: String, phase: Phase) {
+    let attempt = |assignment: Assignment, news| {
+        steps::run(LeaderStep { shared: &shared, turn: &turn, operation: assignment.operation, news })
+    };
     driver::drive(&shared.keeper.calls, &id, phase, attempt).await;
 }

@@ -14,8 +14,11 @@ pub mod mounting_process;
 mod node_steps;
 pub mod replicated;
 pub mod runner;
+#[cfg(any(test, feature = "simulation"))]
+pub mod simulation;
 pub mod site;
 mod step;
+mod target;
 pub mod transfer;
 
 pub use step::VolumeHost;

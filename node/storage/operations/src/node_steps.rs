@@ -12,6 +12,7 @@ use quorate_proto::rpc::volume::{Phase, Progress};
 use quorate_storage::{
     persistent_volume::{source_marker, target_marker},
     replicated_volume::Slot,
+    volume_backup::restores::UNDO_DAYS,
     volume_operation::{
         Action, NodeRef, Operation, OperationVolume, StepResult,
         create::{Hold, held_reason, live_node},
@@ -73,12 +74,17 @@ async fn run_phase(step: &Step) -> Result<StepResult, StepError> {
         (Action::Migrate { .. }, Phase::Stopping) => Box::pin(release_source(step, &step.volumes()?)).await?,
         (Action::Migrate { .. }, Phase::Finishing) => Box::pin(finish_migration(step)).await?,
         (Action::Migrate { .. }, Phase::Cleaning) => Box::pin(delete_migrated(step)).await?,
-        (Action::Restore { .. }, Phase::Copying) => return Box::pin(download(step)).await,
+        (Action::Restore { .. }, Phase::Copying) => match &step.operation.undoes {
+            Some(undone) => Box::pin(recall(step, undone)).await?,
+            None => Box::pin(download(step)).await?,
+        },
         (Action::Restore { .. }, Phase::Stopping) => Box::pin(wait_until_unused(step)).await?,
         (Action::Restore { .. }, Phase::Finishing) => Box::pin(finish_restore(step)).await?,
         (Action::Restore { .. }, Phase::Cleaning) => Box::pin(clean(step)).await?,
         (Action::Backup { .. }, Phase::Copying) => return Box::pin(back_up(step)).await,
+        (Action::TestRestore, Phase::Copying) => return Box::pin(backup::test_restore::run(step)).await,
         (Action::Clone { source }, Phase::Copying) => return Box::pin(clone(step, source)).await,
+        (Action::Backup { .. }, Phase::Aborting) => Box::pin(abort_backup(step)).await?,
         (_, Phase::Aborting) => Box::pin(step.layout.remove_work(&step.operation.id)).await?,
         (action, phase) => {
             return Err(StepError::Failed(format!("this node has no step {phase:?} of a {}", action.name())));
@@ -277,29 +283,45 @@ async fn mounting_process(step: &Step, volume: String) -> Result<Option<u32>, St
     Ok(found.await?)
 }
 
-async fn download(step: &Step) -> Result<StepResult, StepError> {
+async fn download(step: &Step) -> Result<(), StepError> {
     // A volume that is missing itself is a reason to restore it.
     check_local_disk(step).await?;
-    Box::pin(backup::download(step)).await
+    Box::pin(backup::download::run(step)).await
 }
 
-/// Puts the downloaded copies in place. The claims stay held until all of them are.
+/// Stages the data that the restore `undone` has replaced.
+async fn recall(step: &Step, undone: &str) -> Result<(), StepError> {
+    for volume in &step.operation.volumes {
+        let Place { layout, work } = step.place(volume).await?;
+        if !layout.recall(&work, undone, volume_name(volume)?).await? {
+            return Err(StepError::Failed(format!(
+                "the node has no replaced data of claim {}: the volume was empty, {UNDO_DAYS} days have passed, or \
+                 its disk needed the room",
+                volume.claim
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Puts the staged copies in place, and keeps the data that they replace. The claims stay held until all of them are.
 async fn finish_restore(step: &Step) -> Result<(), StepError> {
     let marker = restored_marker(&step.operation.id);
     let snapshot = step.host.snapshot();
-    let mut replicated = Vec::new();
+    let mut places = Vec::new();
     for volume in &step.operation.volumes {
         let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), &volume.claim);
         let had_data = claim.is_some_and(|claim| !Hold::awaits_data(&claim.object));
-        let Place { layout, work } = step.place(volume).await?;
-        let fate = fate_of_replaced_data(volume, had_data);
-        layout.install(&work, volume_name(volume)?, &marker, fate).await?;
-        if work.is_replicated() {
-            replicated.push(work);
+        let mut place = step.place(volume).await?;
+        if let Some(undone) = &step.operation.undoes {
+            place.work = place.work.with_recalled(undone)?;
         }
+        let fate = fate_of_replaced_data(volume, had_data);
+        place.layout.install(&place.work, volume_name(volume)?, &marker, fate).await?;
+        places.push(place);
     }
-    for work in replicated {
-        work.discard_displaced().await?;
+    for Place { layout, work } in places {
+        layout.keep_replaced(&work).await?;
     }
     Ok(())
 }
@@ -321,6 +343,14 @@ async fn back_up(step: &Step) -> Result<StepResult, StepError> {
         tracing::warn!(%error, "failed to remove the work directory of a backup; retrying after its end");
     }
     result
+}
+
+async fn abort_backup(step: &Step) -> Result<(), StepError> {
+    // An unreachable target may be the reason for the abort, and must not keep it from ending.
+    if let Err(error) = Box::pin(backup::unlock(step)).await {
+        tracing::warn!(%error, "failed to remove the locks of a failed backup; they expire after 30 minutes");
+    }
+    Ok(step.layout.remove_work(&step.operation.id).await?)
 }
 
 /// Fills the operation's volume with a copy of `source` at one point in time.
@@ -354,9 +384,8 @@ mod tests {
             claim_uid: name.to_owned(),
             volume: Some(name.to_owned()),
             requested_bytes: 1,
-            restore_from: None,
             slot,
-            class: None,
+            ..OperationVolume::default()
         }
     }
 

@@ -11,6 +11,7 @@ use quorate_objects::{
     kinds::VOLUMEOPERATIONS,
     snapshot::{Snapshot, Stored},
 };
+use quorate_offload::FairSlots;
 use quorate_proto::{rpc::volume::Phase, task_health::TaskHandle};
 use quorate_storage::volume_operation::{Actor, Operation, StepResult};
 use tokio::sync::Notify;
@@ -25,6 +26,10 @@ use super::{
         driver::{self, News},
     },
 };
+
+/// The number of backups that a node writes at once. The controller starts no more than that, except beside those
+/// whose backup commands are slow.
+const MAX_BACKUPS: usize = 2;
 
 /// One step of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +58,7 @@ pub fn run(host: VolumeHost, task: TaskHandle) -> BoxFuture<'static, ()> {
 async fn follow(host: &VolumeHost, operations_changed: &Notify) {
     let mut snapshots = host.snapshots.clone();
     let tracker = TaskTracker::new();
+    let backup_slots = Arc::new(FairSlots::new(1, MAX_BACKUPS));
     let mut running = BTreeMap::<String, Running>::new();
     let mut seen: Vec<Arc<Stored>> = Vec::new();
     loop {
@@ -66,7 +72,7 @@ async fn follow(host: &VolumeHost, operations_changed: &Notify) {
             for (id, key) in due {
                 running.entry(id.clone()).or_insert_with(|| {
                     let span = tracing::info_span!("volume_step", operation = %id, phase = ?key.phase);
-                    let step = Box::pin(drive(host.clone(), id, key.phase)).instrument(span);
+                    let step = Box::pin(drive(host.clone(), Arc::clone(&backup_slots), id, key.phase)).instrument(span);
                     Running { key, _task: AbortOnDropHandle::new(tracker.spawn(step)) }
                 });
             }
@@ -92,14 +98,20 @@ fn due_steps(snapshot: &Snapshot, node_uid: &str) -> BTreeMap<String, StepKey> {
     due
 }
 
-async fn drive(host: VolumeHost, id: String, phase: Phase) {
-    driver::drive(&host.calls, &id, phase, |assignment, news| attempt(&host, assignment, news)).await;
+async fn drive(host: VolumeHost, backup_slots: Arc<FairSlots>, id: String, phase: Phase) {
+    let attempt = |assignment, news| attempt(&host, Arc::clone(&backup_slots), assignment, news);
+    driver::drive(&host.calls, &id, phase, attempt).await;
 }
 
-async fn attempt(host: &VolumeHost, assignment: Assignment, news: News) -> Result<StepResult, StepError> {
+async fn attempt(
+    host: &VolumeHost,
+    backup_slots: Arc<FairSlots>,
+    assignment: Assignment,
+    news: News,
+) -> Result<StepResult, StepError> {
     let Assignment { operation, repository } = assignment;
     let layout = host.layout();
     let work = layout.open_work(&operation.id).await?;
-    let step = Step { host: host.clone(), operation, repository, layout, work, news };
+    let step = Step { host: host.clone(), operation, repository, layout, work, news, backup_slots };
     node_steps::run(&step).await
 }

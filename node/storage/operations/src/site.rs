@@ -25,9 +25,9 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::BackupTarget,
-    volume_operation::{Action, Operation, StepResult},
+    volume_operation::{Operation, StepResult},
 };
-use quorate_volume::repository::{Repository, RepositoryError, SnapshotId};
+use quorate_volume::repository::{self, Provenance, Repository, RepositoryError, SnapshotId};
 use tokio_util::io::StreamReader;
 
 use self::{
@@ -64,7 +64,7 @@ pub(crate) struct SiteStep<'a> {
     pub objects: &'a dyn ObjectStore,
     pub clock: &'a dyn Clock,
     pub operation: &'a Operation,
-    /// The site repository, with the administrator's password.
+    /// The site repository, whose identity has been checked.
     pub repository: &'a Repository,
     /// Shows the step's progress. It is called at any rate.
     pub on_progress: &'a (dyn Fn(Progress) + Sync),
@@ -84,7 +84,7 @@ impl SiteStep<'_> {
 pub(crate) async fn back_up(step: &SiteStep<'_>) -> Result<StepResult, StepError> {
     let SiteSources { store, images } = step.sources;
     let cluster = step.operation.cluster;
-    let parts = catalog::read(step.repository).await.map_err(|error| step.failure(&error))?;
+    let parts = step.repository.snapshots().await.map_err(|error| step.failure(&error))?;
     step.repository.remove_stale_locks().await.map_err(|error| step.failure(&error))?;
     let mut writer = ImageWriter::new(&**images, step.repository, cluster, catalog::saved_images(&parts));
 
@@ -103,13 +103,15 @@ pub(crate) async fn back_up(step: &SiteStep<'_>) -> Result<StepResult, StepError
         restarts += 1;
     };
 
-    let is_scheduled = step.operation.action == Action::SiteBackup { is_scheduled: true };
+    let is_scheduled = step.operation.action.is_scheduled();
+    let sequence = repository::next_sequence(&parts);
+    let provenance = Provenance { cluster: cluster.to_string(), sequence, revision: step.operation.revision };
     let images: BTreeMap<_, _> = loaded.keys().map(|id| (id.as_str(), writer.snapshot_of(id))).collect();
-    let tags = Contents { cluster, is_scheduled, images }.tags();
+    let tags = Contents { provenance, is_scheduled, images }.tags();
     let input = StreamReader::new(chunks.map_err(|error| io::Error::other(error.because)).boxed());
     let written = Box::pin(step.repository.back_up_stream(STORE_FILE, &tags, input, step.on_progress)).await;
     let id = written.map_err(|error| step.failure(&error))?;
-    Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis: None })
+    Ok(StepResult { snapshot: Some(id.to_string()), ..StepResult::default() })
 }
 
 /// Deletes the expired and interrupted site backups, and the images that only those needed.
@@ -119,15 +121,16 @@ pub(crate) async fn back_up(step: &SiteStep<'_>) -> Result<StepResult, StepError
 pub(crate) async fn prune(step: &SiteStep<'_>) -> Result<StepResult, StepError> {
     let snapshot = step.snapshot().await?;
     let schedule = BackupTarget::read(&snapshot)?.filter(|target| !target.is_suspended).and_then(|it| it.schedule);
+    let has_failed = step.operation.error.is_some();
     let retention = Retention {
         cluster: step.operation.cluster,
-        keep: schedule.map(|schedule| schedule.keep),
+        // Only a scheduled backup that has succeeded makes older ones expire.
+        schedule: schedule.filter(|_| step.operation.action.is_scheduled() && !has_failed),
         written: step.operation.snapshot.as_deref(),
         now: step.clock.wall().as_second(),
     };
-    let parts = catalog::read(step.repository).await.map_err(|error| step.failure(&error))?;
+    let parts = step.repository.snapshots().await.map_err(|error| step.failure(&error))?;
     let surplus = catalog::surplus(&parts, &retention);
-    let has_failed = step.operation.error.is_some();
     // The data of a failed upload belongs to no snapshot, and takes space all the same.
     if has_failed || !surplus.is_empty() {
         Box::pin(delete(step.repository, &surplus)).await.map_err(|error| step.failure(&error))?;

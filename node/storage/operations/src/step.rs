@@ -1,12 +1,14 @@
 //! The context of a step that a node runs: its operation, its directories, its progress and its errors.
 
 pub(crate) mod driver;
+pub(crate) mod freeze;
 pub(crate) mod mounts;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use quorate_agent::{Agent, VolumeUserError};
 use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, record::RecordError, snapshot::Snapshot};
+use quorate_offload::FairSlots;
 use quorate_peer::PeerTransport;
 use quorate_proto::{clock::Clock, ids::NodeId, rpc::volume::Progress};
 use quorate_runtime::ReplicatedMounts;
@@ -66,7 +68,7 @@ pub(crate) struct Step {
     pub host: VolumeHost,
     /// The record, from a linearizable read at the start of this attempt.
     pub operation: Operation,
-    /// The repository, in the `Copying` phase of a backup or a restore.
+    /// The repository, in the `Copying` phase of an operation that uses one, and while a backup aborts.
     pub repository: Option<RepositoryAccess>,
     /// The directories on the node's disk.
     pub layout: Layout,
@@ -75,6 +77,8 @@ pub(crate) struct Step {
     pub work: WorkDir,
     /// The latest news, which the runner reports.
     pub news: driver::News,
+    /// Limits the backups that this node writes at once.
+    pub backup_slots: Arc<FairSlots>,
 }
 
 /// The directories on the file system that has a volume.
@@ -194,6 +198,11 @@ impl Step {
         self.show(Report::Waiting(Some(reason)));
     }
 
+    /// Ends a wait.
+    pub(crate) fn resume(&self) {
+        self.show(Report::Waiting(None));
+    }
+
     /// Checks again that the step is current, before it replaces data.
     pub(crate) async fn confirm(&self) -> Result<(), StepError> {
         self.host.calls.begin(&self.operation.id, self.operation.phase).await?;
@@ -210,13 +219,15 @@ impl Step {
     ) -> Result<Duration, StepError> {
         let limit = self.freeze_limit(claims)?;
         let on_progress = |progress: Progress| self.progress(progress);
-        let capture = Capture::prepare(work, originals, &on_progress).await?;
-        let frozen = self.host.agent.freeze(self.namespace(), claims, limit).await?;
-        let finished = tokio::time::timeout(limit, capture.finish()).await;
-        // If the pods ran too early, that is also the cause of a failed copy.
-        let duration = frozen.thaw().await?;
-        finished.map_err(|_| VolumeUserError::FreezeExpired { limit })??;
-        Ok(duration)
+        let mut capture = Capture::prepare(work, originals, &on_progress).await?;
+        loop {
+            let finish = async { capture.finish().await.map_err(StepError::from) };
+            let finished = Box::pin(freeze::while_frozen(self, claims, limit, finish)).await?;
+            if let Some(((), frozen)) = finished {
+                return Ok(frozen);
+            }
+            capture.prepare_again(limit, &on_progress).await?;
+        }
     }
 
     /// Returns the shortest freeze limit among the unfinished pods of `claims`.

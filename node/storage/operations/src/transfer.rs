@@ -258,9 +258,7 @@ mod tests {
             claim_uid: "1".to_owned(),
             volume: Some("pvc-1".to_owned()),
             requested_bytes: 1,
-            restore_from: None,
-            slot: None,
-            class: None,
+            ..OperationVolume::default()
         });
         for (phase, requested, own, peer, volume, expected) in [
             (Phase::Copying, Phase::Copying, "source", "target", "pvc-1", Some(Activity::Live)),

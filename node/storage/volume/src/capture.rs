@@ -2,15 +2,18 @@
 //!
 //! The caller prepares the capture while the pods run, freezes them, finishes it, and thaws them. With
 //! reflinks, finishing clones the files. Otherwise, preparing copies them, and finishing copies what
-//! has changed since.
+//! has changed since. If the freeze expires first, the capture can be prepared once more.
 
 use std::{
-    fs,
+    fs, mem,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use quorate_process::Program;
+use tokio::time::timeout;
 
 use crate::{
     error::VolumeError,
@@ -52,6 +55,8 @@ pub struct Capture<'a> {
     work: &'a WorkDir,
     originals: &'a [Original],
     uses_reflinks: bool,
+    /// Whether a freeze has expired.
+    is_repeated: bool,
 }
 
 impl<'a> Capture<'a> {
@@ -65,10 +70,8 @@ impl<'a> Capture<'a> {
         on_progress: OnProgress<'a>,
     ) -> BoxFuture<'a, Result<Self, VolumeError>> {
         Box::pin(async move {
-            let mut capture = Self { work, originals, uses_reflinks: false };
-            for mirror in capture.mirrors() {
-                mirror.reset().await?;
-            }
+            let mut capture = Self { work, originals, uses_reflinks: false, is_repeated: false };
+            capture.reset().await?;
             space::check(work, 0).await?;
             let shares_file_system = !work.is_replicated() && originals.iter().all(|original| !original.is_replicated);
             capture.uses_reflinks = shares_file_system && has_reflinks(work).await? && capture.has_few_files().await?;
@@ -76,10 +79,36 @@ impl<'a> Capture<'a> {
                 // Cloning a file first writes its dirty pages, which should not happen in the freeze.
                 files::sync(work.path()).await?;
             } else {
-                rsync::check_installed()?;
-                mirror::converge(&capture.mirrors(), on_progress).await?;
+                capture.converge(on_progress).await?;
             }
             Ok(capture)
+        })
+    }
+
+    /// Prepares for a second freeze, after the first has reached `limit` before [`Self::finish`] ended. That
+    /// can be due to a burst of writes, to a cold cache, or to files that reflinks cannot clone.
+    ///
+    /// # Errors
+    /// Fails like [`Self::prepare`], or if the second freeze would also be too short or has been.
+    pub fn prepare_again<'p>(
+        &'p mut self,
+        limit: Duration,
+        on_progress: OnProgress<'p>,
+    ) -> BoxFuture<'p, Result<(), VolumeError>> {
+        Box::pin(async move {
+            if mem::replace(&mut self.is_repeated, true) {
+                return Err(VolumeError::FreezeTooShort(limit));
+            }
+            // The programs of the expired freeze have been killed, but may still be in a write.
+            let wait = Program::new("flock").arg("--exclusive").arg(self.work.lock()).arg("true");
+            wait.timeout(files::WALK_LIMIT).run().await?;
+            if mem::take(&mut self.uses_reflinks) {
+                self.reset().await?;
+            }
+            self.converge(on_progress).await?;
+            // This pass reads about as much as the frozen one would, which spares the pods a useless freeze.
+            let trial = timeout(limit, self.pass(Activity::Live)).await;
+            trial.map_err(|_| VolumeError::FreezeTooShort(limit))?
         })
     }
 
@@ -87,13 +116,10 @@ impl<'a> Capture<'a> {
     ///
     /// # Errors
     /// Fails if a volume cannot be read, or the disk is down to its reserve.
-    pub fn finish(self) -> BoxFuture<'a, Result<(), VolumeError>> {
+    pub fn finish(&self) -> BoxFuture<'_, Result<(), VolumeError>> {
         Box::pin(async move {
             if !self.uses_reflinks {
-                for mirror in self.mirrors() {
-                    mirror.pass(Activity::Quiet, &|_| {}).await?;
-                }
-                return Ok(());
+                return self.pass(Activity::Quiet).await;
             }
             // `auto` copies the files that cannot be cloned, such as those with the No_COW attribute of Btrfs.
             let options = ["--archive", "--reflink=auto", "--one-file-system", "--no-target-directory", "--"];
@@ -104,6 +130,25 @@ impl<'a> Capture<'a> {
             }
             Ok(())
         })
+    }
+
+    async fn reset(&self) -> Result<(), VolumeError> {
+        for mirror in self.mirrors() {
+            mirror.reset().await?;
+        }
+        Ok(())
+    }
+
+    async fn converge(&self, on_progress: OnProgress<'_>) -> Result<(), VolumeError> {
+        rsync::check_installed()?;
+        mirror::converge(&self.mirrors(), on_progress).await
+    }
+
+    async fn pass(&self, activity: Activity) -> Result<(), VolumeError> {
+        for mirror in self.mirrors() {
+            mirror.pass(activity, &|_| {}).await?;
+        }
+        Ok(())
     }
 
     fn mirrors(&self) -> Vec<Mirror<'a>> {
@@ -151,7 +196,7 @@ mod tests {
             }
             // Where the file system has no reflinks, `cp` copies.
             let capture = if uses_reflinks {
-                Capture { work: &work, originals: &originals, uses_reflinks }
+                Capture { work: &work, originals: &originals, uses_reflinks, is_repeated: false }
             } else {
                 Capture::prepare(&work, &originals, &|_| {}).await.unwrap()
             };
@@ -164,5 +209,29 @@ mod tests {
                 assert_eq!(fs::read(work.staged(&original.name).unwrap().join("rows")).unwrap(), b"2");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn root_expired_freeze_is_repeated_once_if_it_can_succeed() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        let work = layout.open_work("op").await.unwrap();
+        let path = layout.existing("a").await.unwrap();
+        let rows = path.join("rows");
+        fs::write(&rows, "1").unwrap();
+        let originals = [Original { name: "a".to_owned(), path, is_replicated: false }];
+        let limit = Duration::from_secs(600);
+
+        let mut capture = Capture { work: &work, originals: &originals, uses_reflinks: true, is_repeated: false };
+        capture.finish().await.unwrap();
+        capture.prepare_again(limit, &|_| {}).await.unwrap();
+        fs::write(&rows, "2").unwrap();
+        capture.finish().await.unwrap();
+        assert_eq!(fs::read(work.staged("a").unwrap().join("rows")).unwrap(), b"2");
+        assert!(!capture.uses_reflinks);
+        assert!(matches!(capture.prepare_again(limit, &|_| {}).await, Err(VolumeError::FreezeTooShort(_))));
+
+        let mut capture = Capture::prepare(&work, &originals, &|_| {}).await.unwrap();
+        assert!(matches!(capture.prepare_again(Duration::ZERO, &|_| {}).await, Err(VolumeError::FreezeTooShort(_))));
     }
 }

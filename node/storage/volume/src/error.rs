@@ -3,6 +3,7 @@
 use std::{
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use quorate_process::ProgramError;
@@ -64,6 +65,22 @@ pub enum VolumeError {
     /// A copy would use up the inodes.
     #[error("the node's disk has only {0} free inodes; delete some files")]
     NoInodes(u64),
+    /// A path in the volume is longer than the kernel accepts.
+    #[error("the path that starts with {start:?} is longer than the limit of {limit} bytes; shorten or delete it")]
+    PathTooLong {
+        /// The start of the path.
+        start: String,
+        /// The limit.
+        limit: usize,
+    },
+    /// The last changes cannot be copied within this freeze limit.
+    #[error(
+        "the pods were frozen for their limit of {} s, which is too short to read all files that have changed; \
+         raise it with the pod annotation `quorate.dev/backup-freeze-limit`, choose a quieter time, or put the \
+         volumes on a file system with reflinks, such as XFS",
+        .0.as_secs()
+    )]
+    FreezeTooShort(Duration),
     /// The connection to the node that has the data has failed. Another attempt may succeed.
     #[error("the transfer was interrupted: {0}")]
     Interrupted(String),

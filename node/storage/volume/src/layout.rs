@@ -7,12 +7,15 @@
 //! | `pods/migrated/NAME` | The tombstone of a volume whose data has moved into a replicated one |
 //! | `pods/volumes/.markers/NAME` | The operation that has last touched this copy, and its role in it |
 //! | `pods/volumes/.work/ID` | The work directory of an operation |
+//! | `pods/volumes/.replaced/ID/NAME` | The data that a restore has replaced. See [`replaced`]. |
 //! | `pods/volumes/.kept/NAME-ID` | Data that was in an operation's way. Nothing deletes it. |
 //!
 //! The file system of a replicated volume has the same layout, for that one volume.
 //!
 //! Invariant: a volume's directory appears and disappears by one rename, and each function can be
 //! repeated after a power cut at any point.
+
+pub mod replaced;
 
 use std::{
     fs::{self, File},
@@ -30,7 +33,6 @@ use crate::{error::VolumeError, files};
 const LOCK: &str = "lock";
 const STAGED: &str = "staged";
 const DISPLACED: &str = "displaced";
-const DISCARDED: &str = "discarded";
 
 /// How long the programs of an earlier attempt are given to end.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -50,12 +52,14 @@ pub struct WorkDir {
     path: PathBuf,
     /// The operation's work directory on the node's disk, if this one is in a replicated volume.
     local: Option<PathBuf>,
+    /// See [`Self::staging`].
+    staging: PathBuf,
 }
 
 /// The fate of a volume's directory that is renamed away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It is deleted by [`WorkDir::remove_displaced`].
+    /// It is left to [`WorkDir::remove_displaced`] or [`Layout::keep_replaced`].
     Delete,
     /// It is set aside for the operator.
     Keep,
@@ -181,7 +185,8 @@ impl Layout {
     /// # Errors
     /// Fails if the ID is not safe in a path.
     pub fn work(&self, id: &str) -> Result<WorkDir, VolumeError> {
-        Ok(WorkDir { id: id.to_owned(), path: self.volumes.join(".work").join(component(id)?), local: None })
+        let path = self.volumes.join(".work").join(component(id)?);
+        Ok(WorkDir { id: id.to_owned(), staging: path.join(STAGED), path, local: None })
     }
 
     /// Returns the IDs of the operations that have a work directory.
@@ -193,7 +198,7 @@ impl Layout {
     }
 
     /// Deletes the work directory of an operation. Data that the operation has displaced, and has not
-    /// deleted, may be the only copy, and is set aside.
+    /// deleted, may be the only copy, and is set aside. Data that it has recalled returns to its place.
     ///
     /// # Errors
     /// Fails if a file cannot be removed.
@@ -206,6 +211,7 @@ impl Layout {
         for name in files::blocking("list", &displaced, names_in).await? {
             self.set_aside(&displaced.join(&name), &name, id).await?;
         }
+        self.return_recalled(&work).await?;
         files::remove(&work.path).await
     }
 
@@ -331,7 +337,7 @@ impl WorkDir {
     /// Returns the directory that has the new copies, and nothing else.
     #[must_use]
     pub fn staging(&self) -> PathBuf {
-        self.path.join(STAGED)
+        self.staging.clone()
     }
 
     /// Returns the path of the new copy of a volume in [`Self::staging`].
@@ -351,15 +357,6 @@ impl WorkDir {
     /// Prepares a program that reads or writes this directory. The next attempt waits for its end.
     pub fn program(&self, name: &str, arguments: &[&str]) -> Program {
         Program::new(name).args(arguments).shared_lock(Some(self.lock())).timeout(files::WALK_LIMIT)
-    }
-
-    /// Lets [`Layout::remove_work`] delete the data that [`Fate::Delete`] has moved here. It is one rename.
-    ///
-    /// # Errors
-    /// Fails if the rename does.
-    pub async fn discard_displaced(&self) -> Result<(), VolumeError> {
-        let displaced = self.path.join(DISPLACED);
-        if exists(&displaced).await? { rename(&displaced, &self.path.join(DISCARDED)).await } else { Ok(()) }
     }
 
     /// Deletes the data that [`Fate::Delete`] has moved here.

@@ -3,6 +3,7 @@
 //! A volume can hang any process that touches it, so only child processes read or write its contents.
 
 pub mod capture;
+mod disk;
 pub mod error;
 pub mod files;
 #[cfg(any(test, feature = "fuzz"))]

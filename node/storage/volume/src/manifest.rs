@@ -26,8 +26,8 @@ pub const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The limit of a record, in bytes. rsync cannot copy a path of half this length.
 const MAX_RECORD: u64 = 8192;
 
-/// The size of the blocks that `find` counts.
-const BLOCK_SIZE: u64 = 512;
+/// The size of the blocks that `find` and `stat` count.
+pub(crate) const BLOCK_SIZE: u64 = 512;
 
 /// Whether pods can write to a volume during a scan or a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

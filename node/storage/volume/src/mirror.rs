@@ -1,30 +1,31 @@
 //! A staged copy of a volume, which each pass brings up to date.
 //!
 //! A pass compares the source's manifest with the baseline, which is the manifest of the last complete
-//! pass. It copies the changed files whatever their size and mtime, and then lets rsync compare the
-//! trees for deletions, links and metadata.
+//! live pass. It copies the changed files whatever their size and mtime, and then lets rsync compare the
+//! trees for deletions, links and metadata. A live pass does that only if a directory has changed.
 //!
 //! Invariant: a file whose record is in the baseline has been copied, so an interrupted pass can be
 //! repeated. After a pass over a quiet source, the copy equals it.
 
+pub mod blocks;
+mod plan;
+
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs::{self, File},
-    io::{self, BufRead, BufReader, BufWriter, Write as _},
     path::{Path, PathBuf},
 };
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use quorate_fs::if_exists;
 use quorate_proto::rpc::volume::Progress;
 
+use self::plan::{IN_PLACE_SIZE, Plan};
 use crate::{
     error::VolumeError,
     files,
     layout::WorkDir,
-    manifest::{self, Activity},
-    rsync::{Pull, Route, Selection},
+    manifest::Activity,
+    rsync::{MAX_PATH, Pull, Route, Selection},
     space,
 };
 
@@ -32,10 +33,8 @@ use crate::{
 const SMALL_PASS: u64 = 4 << 20;
 const MAX_LIVE_PASSES: usize = 6;
 
-/// The size above which a file is updated in place, in the notation of `find`.
-const IN_PLACE_SIZE: &str = "+4M";
-/// Bounds the memory for the names of such files. Others are replaced.
-const MAX_IN_PLACE_FILES: usize = 4096;
+/// The number of bytes of a path that an error shows.
+const SHOWN_PATH: usize = 100;
 
 /// Receives the progress of a pass.
 pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Sync);
@@ -43,7 +42,7 @@ pub type OnProgress<'a> = &'a (dyn Fn(Progress) + Sync);
 /// A volume that is copied, on this node or on another one.
 #[async_trait]
 pub trait Source: Send + Sync {
-    /// Writes the result of a new [`manifest::scan`] to `file`.
+    /// Writes the result of a new [`crate::manifest::scan`] to `file`.
     ///
     /// # Errors
     /// Fails if the volume cannot be read or reached.
@@ -68,12 +67,12 @@ pub struct Mirror<'a> {
     pub is_durable: bool,
 }
 
-/// The changed files of a pass.
-#[derive(Default)]
-struct Plan {
+/// The work of a pass.
+struct Changes {
+    /// The copies of the changed files, in order, each with the size of its files.
     selections: Vec<(Selection, u64)>,
-    /// The disk space of the whole source.
-    allocated: u64,
+    /// Whether entries may have been created or deleted that these do not cover.
+    has_changed_tree: bool,
 }
 
 impl Mirror<'_> {
@@ -99,44 +98,70 @@ impl Mirror<'_> {
     }
 
     async fn copy(&self, activity: Activity, on_progress: OnProgress<'_>) -> Result<u64, VolumeError> {
-        let (staged, state) = (self.work.staged(self.name)?, self.state());
-        let directory = staged.clone();
-        let has_baseline = files::blocking("create", &state, move |state| {
-            fs::create_dir_all(directory)?;
-            fs::create_dir_all(state)?;
-            state.join("baseline").try_exists()
-        });
-        let has_baseline = has_baseline.await?;
-        let (current, large) = (state.join("current"), state.join("large"));
-        tokio::try_join!(self.source.scan(self.work, activity, &current), self.list_large_files(&staged, &large))?;
-        let plan = files::blocking("compare the lists of files in", &state, plan).await?;
-        if !has_baseline {
-            let present = files::usage(&staged).await?;
-            space::check(self.work, plan.allocated.saturating_sub(present)).await?;
-        }
-
-        let total_bytes = plan.selections.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
+        let changes = Box::pin(self.find_changes(activity)).await?;
+        let total_bytes = changes.selections.iter().map(|(_, bytes)| *bytes).fold(0, u64::saturating_add);
         let mut done_before = 0_u64;
         let mut is_complete = true;
-        for (selection, bytes) in plan.selections {
+        for (selection, bytes) in changes.selections {
             let report = move |done: u64| {
                 on_progress(Progress { done_bytes: done_before.saturating_add(done.min(bytes)), total_bytes });
             };
             is_complete &= self.pull(selection, activity, &report).await?;
             done_before = done_before.saturating_add(bytes);
         }
-        // The next pass compares the trees again, so this one need not be complete.
-        self.pull(Selection::Tree, activity, &|_| {}).await?;
+        if activity == Activity::Quiet || changes.has_changed_tree {
+            // The quiet pass compares the trees again, so a live one need not be complete.
+            self.pull(Selection::Tree, activity, &|_| {}).await?;
+        }
         on_progress(Progress { done_bytes: total_bytes, total_bytes });
 
         if self.is_durable {
             files::sync(self.work.path()).await?;
         }
-        if is_complete {
-            let baseline = state.join("baseline");
+        // A quiet scan leaves dirty pages, through which a thawed pod can write without changing a ctime.
+        if is_complete && activity == Activity::Live {
+            let (current, baseline) = (self.state().join("current"), self.state().join("baseline"));
             files::blocking("rename", &current, move |current| fs::rename(current, baseline)).await?;
         }
         Ok(total_bytes)
+    }
+
+    /// Scans the source, checks that it can be copied, and lists what differs from the baseline.
+    async fn find_changes(&self, activity: Activity) -> Result<Changes, VolumeError> {
+        let (staged, state) = (self.work.staged(self.name)?, self.state());
+        let is_new = files::blocking("create", &staged, |staged| {
+            let is_new = !staged.try_exists()?;
+            fs::create_dir_all(staged)?;
+            Ok(is_new)
+        });
+        let is_new = is_new.await?;
+        let has_baseline = files::blocking("create", &state, |state| {
+            fs::create_dir_all(state)?;
+            state.join("baseline").try_exists()
+        });
+        let has_baseline = has_baseline.await?;
+        self.source.scan(self.work, activity, &state.join("current")).await?;
+        let compare = move |state: &Path| Plan::from_manifests(state, is_new);
+        let mut plan = files::blocking("compare the lists of files in", &state, compare).await?;
+        if let Some(path) = &plan.overlong_path {
+            let start = String::from_utf8_lossy(&path[..SHOWN_PATH]).into_owned();
+            return Err(VolumeError::PathTooLong { start, limit: MAX_PATH });
+        }
+        if !has_baseline {
+            let present = files::usage(&staged).await?;
+            space::check(self.work, plan.allocated.saturating_sub(present)).await?;
+        }
+
+        if plan.has_large_files() {
+            let large = state.join("large");
+            self.list_large_files(&staged, &large).await?;
+            plan = files::blocking("read", &large, move |large| plan.allow_in_place(large).map(|()| plan)).await?;
+        }
+        let has_changed_tree = plan.has_changed_tree && !is_new;
+        let mut selections = Vec::from_iter(is_new.then_some((Selection::Initial, plan.initial_bytes)));
+        let listed = files::blocking("write the lists of files in", &state, move |_| plan.into_selections()).await?;
+        selections.extend(listed);
+        Ok(Changes { selections, has_changed_tree })
     }
 
     async fn pull(
@@ -146,6 +171,20 @@ impl Mirror<'_> {
         on_bytes: &(dyn Fn(u64) + Sync),
     ) -> Result<bool, VolumeError> {
         let route = self.source.route().await?;
+        let local_volume = match &route {
+            Route::Local(volume) => Some(volume.clone()),
+            Route::Remote { .. } => None,
+        };
+        if let Some(volume) = local_volume
+            && let Selection::Listed { list, is_in_place: true, .. } = &selection
+        {
+            let staged = self.work.staged(self.name)?;
+            match Box::pin(blocks::update(self.work, &volume, &staged, list, activity, on_bytes)).await {
+                Ok(()) => return Ok(true),
+                // rsync copes with files that vanish or shrink, and with kernels before 5.6.
+                Err(error) => tracing::warn!(%error, "failed to update large files by block; copying them whole"),
+            }
+        }
         let pull = Pull { work: self.work, name: self.name, selection, activity };
         Box::pin(pull.run(route, on_bytes)).await
     }
@@ -154,7 +193,8 @@ impl Mirror<'_> {
     /// because they may be separate files in the source by now.
     async fn list_large_files(&self, staged: &Path, list: &Path) -> Result<(), VolumeError> {
         let output = files::blocking("create", list, |list| File::create(list)).await?;
-        let tests = ["-type", "f", "-links", "1", "-size", IN_PLACE_SIZE, "-printf", r"%P\0"];
+        let size = format!("+{IN_PLACE_SIZE}c");
+        let tests = ["-type", "f", "-links", "1", "-size", size.as_str(), "-printf", r"%P\0"];
         self.work.program("find", &[]).arg(staged).args(tests).stdout(output).run().await?;
         Ok(())
     }
@@ -188,53 +228,6 @@ pub async fn converge(mirrors: &[Mirror<'_>], on_progress: OnProgress<'_>) -> Re
         previous = changed;
     }
     Ok(())
-}
-
-/// Sorts the changed regular files into one list for each way of copying.
-fn plan(state: &Path) -> io::Result<Plan> {
-    let mut large = BTreeSet::new();
-    let mut large_list = BufReader::new(File::open(state.join("large"))?);
-    while large.len() < MAX_IN_PLACE_FILES
-        && let Some(path) = manifest::read_entry(&mut large_list)?
-    {
-        large.insert(path);
-    }
-    let baseline: Box<dyn BufRead> = match if_exists(File::open(state.join("baseline")))? {
-        Some(file) => Box::new(BufReader::new(file)),
-        None => Box::new(io::empty()),
-    };
-    let list_path = |is_in_place: bool, is_sparse: bool| state.join(format!("list-{is_in_place}-{is_sparse}"));
-    let mut plan = Plan::default();
-    let mut lists = BTreeMap::new();
-    let mut last_inode = None;
-    manifest::compare(baseline, BufReader::new(File::open(state.join("current"))?), |record, is_changed| {
-        // The links of a file are adjacent, and count once.
-        let is_first_link = last_inode.replace(record.inode) != Some(record.inode);
-        if is_first_link {
-            plan.allocated = plan.allocated.saturating_add(record.allocated);
-        }
-        if !(is_changed && record.is_regular) {
-            return Ok(());
-        }
-        let (is_in_place, is_sparse) = (large.contains(&record.path), record.allocated < record.size);
-        let (list, bytes) = match lists.entry((is_in_place, is_sparse)) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
-                entry.insert((BufWriter::new(File::create(list_path(is_in_place, is_sparse))?), 0_u64))
-            }
-        };
-        if is_first_link {
-            *bytes = bytes.saturating_add(record.size);
-        }
-        // Without the prefix, rsync would take a name that starts with `#` for a comment.
-        list.write_all(&[b"./".as_slice(), record.path.as_slice(), b"\0".as_slice()].concat())
-    })?;
-    for ((is_in_place, is_sparse), (mut list, bytes)) in lists {
-        list.flush()?;
-        let list = list_path(is_in_place, is_sparse);
-        plan.selections.push((Selection::Listed { list, is_in_place, is_sparse }, bytes));
-    }
-    Ok(plan)
 }
 
 #[cfg(test)]

@@ -8,11 +8,13 @@
 //! read take no lock, so a stale lock never blocks a restore.
 
 mod cache;
+mod check;
 mod command;
 mod error;
 mod key;
 mod locks;
 mod read;
+mod sample;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -26,13 +28,16 @@ use std::{
 use quorate_proto::rpc::volume::{BackupSnapshot, TargetCredentials};
 use quorate_storage::backup_target::location::Location;
 use serde::Deserialize;
+use zeroize::Zeroizing;
 
 use self::{cache::Cache, command::Limit};
 pub use self::{
     error::RepositoryError,
-    key::namespace_password,
-    snapshot::{COMPLETE, SelectError, Snapshot, SnapshotId, backup_tags, operation_tag, parse_list, select},
-    write::Source,
+    key::own_password,
+    snapshot::{
+        COMPLETE, Provenance, Snapshot, SnapshotId, backup_tags, next_sequence, operation_tag, parse_list, to_backups,
+    },
+    write::{Source, WrittenSnapshot},
 };
 
 /// Deadline for opening a repository. A user may be waiting for it.
@@ -107,14 +112,27 @@ impl Repository {
         if self.cache.key_hint().await?.is_some() { Ok(()) } else { self.open().await }
     }
 
-    /// Opens the repository, and creates it if there is none.
+    /// Returns the digest of the master key, which identifies the repository.
     ///
     /// # Errors
-    /// Fails if it has another password, or cannot be reached or written.
-    pub async fn initialize(&self) -> Result<(), RepositoryError> {
-        match self.open().await {
-            Err(RepositoryError::NoRepository { .. }) => self.create().await,
-            opened => opened,
+    /// Fails like [`Self::open`].
+    pub async fn fingerprint(&self) -> Result<String, RepositoryError> {
+        let arguments = ["cat", "masterkey", "--no-lock", "--quiet"];
+        let output = Zeroizing::new(self.run(&arguments, Limit::Total(OPEN_TIMEOUT)).await?);
+        key::fingerprint(&output)
+    }
+
+    /// Checks that this is the repository that had `fingerprint`.
+    ///
+    /// # Errors
+    /// Fails if it is missing or has been replaced, or like [`Self::open`].
+    pub async fn check_identity(&self, fingerprint: &str) -> Result<(), RepositoryError> {
+        let location = self.location.to_string();
+        match self.fingerprint().await {
+            Ok(found) if found == fingerprint => Ok(()),
+            Ok(_) | Err(RepositoryError::WrongPassword { .. }) => Err(RepositoryError::Replaced { location }),
+            Err(RepositoryError::NoRepository { .. }) => Err(RepositoryError::Missing { location }),
+            Err(error) => Err(error),
         }
     }
 
@@ -136,7 +154,7 @@ impl Repository {
         call.run(Limit::Total(METADATA_TIMEOUT)).await.map(drop)
     }
 
-    /// Lists all snapshots, oldest first, including those that are not complete.
+    /// Lists all snapshots by their time, including those that are not complete.
     ///
     /// # Errors
     /// Fails if the repository cannot be opened or read.
@@ -145,12 +163,12 @@ impl Repository {
         Ok(parse_list(&output)?)
     }
 
-    /// Lists the complete backups of volumes, oldest first.
+    /// Lists the complete backups of volumes as the cluster with this ID sees them, oldest first.
     ///
     /// # Errors
     /// Fails like [`Self::snapshots`].
-    pub async fn backups(&self) -> Result<Vec<BackupSnapshot>, RepositoryError> {
-        Ok(self.snapshots().await?.iter().filter_map(Snapshot::to_backup).collect())
+    pub async fn backups(&self, cluster: &str) -> Result<Vec<BackupSnapshot>, RepositoryError> {
+        Ok(to_backups(&self.snapshots().await?, cluster))
     }
 
     /// Deletes snapshots. Their data remains until [`Self::prune`].
@@ -175,16 +193,7 @@ impl Repository {
     pub async fn prune(&self) -> Result<(), RepositoryError> {
         // Repacking writes before it deletes. The limit bounds that space, and the time for which the
         // namespace's backups wait.
-        let call = self.call(&["prune", "--max-repack-size", "1G"]).await?;
-        let mut previous = String::new();
-        let on_line = |line: &str| {
-            // A progress line starts with the elapsed time, which also advances while restic hangs.
-            let state = line.split_once("] ").map_or(line, |(_elapsed, state)| state);
-            let has_changed = state != previous;
-            state.clone_into(&mut previous);
-            has_changed
-        };
-        call.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await
+        self.call(&["prune", "--max-repack-size", "1G"]).await?.run_while_progressing().await
     }
 
     async fn run(&self, arguments: &[&str], limit: Limit) -> Result<String, RepositoryError> {

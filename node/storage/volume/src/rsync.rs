@@ -3,7 +3,8 @@
 //! The sender is an rsync daemon on a private socket, with one read-only module in a chroot. Neither
 //! the receiver's arguments nor a pod that swaps a directory for a symbolic link can make it read
 //! anything but the volume. The receiver of a remote sender writes through a mount that follows no
-//! symbolic links and opens no devices.
+//! symbolic links and opens no devices. That mount is what limits a hostile sender, which can name any
+//! file in the copy.
 
 use std::{
     fs::{self, File},
@@ -43,6 +44,12 @@ const OPTIONS: &[&str] = &[
     "--blocking-io",
     "--timeout=600",
 ];
+
+/// The longest path that rsync and the kernel accept, in bytes.
+pub(crate) const MAX_PATH: usize = 4095;
+
+/// The size of the largest file that a live copy writes without a list, in bytes.
+pub(crate) const SMALL_FILE: u64 = 128 << 10;
 
 /// The exit code for files that could not be copied, for example because they shrank meanwhile.
 const PARTIAL: i32 = 23;
@@ -88,7 +95,10 @@ pub enum Route {
 /// The files that one copy covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selection {
-    /// All whose size or mtime differs. It also sets all metadata, and deletes what the source lacks.
+    /// All but the files above [`SMALL_FILE`], into an empty directory. It needs no list and no renames.
+    Initial,
+    /// All whose size or mtime differs. It also sets all metadata, and deletes what the source lacks. A
+    /// live copy leaves files above [`SMALL_FILE`] to the next list, which can update them in place.
     Tree,
     /// Those in a list, whatever their size and mtime.
     Listed { list: PathBuf, is_in_place: bool, is_sparse: bool },
@@ -166,9 +176,19 @@ impl Pull<'_> {
 
     fn receiver(&self, remote_shell: &str, destination: &Path) -> Program {
         let mut rsync = self.work.program("rsync", OPTIONS).args(["--rsh", remote_shell]);
+        let only_small_files = format!("--max-size={SMALL_FILE}");
         match &self.selection {
-            Selection::Tree => rsync = rsync.args(["--delete", "--sparse"]),
+            Selection::Initial => rsync = rsync.args(["--inplace", "--whole-file"]).arg(only_small_files),
+            Selection::Tree => {
+                rsync = rsync.args(["--delete", "--sparse"]);
+                rsync = rsync.args((self.activity == Activity::Live).then_some(only_small_files));
+            }
             Selection::Listed { list, is_in_place, is_sparse } => {
+                // Otherwise rsync turns each listed name into a pattern, and checks each received name against
+                // all of them. That is quadratic, and rejects names such as `a\[b]`. It protects nothing, because
+                // the copy of the tree accepts every name. Releases without the check ignore this variable, but
+                // would refuse `--trust-sender`.
+                rsync = rsync.env("RSYNC_OLD_ARGS", "1");
                 rsync = rsync.args(["--ignore-times", "--ignore-missing-args", "--from0", "--files-from"]).arg(list);
                 rsync = rsync.args(update_options(*is_in_place, *is_sparse).iter().copied());
             }

@@ -15,6 +15,7 @@ use rustix::{
 };
 
 use crate::{
+    attributes::is_settable_by_pod,
     entry::{Entry, Kind},
     error::{EntryError, Failure, UnpackError, failed_to},
     extract,
@@ -47,7 +48,28 @@ pub fn extract_into(
     tar: impl Read,
     owner: Option<(u32, u32)>,
 ) -> Result<(), UnpackError> {
-    let mut reader = Reader::new(tar, Dialect::Go);
+    extract_entries(root, directory, Reader::new(tar, Dialect::Go), owner, |_, kind| {
+        !matches!(kind, Kind::Symlink { .. })
+    })
+}
+
+/// Like [`extract_into`] without an owner, for a caller that has more rights than the archive's author.
+/// Entries get only the attributes that [a pod could set](is_settable_by_pod).
+///
+/// # Errors
+/// Fails like [`extract_into`].
+pub fn fill_volume(root: &Root, directory: &str, tar: impl Read) -> Result<(), UnpackError> {
+    // Go's library loses the attributes that are empty or have `=` in their names.
+    extract_entries(root, directory, Reader::new(tar, Dialect::Gnu), None, is_settable_by_pod)
+}
+
+fn extract_entries(
+    root: &Root,
+    directory: &str,
+    mut reader: Reader<impl Read>,
+    owner: Option<(u32, u32)>,
+    keeps_attribute: fn(&[u8], &Kind) -> bool,
+) -> Result<(), UnpackError> {
     let mut target = Target {
         root,
         directory,
@@ -59,9 +81,7 @@ pub fn extract_into(
         if let Some((uid, gid)) = owner {
             entry.metadata = Metadata { uid, gid, attributes: Vec::new(), ..entry.metadata };
         }
-        if matches!(entry.kind, Kind::Symlink { .. }) {
-            entry.metadata.attributes.clear();
-        }
+        entry.metadata.attributes.retain(|attribute| keeps_attribute(&attribute.name, &entry.kind));
         if let Some(map) = root.id_map {
             translate(&mut entry.metadata, map).map_err(|error| Failure::Entry(error).at(&entry.path))?;
         }

@@ -2,10 +2,13 @@
 //!
 //! [`extract`] creates the file that an entry describes. Where it goes depends on the destination:
 //! [`layer`] has the rules of overlayfs, and [`container`] those of a root that changes meanwhile.
-//! [`pack`] archives a directory tree. Everything here blocks on I/O.
+//! [`pack`] archives a directory tree. [`attributes`] and [`acl`] have what only the archives of volumes
+//! keep. Everything here blocks on I/O.
 //!
 //! Invariant: reading takes bounded memory, and only a finished archive has an end marker.
 
+pub mod acl;
+pub mod attributes;
 pub mod compression;
 pub mod container;
 mod entry;

@@ -6,7 +6,7 @@ use std::{
     fs::File,
     io,
     os::{
-        fd::{AsFd as _, OwnedFd},
+        fd::{AsFd as _, BorrowedFd, OwnedFd},
         unix::fs::MetadataExt as _,
     },
 };
@@ -22,13 +22,16 @@ use crate::{
 };
 
 /// The attribute with the capabilities of a program.
-pub(crate) const CAPABILITY: &str = "security.capability";
+pub const CAPABILITY: &str = "security.capability";
 
 /// The prefix of the attributes that overlayfs interprets.
 const OVERLAY_PREFIX: &[u8] = b"trusted.overlay.";
 
 /// The kernel's limit on an attribute's value, and on the list of names.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
+
+/// Bounds the memory for the attributes of one file, which XFS does not limit. No reader accepts more.
+const MAX_TOTAL_ATTRIBUTE_BYTES: usize = 1 << 20;
 
 /// What an archive says about a file besides its name, type and contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,18 +83,13 @@ impl Metadata {
     /// Reads the metadata of a directory.
     pub(crate) fn read(directory: &OwnedFd) -> io::Result<Self> {
         let status = File::from(directory.try_clone()?).metadata()?;
-        let mut names = vec![0; MAX_ATTRIBUTE_BYTES];
-        let length = match fs::flistxattr(directory, &mut names[..]) {
-            Err(Errno::NOTSUP) => 0,
-            result => result?,
-        };
-        let mut attributes = Vec::new();
-        for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
-            let mut value = vec![0; MAX_ATTRIBUTE_BYTES];
-            let length = fs::fgetxattr(directory, name, &mut value[..])?;
-            attributes.push(Attribute { name: name.to_vec(), value: value[..length].to_vec() });
-        }
-        Ok(Self { attributes, ..Self::from(&status) })
+        Ok(Self { attributes: read_attributes(directory.as_fd())?, ..Self::from(&status) })
+    }
+
+    /// Returns the value of an extended attribute.
+    #[must_use]
+    pub fn attribute(&self, name: &[u8]) -> Option<&[u8]> {
+        self.attributes.iter().find(|attribute| attribute.name == name).map(|attribute| attribute.value.as_slice())
     }
 
     /// Applies everything. `file_type` is the actual type of `handle`.
@@ -131,6 +129,31 @@ impl Metadata {
         }
         Ok(())
     }
+}
+
+/// Reads all extended attributes that the caller may see.
+pub(crate) fn read_attributes(handle: BorrowedFd<'_>) -> io::Result<Vec<Attribute>> {
+    let path = handle_path(handle);
+    let mut buffer = vec![0_u8; MAX_ATTRIBUTE_BYTES];
+    let mut total_bytes = match fs::listxattr(path.as_str(), &mut buffer[..]) {
+        Err(Errno::NOTSUP) => 0,
+        result => result?,
+    };
+    let names = buffer[..total_bytes].to_vec();
+    let mut attributes = Vec::new();
+    for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        let length = match fs::getxattr(path.as_str(), name, &mut buffer[..]) {
+            Err(Errno::NODATA) => continue, // It has been removed meanwhile.
+            result => result?,
+        };
+        total_bytes += length;
+        if total_bytes > MAX_TOTAL_ATTRIBUTE_BYTES {
+            let message = format!("the extended attributes exceed the limit of {MAX_TOTAL_ATTRIBUTE_BYTES} bytes");
+            return Err(io::Error::other(message));
+        }
+        attributes.push(Attribute { name: name.to_vec(), value: buffer[..length].to_vec() });
+    }
+    Ok(attributes)
 }
 
 /// Sets the mode of something that is not a symbolic link. This comes last, because the mode can

@@ -20,9 +20,10 @@ use rustix::{
 };
 
 use crate::{
+    attributes::COMPLETE_MARKER,
     entry::{Entry, Kind, as_path},
     handle::{self, handle_path},
-    metadata::{Attribute, CAPABILITY, Metadata},
+    metadata::{Attribute, CAPABILITY, Metadata, read_attributes},
     root::{IdMap, Root, belongs_to_kernel},
     writer::{WriteError, Writer},
 };
@@ -35,6 +36,9 @@ const MAX_LINKED_BYTES: usize = 16 << 20;
 const LINKED_OVERHEAD: usize = 64;
 /// More than the longest value of [`CAPABILITY`].
 const MAX_CAPABILITY_BYTES: usize = 32;
+
+/// A function that may change each entry before it is written.
+type EditEntry<'a> = &'a mut dyn FnMut(&mut Entry);
 
 /// How much an archive keeps of the files. Sockets are always left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +90,37 @@ impl Source {
     /// Fails if a file is unreadable or shrinks, or on an error of `output`. If permission for some files
     /// of a container is denied, the others are written first, as `tar` does.
     pub fn pack(self, output: impl Write) -> io::Result<Vec<PathBuf>> {
+        self.write(output, None)
+    }
+
+    /// Like [`Self::pack`], but reads all extended attributes, and passes each entry to `edit` before it is
+    /// written.
+    ///
+    /// # Errors
+    /// Fails like [`Self::pack`], or if the attributes of a file exceed 1 MiB.
+    pub fn pack_with_attributes(
+        self,
+        output: impl Write,
+        mut edit: impl FnMut(&mut Entry),
+    ) -> io::Result<Vec<PathBuf>> {
+        let edit: EditEntry<'_> = &mut edit;
+        self.write(output, Some(edit))
+    }
+
+    /// Writes the archive of an export, which has all extended attributes and the [`COMPLETE_MARKER`]. With an
+    /// ID map it has neither, because ACLs contain the host's IDs.
+    ///
+    /// # Errors
+    /// Fails like [`Self::pack_with_attributes`].
+    pub fn pack_volume(self, output: impl Write) -> io::Result<()> {
+        if matches!(self.fidelity, Fidelity::Container(Some(_))) {
+            return self.pack(output).map(drop);
+        }
+        let mut marker = Some(Attribute { name: COMPLETE_MARKER.to_vec(), value: b"1".to_vec() });
+        self.pack_with_attributes(output, |entry| entry.metadata.attributes.extend(marker.take())).map(drop)
+    }
+
+    fn write(self, output: impl Write, edit: Option<EditEntry<'_>>) -> io::Result<Vec<PathBuf>> {
         let Self { handle, name, path, fidelity } = self;
         let archive = Writer::new(output);
         let mut packer = Packer {
@@ -93,6 +128,7 @@ impl Source {
             name,
             path,
             fidelity,
+            edit,
             linked: BTreeMap::new(),
             linked_bytes: 0,
             skipped: Vec::new(),
@@ -110,12 +146,14 @@ impl Source {
     }
 }
 
-struct Packer<W> {
+struct Packer<'a, W> {
     archive: Writer<W>,
     /// The name of the current entry, and the path of its file.
     name: Vec<u8>,
     path: PathBuf,
     fidelity: Fidelity,
+    /// Present if entries get all their extended attributes.
+    edit: Option<EditEntry<'a>>,
     /// The first name of each file with several hard links, by device and inode.
     linked: BTreeMap<(u64, u64), Vec<u8>>,
     linked_bytes: usize,
@@ -124,7 +162,7 @@ struct Packer<W> {
     denied: Option<Vec<u8>>,
 }
 
-impl<W: Write> Packer<W> {
+impl<W: Write> Packer<'_, W> {
     const fn is_container(&self) -> bool {
         matches!(self.fidelity, Fidelity::Container(_))
     }
@@ -165,12 +203,14 @@ impl<W: Write> Packer<W> {
                 return Ok(());
             }
         };
-        Ok(self.archive.append(&self.entry(&status, kind), io::empty())?)
+        let entry = self.entry(handle, &status, kind)?;
+        Ok(self.archive.append(&entry, io::empty())?)
     }
 
     fn append_directory(&mut self, directory: &File, status: &Status, depth: usize) -> io::Result<()> {
         self.name.push(b'/');
-        self.archive.append(&self.entry(status, Kind::Directory), io::empty())?;
+        let own_entry = self.entry(directory, status, Kind::Directory)?;
+        self.archive.append(&own_entry, io::empty())?;
         if self.is_container() && belongs_to_kernel(directory)? {
             return Ok(());
         }
@@ -221,8 +261,8 @@ impl<W: Write> Packer<W> {
     fn append_file(&mut self, handle: &File, status: &Status) -> io::Result<()> {
         // This opens the inode that was checked, whatever its path names by now.
         let file = File::open(handle_path(handle.as_fd()))?;
-        let mut entry = self.entry(status, Kind::File { size: status.len() });
-        if self.is_container() {
+        let mut entry = self.entry(handle, status, Kind::File { size: status.len() })?;
+        if self.is_container() && self.edit.is_none() {
             entry.metadata.attributes.extend(read_capability(&file)?);
         }
         let appended = self.archive.append(&entry, &file);
@@ -236,7 +276,7 @@ impl<W: Write> Packer<W> {
         Ok(())
     }
 
-    fn entry(&self, status: &Status, kind: Kind) -> Entry {
+    fn entry(&mut self, handle: &File, status: &Status, kind: Kind) -> io::Result<Entry> {
         let (uid, gid) = match self.fidelity {
             Fidelity::Container(Some(map)) => {
                 (map.users.to_container(status.uid()), map.groups.to_container(status.gid()))
@@ -244,11 +284,17 @@ impl<W: Write> Packer<W> {
             Fidelity::Container(None) | Fidelity::Exact => (status.uid(), status.gid()),
             Fidelity::Plain(uid, gid) => (uid, gid),
         };
-        Entry { path: self.name.clone(), kind, metadata: Metadata { uid, gid, ..Metadata::from(status) } }
+        let metadata = Metadata { uid, gid, ..Metadata::from(status) };
+        let mut entry = Entry { path: self.name.clone(), kind, metadata };
+        if let Some(edit) = &mut self.edit {
+            entry.metadata.attributes = read_attributes(handle.as_fd())?;
+            edit(&mut entry);
+        }
+        Ok(entry)
     }
 }
 
-/// Reads the only extended attribute that is archived, as in Docker.
+/// Reads the only extended attribute that `docker cp` keeps.
 fn read_capability(file: &File) -> io::Result<Option<Attribute>> {
     let mut value = [0; MAX_CAPABILITY_BYTES];
     match fs::fgetxattr(file, CAPABILITY, &mut value[..]) {

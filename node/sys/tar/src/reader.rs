@@ -14,7 +14,7 @@ use std::io::{self, BufReader, Read};
 use rustix::fs::FileType;
 
 pub use self::header::BLOCK_BYTES;
-pub(crate) use self::pax::ATTRIBUTE_PREFIX;
+pub(crate) use self::pax::{ATTRIBUTE_PREFIX, escaped_byte};
 use self::{
     header::Header,
     pax::Records,
@@ -37,8 +37,8 @@ pub enum Dialect {
     /// Only files have data, an unknown type is an error, and the last file needs no padding.
     Go,
     /// GNU tar, with which users make their archives. Every entry has the data that it declares, an
-    /// unknown type is [`Kind::Unknown`], and labels and the directories of incremental archives are
-    /// understood.
+    /// unknown type is [`Kind::Unknown`], and labels, the directories of incremental archives, escapes in
+    /// the names of attributes, and [ACLs](crate::acl) are understood.
     Gnu,
 }
 

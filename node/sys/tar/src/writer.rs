@@ -1,4 +1,5 @@
-//! A writer of GNU tar archives, with extended attributes in PAX records.
+//! A writer of GNU tar archives, with extended attributes in PAX records. An ACL is also written as text,
+//! which is all that `tar --acls` and bsdtar read.
 //!
 //! The builder of the `tar` crate normalizes names and link targets, pads no short file, and writes
 //! an end marker when it is dropped after a failure. Only that crate's headers are used here.
@@ -14,9 +15,10 @@ use rustix::fs::{self, FileType};
 use tar::{EntryType, Header};
 
 use crate::{
+    acl,
     entry::{Entry, Kind, as_path},
     metadata::Attribute,
-    reader::{ATTRIBUTE_PREFIX, BLOCK_BYTES},
+    reader::{ATTRIBUTE_PREFIX, BLOCK_BYTES, escaped_byte},
 };
 
 /// The size of the fields for a name and a link target in a header.
@@ -114,7 +116,7 @@ impl<W: Write> Writer<W> {
             }
         };
         if !metadata.attributes.is_empty() {
-            let records: Vec<u8> = metadata.attributes.iter().flat_map(pax_record).collect();
+            let records: Vec<u8> = metadata.attributes.iter().flat_map(attribute_records).collect();
             self.write_extension(Header::new_ustar(), EntryType::XHeader, &records)?;
         }
         header.as_old_mut().linkname = self.name_field(EntryType::GNULongLink, target)?;
@@ -160,9 +162,26 @@ impl<W: Write> Writer<W> {
     }
 }
 
+fn attribute_records(attribute: &Attribute) -> Vec<u8> {
+    let mut key = ATTRIBUTE_PREFIX.to_vec();
+    for (index, byte) in attribute.name.iter().enumerate() {
+        // Docker decodes no escape, so there are only those that a reader needs.
+        match *byte {
+            b'=' => key.extend_from_slice(b"%3D"),
+            b'%' if escaped_byte(&attribute.name[index..]).is_some() => key.extend_from_slice(b"%25"),
+            other => key.push(other),
+        }
+    }
+    let mut records = pax_record(&key, &attribute.value);
+    if let Some((key, text)) = acl::text_record(attribute) {
+        records.extend(pax_record(key, text.as_bytes()));
+    }
+    records
+}
+
 /// Encodes `LENGTH KEY=VALUE` and a line feed. The length counts its own digits too.
-fn pax_record(attribute: &Attribute) -> Vec<u8> {
-    let field = [b" ", ATTRIBUTE_PREFIX, &attribute.name, b"=", &attribute.value, b"\n"].concat();
+fn pax_record(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let field = [b" ".as_slice(), key, b"=", value, b"\n"].concat();
     let mut length = field.len();
     while length != field.len() + length.to_string().len() {
         length = field.len() + length.to_string().len();
@@ -202,6 +221,7 @@ mod tests {
         fn entries_are_read_back_as_written(
             name in "[a-z\n é]{1,150}",
             target in vec(1..=255_u8, 1..200),
+            attribute in r"user\.[a%=3D25 é]{1,12}",
             value in vec(any::<u8>(), 0..1100),
             contents in vec(any::<u8>(), 0..1100),
             uid in 0..u32::MAX,
@@ -217,7 +237,7 @@ mod tests {
             let entries = kinds.map(|kind| {
                 let mut entry = Entry::new(format!(".//{name}"), kind, 0o4751);
                 entry.metadata.uid = uid;
-                entry.metadata.attributes.push(Attribute { name: b"user.a".to_vec(), value: value.clone() });
+                entry.metadata.attributes.push(Attribute { name: attribute.as_str().into(), value: value.clone() });
                 entry
             });
             let mut writer = Writer::new(Vec::new());

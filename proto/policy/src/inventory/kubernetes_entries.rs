@@ -485,7 +485,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         key: "spec.claimRef",
         kinds: &[&PERSISTENTVOLUMES],
         location: Location::Field,
-        writer: Writer::Other("The cluster, and editors of a static volume"),
+        writer: Writer::Other("The cluster, and editors of a static volume or of a retained one without a claim"),
         effect: "The claim whose pods can mount the volume.",
     },
     Entry {

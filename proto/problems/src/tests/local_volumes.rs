@@ -1,14 +1,20 @@
 //! The problems of the local claim `data`: its backups, its operations and its usage.
 
-use quorate_objects::kinds::{CLUSTERS, REPLICATEDVOLUMES, VOLUMEOPERATIONS};
+use quorate_objects::{
+    kinds::{CLUSTERS, REPLICATEDVOLUMES, VOLUMEOPERATIONS},
+    record::Record,
+};
 use quorate_proto::{
     ids::ClusterId,
     rpc::volume::{Phase, Schedule},
 };
 use quorate_storage::{
-    backup_target::{BackupTarget, location::Location},
-    persistent_volume::NODE_UID,
-    volume_backup::{EVERY, record_failure, record_success},
+    backup_target::{BackupTarget, location::Location, repository::BackupRepository},
+    persistent_volume::{self, CLAIM_IN_USE, NODE_UID},
+    volume_backup::{
+        EVERY, record_failure, record_success,
+        verification::{Fault, Verdict, Verification},
+    },
     volume_operation::{Action, HOLD, Operation, OperationVolume},
     volume_space::USED_BYTES,
 };
@@ -49,11 +55,7 @@ fn with_operation(mut snapshot: Snapshot, action: Action, phase: Phase, age: i64
     operation.volumes.push(OperationVolume {
         claim: "data".to_owned(),
         claim_uid: claim(&json!({})).uid().to_owned(),
-        volume: None,
-        requested_bytes: 0,
-        restore_from: None,
-        slot: None,
-        class: None,
+        ..OperationVolume::default()
     });
     snapshot.commit(&Txn::new().put(operation.key().unwrap(), operation.to_document())).unwrap();
     snapshot
@@ -100,11 +102,101 @@ fn failed_backup_is_listed_until_one_succeeds() {
 #[test]
 fn site_has_its_own_problems() {
     let unscheduled = cluster(&claim(&json!({EVERY: "never"})), 0);
-    let mut target = BackupTarget { schedule: Some(Schedule { every_seconds: 3600, keep: 3 }), ..target() };
+    let mut target = BackupTarget { schedule: Some(Schedule::new(3600, 3)), ..target() };
     target.record_site_failure("the target is full", NOW);
     assert_eq!(reasons(&with_target(unscheduled.clone(), &target)), ["SiteBackupFailed", "SiteBackupOverdue"]);
     target.is_suspended = true;
     assert_eq!(reasons(&with_target(unscheduled, &target)), ["BackupsSuspended"]);
+}
+
+fn backed_up_claim() -> Object {
+    let mut claim = claim(&json!({}));
+    record_success(&mut claim, NOW - 60);
+    claim
+}
+
+/// Returns the verifications in the target with this ID after one has failed.
+fn failed_verification(target: &str, is_damage: bool) -> Verification {
+    let mut verification = Verification { target: target.to_owned(), ..Verification::default() };
+    let fault = Fault { is_damage, error: "pack 1a2b is unreadable".to_owned() };
+    verification.record(Verdict { is_partial: false, fault: Some(fault) }, NOW);
+    verification
+}
+
+/// Returns the problems with backups of a cluster that has a claim, and perhaps the record of a repository.
+fn backup_problems(claim: &Object, repository: Option<&BackupRepository>) -> Vec<Problem> {
+    let mut snapshot = with_target(cluster(claim, 0), &target());
+    if let Some(repository) = repository {
+        snapshot.commit(&Record::write(repository, &snapshot, Txn::new()).unwrap()).unwrap();
+    }
+    find(&snapshot, time(0)).into_iter().filter(|problem| problem.reason.starts_with("Backup")).collect()
+}
+
+fn describe(problems: &[Problem]) -> String {
+    let line = |problem: &Problem| format!("{:?} {} {}", problem.severity, problem.object.kind, problem.reason);
+    problems.iter().map(line).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn fault_of_a_repository_is_a_problem_of_its_claims_or_else_of_the_cluster() {
+    let (saved, unsaved) = (backed_up_claim(), claim(&json!({})));
+    let lost = with(backed_up_claim(), &json!({"status": {"phase": "Lost"}}));
+    for (claim, target, namespace, is_damage, expected, arguments) in [
+        (&saved, "a", Some("shop"), true, "Error PersistentVolumeClaim BackupDamaged", "data --restore -n shop"),
+        (&saved, "a", Some("shop"), false, "Warning PersistentVolumeClaim BackupUnverified", "data --restore -n shop"),
+        (&saved, "a", None, true, "Error Cluster BackupDamaged", "--site"),
+        (&saved, "a", None, false, "Warning Cluster BackupUnverified", "--site"),
+        (&saved, "a", Some("deleted"), true, "Error Cluster BackupDamaged", "-n deleted"),
+        (&unsaved, "a", Some("shop"), true, "Error Cluster BackupDamaged", "-n shop"),
+        (&lost, "a", Some("shop"), true, "Error Cluster BackupDamaged", "-n shop"),
+        (&saved, "a", Some("deleted"), false, "", ""),
+        (&saved, "earlier", Some("shop"), true, "", ""),
+    ] {
+        let repository = BackupRepository {
+            target: target.to_owned(),
+            namespace: namespace.map(str::to_owned),
+            verification: failed_verification(target, is_damage),
+            ..BackupRepository::default()
+        };
+        let found = backup_problems(claim, Some(&repository));
+        assert_eq!(describe(&found), expected, "{target} {namespace:?}");
+        for problem in found {
+            assert!(problem.cause.ends_with("pack 1a2b is unreadable"), "{problem:?}");
+            let hint = problem.hint.unwrap();
+            assert!(hint.contains(&format!("run `quorate volume verify {arguments}`")), "{hint}");
+        }
+    }
+}
+
+#[test]
+fn failed_test_restore_is_a_problem_until_one_passes_or_the_target_changes() {
+    let mut passed = failed_verification("a", true);
+    passed.record(Verdict { is_partial: false, fault: None }, NOW);
+    for (verification, expected) in [
+        (failed_verification("a", true), "Error PersistentVolumeClaim BackupDamaged"),
+        (failed_verification("a", false), "Warning PersistentVolumeClaim BackupUnverified"),
+        (failed_verification("earlier", true), ""),
+        (passed, ""),
+    ] {
+        let mut claim = backed_up_claim();
+        verification.write_to(&mut claim);
+        assert_eq!(describe(&backup_problems(&claim, None)), expected, "{verification:?}");
+    }
+}
+
+#[test]
+fn failed_clone_explains_why_its_source_stays() {
+    let deleted = json!({"metadata": {"deletionTimestamp": ago(600), "finalizers": [CLAIM_IN_USE]}});
+    let source = with(claim(&json!({})), &deleted);
+    let node = object("node", "n1", &json!({}));
+    let mut volume = object("pv", "v", &json!({"spec": {"claimRef": {"uid": source.uid()}}}));
+    persistent_volume::assign(&mut volume, &node);
+    let fields = json!({"metadata": {"annotations": {HOLD: "Uncloned"}},
+        "spec": {"dataSource": {"kind": "PersistentVolumeClaim", "name": "data"}}});
+    let found = problems(&[source, node, volume, object("pvc", "copy", &fields)]);
+    let problem = |reason: &str| found.iter().find(|problem| problem.reason == reason).unwrap();
+    assert!(problem("DeletionStuck").cause.ends_with("until its clone copy has the data, or is deleted"), "{found:?}");
+    assert!(problem("VolumeHeld").hint.as_ref().unwrap().starts_with("create another clone"), "{found:?}");
 }
 
 #[test]

@@ -12,15 +12,12 @@ use quorate_proto::{
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::backup_target::BackupTarget;
+use crate::backup_target::{BackupTarget, verification::MAX_ERROR_LEN};
 
 /// The annotation of a claim with the time of its last backup, in RFC 3339.
 pub const LAST_BACKUP: &str = "quorate.dev/last-backup";
 /// The annotation of a claim with a [`Failure`] in JSON, until a backup succeeds.
 pub const FAILURE: &str = "quorate.dev/backup-failure";
-
-/// Maximum length of a recorded error, in bytes.
-const MAX_ERROR_LEN: usize = 1024;
 
 /// The time from a failure to the retry.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
@@ -54,9 +51,18 @@ pub fn last_failure(claim: &Object) -> Option<Failure> {
 
 /// Records a complete backup of a claim. `time` is a Unix timestamp.
 pub fn record_success(claim: &mut Object, time: i64) {
-    let time = Timestamp::from_second(time).unwrap_or(Timestamp::UNIX_EPOCH);
-    claim.set(&["metadata", "annotations", LAST_BACKUP], rfc3339(time));
+    set_last_backup(claim, Some(time));
     claim.unset(&["metadata", "annotations", FAILURE]);
+}
+
+/// Records the Unix time of a claim's latest backup, or that it has none.
+pub fn set_last_backup(claim: &mut Object, time: Option<i64>) {
+    let path = ["metadata", "annotations", LAST_BACKUP];
+    let Some(time) = time else {
+        claim.unset(&path);
+        return;
+    };
+    claim.set(&path, rfc3339(Timestamp::from_second(time).unwrap_or(Timestamp::UNIX_EPOCH)));
 }
 
 /// Records a failed backup of a claim, which delays the next scheduled one. `time` is a Unix timestamp.
@@ -69,7 +75,7 @@ pub fn record_failure(claim: &mut Object, time: i64, error: &str) {
 
 /// The results from which the next backup of a claim or of the site is scheduled.
 ///
-/// Results from before the target was last set are left out, because it may be another target now.
+/// Results from before the target or its interval last changed are left out, so that the change is tried at once.
 /// So are those in the future, or a clock that was once wrong would suspend the schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {

@@ -1,6 +1,6 @@
 //! The backup schedule of a claim.
 //!
-//! The interval and the retention are inherited separately: from the claim, else from its namespace,
+//! The interval and each count of the retention are inherited separately: from the claim, else from its namespace,
 //! else from the site.
 
 use quorate_objects::{
@@ -15,14 +15,22 @@ use crate::{backup_target::BackupTarget, persistent_volume};
 
 /// The annotation of a claim or a namespace with the interval of backups, or [`NEVER`].
 pub const EVERY: &str = "quorate.dev/backup-every";
-/// The annotation of a claim or a namespace with the number of scheduled backups to keep.
+/// The annotation of a claim or a namespace with the number of intervals of which a backup is kept.
 pub const KEEP: &str = "quorate.dev/backup-keep";
+/// Like [`KEEP`], for days.
+pub const KEEP_DAILY: &str = "quorate.dev/backup-keep-daily";
+/// Like [`KEEP`], for weeks.
+pub const KEEP_WEEKLY: &str = "quorate.dev/backup-keep-weekly";
+/// Like [`KEEP`], for months.
+pub const KEEP_MONTHLY: &str = "quorate.dev/backup-keep-monthly";
+/// All annotations of a schedule.
+pub const SCHEDULE_ANNOTATIONS: [&str; 5] = [EVERY, KEEP, KEEP_DAILY, KEEP_WEEKLY, KEEP_MONTHLY];
 /// The value of [`EVERY`] that turns an inherited schedule off.
 pub const NEVER: &str = "never";
 
 /// The number of scheduled backups that are kept if nothing says otherwise.
 pub const DEFAULT_KEEP: u32 = 7;
-/// Maximum number of scheduled backups to keep of one claim.
+/// The maximum of each count of the retention.
 pub const MAX_KEEP: u32 = 1000;
 /// The shortest interval.
 pub const MIN_INTERVAL_SECONDS: u64 = 60;
@@ -45,6 +53,12 @@ pub struct ScheduleSettings {
     pub every: Option<Interval>,
     /// The retention, if it is set. An invalid one keeps [`MAX_KEEP`], so that a typo deletes nothing.
     pub keep: Option<u32>,
+    /// The same for days.
+    pub keep_daily: Option<u32>,
+    /// The same for weeks.
+    pub keep_weekly: Option<u32>,
+    /// The same for months.
+    pub keep_monthly: Option<u32>,
     /// The invalid annotations. The API server refuses them, but an older release may have stored one.
     pub errors: Vec<AnnotationError>,
 }
@@ -53,25 +67,35 @@ impl ScheduleSettings {
     /// Reads the annotations of a claim or a namespace.
     #[must_use]
     pub fn read(object: &Object) -> Self {
-        Self::parse(object.annotation(EVERY), object.annotation(KEEP))
+        Self::parse(|key| object.annotation(key))
     }
 
-    /// Parses the values of [`EVERY`] and [`KEEP`].
+    /// Parses the [`SCHEDULE_ANNOTATIONS`], whose values `annotation` returns.
     #[must_use]
-    pub fn parse(every: Option<&str>, keep: Option<&str>) -> Self {
-        let mut settings = Self { every: None, keep: None, errors: Vec::new() };
-        match every.map(parse_interval).transpose() {
-            Ok(every) => settings.every = every,
-            Err(error) => settings.errors.push(error),
-        }
-        match keep.map(parse_keep).transpose() {
-            Ok(keep) => settings.keep = keep,
-            Err(error) => {
-                settings.keep = Some(MAX_KEEP);
-                settings.errors.push(error);
-            }
-        }
-        settings
+    pub fn parse<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let mut errors = Vec::new();
+        let every = annotation(EVERY).map(parse_interval).transpose().unwrap_or_else(|error| {
+            errors.push(error);
+            None
+        });
+        let mut count = |key: &'static str, minimum: u32| {
+            let parsed = parse_count(key, annotation(key)?, minimum);
+            Some(parsed.unwrap_or_else(|error| {
+                errors.push(error);
+                MAX_KEEP
+            }))
+        };
+        let keep = count(KEEP, 1);
+        let keep_daily = count(KEEP_DAILY, 0);
+        let keep_weekly = count(KEEP_WEEKLY, 0);
+        let keep_monthly = count(KEEP_MONTHLY, 0);
+        Self { every, keep, keep_daily, keep_weekly, keep_monthly, errors }
+    }
+
+    /// Returns whether any count of the retention is set.
+    #[must_use]
+    pub fn has_retention(&self) -> bool {
+        [self.keep, self.keep_daily, self.keep_weekly, self.keep_monthly].iter().any(Option::is_some)
     }
 }
 
@@ -85,9 +109,9 @@ fn parse_interval(text: &str) -> Result<Interval, AnnotationError> {
     }
 }
 
-fn parse_keep(text: &str) -> Result<u32, AnnotationError> {
-    let keep = text.trim().parse::<u32>().ok().filter(|keep| (1..=MAX_KEEP).contains(keep));
-    keep.ok_or_else(|| AnnotationError::new(KEEP, format!("must be a number from 1 to {MAX_KEEP}")))
+fn parse_count(key: &'static str, text: &str, minimum: u32) -> Result<u32, AnnotationError> {
+    let count = text.trim().parse::<u32>().ok().filter(|count| (minimum..=MAX_KEEP).contains(count));
+    count.ok_or_else(|| AnnotationError::new(key, format!("must be a number from {minimum} to {MAX_KEEP}")))
 }
 
 /// Returns the schedule that applies to a claim, whether or not it is bound or has a target. An
@@ -114,8 +138,17 @@ pub fn resolve_schedule(claim: &Object, namespace: Option<&Object>, site: Option
         .or_else(|| inherited.as_ref()?.every)
         .or_else(|| site.map(|site| Interval::Seconds(site.every_seconds)));
     let Some(Interval::Seconds(every_seconds)) = every else { return None };
-    let keep = own.keep.or_else(|| inherited.as_ref()?.keep).or_else(|| site.map(|site| site.keep));
-    Some(Schedule { every_seconds, keep: keep.unwrap_or(DEFAULT_KEEP) })
+    let fallback = site.unwrap_or(Schedule::new(every_seconds, DEFAULT_KEEP));
+    let count = |field: fn(&ScheduleSettings) -> Option<u32>| field(&own).or_else(|| field(inherited.as_ref()?));
+    Some(Schedule {
+        every_seconds,
+        keep: count(|settings| settings.keep).unwrap_or(fallback.keep),
+        keep_daily: count(|settings| settings.keep_daily).unwrap_or(fallback.keep_daily),
+        keep_weekly: count(|settings| settings.keep_weekly).unwrap_or(fallback.keep_weekly),
+        keep_monthly: count(|settings| settings.keep_monthly).unwrap_or(fallback.keep_monthly),
+        // The link is the site's, so a tenant does not decide how much of it verification takes.
+        verify_bytes: fallback.verify_bytes,
+    })
 }
 
 /// Returns the volume of a claim, if it is bound to one of the built-in class. Only these are backed up.

@@ -13,7 +13,11 @@ use serde_json::{Value, json};
 use super::*;
 use crate::backup_target::{BackupTarget, location::Location};
 
+mod periods;
+
+/// Friday, 15 January 2027, at 08:00 UTC.
 const NOW: i64 = 1_800_000_000;
+const HOUR: i64 = 3600;
 
 fn object(kind: &str, name: &str, annotations: &Value, spec: &Value) -> Object {
     let metadata = json!({"namespace": "shop", "name": name, "annotations": annotations});
@@ -35,7 +39,7 @@ fn target(configured: i64) -> BackupTarget {
 
 #[test]
 fn interval_and_retention_are_inherited_separately() {
-    let schedule = |every_seconds, keep| Some(Schedule { every_seconds, keep });
+    let schedule = |every_seconds, keep| Some(Schedule::new(every_seconds, keep));
     let site = schedule(86_400, 30);
     for (of_claim, of_namespace, site, expected) in [
         (json!({}), json!({}), None, None),
@@ -58,8 +62,16 @@ fn interval_and_retention_are_inherited_separately() {
 }
 
 #[test]
+fn each_count_of_the_calendar_is_inherited_separately() {
+    let site = Schedule { keep_daily: 7, keep_weekly: 4, keep_monthly: 12, verify_bytes: 5, ..Schedule::new(3600, 2) };
+    let namespace = object("Namespace", "shop", &json!({KEEP_DAILY: "3", KEEP_WEEKLY: "many"}), &json!({}));
+    let resolved = resolve_schedule(&claim("a", &json!({KEEP_DAILY: "0"})), Some(&namespace), Some(site));
+    assert_eq!(resolved, Some(Schedule { keep_daily: 0, keep_weekly: MAX_KEEP, ..site }));
+}
+
+#[test]
 fn ephemeral_claim_inherits_no_schedule() {
-    let site = Some(Schedule { every_seconds: 60, keep: 1 });
+    let site = Some(Schedule::new(60, 1));
     let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "1", "controller": true}]);
     for (annotations, expected) in [(json!({}), None), (json!({EVERY: "1m"}), site)] {
         let mut claim = claim("a", &annotations);
@@ -147,19 +159,20 @@ fn only_a_new_command_or_container_is_a_change() {
     }
 }
 
-/// Returns a scheduled backup of claims that is `age` seconds old, which is also its ID.
+/// Returns a scheduled backup of claims that is `age` hours old, which is also its ID.
 fn backup(age: i64, claims: &[&str]) -> BackupSnapshot {
     let volume = |claim: &&str| BackedUpVolume {
         claim: (*claim).to_owned(),
         directory: format!("pvc-{claim}"),
         requested_bytes: 1,
-        class: None,
+        ..BackedUpVolume::default()
     };
     BackupSnapshot {
         id: age.to_string(),
-        time: NOW - age,
+        time: NOW - age * HOUR,
         is_scheduled: true,
         volumes: claims.iter().map(volume).collect(),
+        ..BackupSnapshot::default()
     }
 }
 
@@ -195,6 +208,15 @@ fn manual_backups_and_those_of_an_earlier_volume_stay() {
 }
 
 #[test]
+fn backups_of_another_cluster_neither_expire_nor_displace_any() {
+    // A restored site has the volumes of the original, which still runs.
+    let mut backups = [4, 3, 2, 1].map(|age| backup(age, &["one"]));
+    backups[0].is_foreign = true;
+    backups[3].is_foreign = true;
+    assert_eq!(expired(&backups, None), ["3"]);
+}
+
+#[test]
 fn wrong_clock_does_not_expire_the_new_backup() {
     let backups = [-9000, -8000, 1, 2, 9000].map(|age| backup(age, &["two"]));
     assert_eq!(expired(&backups, Some("1")), ["9000"]);
@@ -206,7 +228,7 @@ proptest! {
 
     #[test]
     fn accepted_schedule_is_within_the_limits(every in "[0-9dhms +é-]{0,8}", keep in "[0-9 +-]{0,5}") {
-        let settings = ScheduleSettings::parse(Some(&every), Some(&keep));
+        let settings = ScheduleSettings::parse(|key| Some(if key == EVERY { every.as_str() } else { keep.as_str() }));
         match settings.every {
             Some(Interval::Seconds(seconds)) => {
                 prop_assert!((MIN_INTERVAL_SECONDS..=MAX_INTERVAL_SECONDS).contains(&seconds));

@@ -21,8 +21,8 @@ use quorate_proto::{
 
 pub use self::{
     claims::{
-        ClaimData, check_imports, check_node, check_target, claim_data, common_node, live_node, serving_node,
-        with_shared_claims,
+        ClaimData, check_imports, check_node, check_not_terminating, check_target, claim_data, common_node, live_node,
+        serving_node, with_shared_claims,
     },
     error::CreateError,
     hold::{Hold, held_reason},
@@ -30,7 +30,7 @@ pub use self::{
     replicas::{check_migration, only_current_copy_on, replication_of, switch_target},
 };
 use super::{Action, NodeRef, Operation, OperationVolume};
-use crate::{backup_target::BackupTarget, persistent_volume, volume_space};
+use crate::{backup_target::BackupTarget, persistent_volume, volume_backup::restores, volume_space};
 
 mod claims;
 mod error;
@@ -88,6 +88,7 @@ impl NewOperation {
         let source = common_node(snapshot, &named)?;
         check_node(&source.object)?;
         let claims = with_shared_claims(snapshot, &named, &source.object)?;
+        check_not_terminating(&claims)?;
         let mut target = None;
         if let Some(name) = node {
             let found = snapshot.find(&NODES, None, name);
@@ -119,6 +120,7 @@ impl NewOperation {
         force: bool,
     ) -> Result<Operation, CreateError> {
         let claims = find_claims(snapshot, namespace, claims)?;
+        check_not_terminating(&claims)?;
         let node = common_node(snapshot, &claims)?;
         check_node(&node.object)?;
         check_migration(snapshot, &claims, &node.object, class)?;
@@ -149,8 +151,8 @@ impl NewOperation {
         self.finish(snapshot, Some(namespace), Action::Backup { is_scheduled }, volumes)
     }
 
-    /// Constructs the restore of claims, which may be new, unbound or lost. `backup` is the ID of a
-    /// backup or its start, and `None` selects the latest.
+    /// Constructs the restore of claims, which may be new, unbound or lost. `backup` is the full ID of the
+    /// backup.
     ///
     /// # Errors
     /// Fails if there is no backup target, or if the claims cannot be on one node of the built-in class.
@@ -159,7 +161,7 @@ impl NewOperation {
         snapshot: &Snapshot,
         namespace: &str,
         claims: &[RestoredClaim<'_>],
-        backup: Option<String>,
+        backup: String,
         force: bool,
     ) -> Result<Operation, CreateError> {
         require_backup_target(snapshot)?;
@@ -169,6 +171,7 @@ impl NewOperation {
             if volumes.iter().any(|volume| volume.claim == claim.name()) {
                 continue;
             }
+            check_not_terminating(&[claim])?;
             if matches!(claim_data(snapshot, claim)?, ClaimData::Present { .. }) {
                 with_data.push(claim);
             }
@@ -182,7 +185,75 @@ impl NewOperation {
             check_replaceable_pods(snapshot, &with_data, force)?;
         }
         let operation = self.finish(snapshot, Some(namespace), Action::Restore { force, minimum_nodes: 0 }, volumes)?;
-        Ok(Operation { snapshot: backup, ..operation })
+        Ok(Operation { snapshot: Some(backup), ..operation })
+    }
+
+    /// Constructs the restore that brings back the data which the restore `undone` has replaced.
+    ///
+    /// # Errors
+    /// Fails if that has replaced no data of a claim, or if the claim is on another node now.
+    pub fn undo(
+        self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        claims: &[String],
+        undone: &str,
+        force: bool,
+    ) -> Result<Operation, CreateError> {
+        let claims = find_claims(snapshot, namespace, claims)?;
+        check_not_terminating(&claims)?;
+        check_undo(snapshot, &claims, undone)?;
+        check_replaceable_pods(snapshot, &claims, force)?;
+        let volumes = claims.into_iter().map(operation_volume).collect();
+        let operation = self.finish(snapshot, Some(namespace), Action::Restore { force, minimum_nodes: 0 }, volumes)?;
+        Ok(Operation { undoes: Some(undone.to_owned()), ..operation })
+    }
+
+    /// Constructs the test restore of claims from the backup with the full ID `backup`.
+    ///
+    /// # Errors
+    /// Fails if there is no backup target, or if the claims are not on one node.
+    pub fn test_restore(
+        self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        claims: &[String],
+        backup: &str,
+    ) -> Result<Operation, CreateError> {
+        require_backup_target(snapshot)?;
+        let claims = find_claims(snapshot, namespace, claims)?;
+        check_verified_backups(snapshot, Some(&common_node(snapshot, &claims)?.object))?;
+        let volumes = claims.into_iter().map(operation_volume).collect();
+        let operation = self.finish(snapshot, Some(namespace), Action::TestRestore, volumes)?;
+        Ok(Operation { snapshot: Some(backup.to_owned()), ..operation })
+    }
+
+    /// Constructs the check of a namespace's repository, or with `None` the site's.
+    ///
+    /// # Errors
+    /// Fails if there is no backup target, or if such a check is unfinished.
+    pub fn verify(self, snapshot: &Snapshot, namespace: Option<&str>) -> Result<Operation, CreateError> {
+        require_backup_target(snapshot)?;
+        check_verified_backups(snapshot, None)?;
+        self.finish(snapshot, namespace, Action::Verify, Vec::new())
+    }
+
+    /// Constructs the deletion of the backup whose ID starts with `backup`, in a namespace's repository or with
+    /// `None` the site's.
+    ///
+    /// # Errors
+    /// Fails if there is no backup target.
+    pub fn delete_backup(
+        self,
+        snapshot: &Snapshot,
+        namespace: Option<&str>,
+        backup: &str,
+        force: bool,
+    ) -> Result<Operation, CreateError> {
+        require_backup_target(snapshot)?;
+        check_verified_backups(snapshot, None)?;
+        let operation = self.finish(snapshot, namespace, Action::DeleteBackup { force }, Vec::new())?;
+        Ok(Operation { snapshot: Some(backup.to_ascii_lowercase()), ..operation })
     }
 
     /// Constructs the operation that fills an unbound claim from the claim `source`.
@@ -242,11 +313,8 @@ pub fn operation_volume(claim: &Object) -> OperationVolume {
     OperationVolume {
         claim: claim.name().to_owned(),
         claim_uid: claim.uid().to_owned(),
-        volume: None,
         requested_bytes: volume_space::requested_bytes(claim),
-        restore_from: None,
-        slot: None,
-        class: None,
+        ..OperationVolume::default()
     }
 }
 
@@ -271,6 +339,38 @@ pub fn move_away_from(snapshot: &Snapshot, node: &Object) -> Option<Operation> {
         };
         is_source && matches!(operation.action, Action::Move { .. })
     })
+}
+
+/// Checks that all members, and the node that has a part in an operation, know [`Capability::VerifiedBackups`].
+///
+/// # Errors
+/// Fails with a node that runs an older release.
+pub fn check_verified_backups(snapshot: &Snapshot, node: Option<&Object>) -> Result<(), CreateError> {
+    let old_node = node.filter(|node| !node.supports(Capability::VerifiedBackups)).map(Object::name);
+    match old_node.or_else(|| feature_gate::member_without(snapshot, Capability::VerifiedBackups)) {
+        Some(node) => Err(CreateError::NoVerifiedBackups { node: node.to_owned() }),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the node of the claims may have the data which the restore `undone` has replaced.
+///
+/// # Errors
+/// Fails if that has replaced no data of a claim, or if the claim is lost or on another node now.
+pub fn check_undo(snapshot: &Snapshot, claims: &[&Object], undone: &str) -> Result<(), CreateError> {
+    let node = &common_node(snapshot, claims)?.object;
+    check_verified_backups(snapshot, Some(node))?;
+    for claim in claims {
+        let restore = restores::read(claim)?.into_iter().find(|restore| restore.operation == undone);
+        let Some(replaced_on) = restore.and_then(|restore| restore.replaced_on) else {
+            return Err(CreateError::NothingReplaced { claim: claim.name().to_owned(), id: undone.to_owned() });
+        };
+        // A replicated volume takes the replaced data along.
+        if replaced_on != node.name() && replication_of(snapshot, claim).is_none() {
+            return Err(CreateError::ReplacedElsewhere { claim: claim.name().to_owned(), node: replaced_on });
+        }
+    }
+    Ok(())
 }
 
 fn require_backup_target(snapshot: &Snapshot) -> Result<(), CreateError> {
@@ -314,7 +414,7 @@ fn repeats(new: &Operation, other: &Operation) -> bool {
         // Retention would delete the scheduled backup, and it may predate the user's last change.
         (Action::Backup { is_scheduled: false }, Action::Backup { is_scheduled: true })
         | (Action::SiteBackup { is_scheduled: false }, Action::SiteBackup { is_scheduled: true }) => false,
-        (Action::SiteBackup { .. }, _) => true,
+        (Action::SiteBackup { .. } | Action::Verify, _) => true,
         _ => new.volumes.iter().any(|own| other.volumes.iter().any(|volume| volume.claim_uid == own.claim_uid)),
     }
 }

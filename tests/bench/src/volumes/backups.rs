@@ -2,7 +2,7 @@
 //!
 //! A first backup includes the creation of its repository on both sides.
 
-use std::{fs, path::Path, process::Command};
+use std::fs;
 
 use quorate_bench::measure::{
     report::{Report, Target},
@@ -12,16 +12,8 @@ use quorate_tests::{e2e::cluster::DevCluster, error::BoxError};
 
 use crate::data::{self, Cost, Costs, Shape};
 
-#[expect(clippy::disallowed_methods, reason = "a benchmark controls its own processes")]
 pub(crate) fn compare(cluster: &DevCluster, pairs: u32, report: &mut Report) -> Result<(), BoxError> {
-    let (target, plain) = (cluster.directory().join("target"), cluster.directory().join("plain"));
-    fs::create_dir(&target)?;
-    fs::write(cluster.directory().join("password"), "benchmark password")?;
-    let _ = cluster.run_ok(&format!("volume target set {} --password-file password", target.display()));
-    let restic = |arguments: &[&str], volume: Option<&Path>| {
-        let mut command = cluster.isolate(Command::new("restic"));
-        data::run(command.args(["--repo", "plain", "--password-file", "password"]).args(arguments).args(volume));
-    };
+    let (target, plain) = (data::set_target(cluster)?, cluster.directory().join("plain"));
     let (mut first, mut incremental) = (Costs::default(), Costs::default());
     for pair in 0..pairs {
         let namespace = format!("backup-{pair}");
@@ -38,9 +30,9 @@ pub(crate) fn compare(cluster: &DevCluster, pairs: u32, report: &mut Report) -> 
                         return Ok(());
                     }
                     if is_first {
-                        restic(&["init"], None);
+                        data::restic(cluster, &["init"], None);
                     }
-                    restic(&["backup"], Some(&volume));
+                    data::restic(cluster, &["backup"], Some(&volume));
                     Ok(())
                 })?;
             }

@@ -104,6 +104,30 @@ pub(crate) fn run(command: &mut Command) {
     let _ = CommandOutput::capture(command, b"").expect_success();
 }
 
+/// Makes a directory the cluster's backup target, and returns it.
+pub(crate) fn set_target(cluster: &DevCluster) -> io::Result<PathBuf> {
+    let target = cluster.directory().join("target");
+    if !target.try_exists()? {
+        fs::create_dir(&target)?;
+        fs::write(cluster.directory().join("password"), "benchmark password")?;
+        let _ = cluster.run_ok(&format!("volume target set {} --password-file password", target.display()));
+    }
+    Ok(target)
+}
+
+/// Runs restic on the repository `plain` in the cluster's directory, with the password of [`set_target`].
+#[expect(clippy::disallowed_methods, reason = "a benchmark controls its own processes")]
+pub(crate) fn restic(cluster: &DevCluster, arguments: &[&str], volume: Option<&Path>) {
+    let mut command = cluster.isolate(Command::new("restic"));
+    run(command.args(["--repo", "plain", "--password-file", "password"]).args(arguments).args(volume));
+}
+
+/// Copies the contents of a volume with plain `rsync -a`.
+#[expect(clippy::disallowed_methods, reason = "a benchmark controls its own processes")]
+pub(crate) fn rsync(volume: &Path, copy: &Path) {
+    run(Command::new("rsync").arg("-a").arg(volume.join("")).arg(copy));
+}
+
 /// The cost of one run, in seconds.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Cost {

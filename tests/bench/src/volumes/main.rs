@@ -5,8 +5,11 @@
 
 mod backups;
 mod data;
+mod freeze;
+mod many_files;
 mod memory;
 mod moves;
+mod process_tree;
 
 use std::process::ExitCode;
 
@@ -14,7 +17,7 @@ use quorate_bench::measure::{machine, parts::PartSelection, report::Report};
 use quorate_tests::{e2e::cluster::DevCluster, error::BoxError, launch, progress::print_progress};
 
 const USAGE: &str = "usage: bench-volumes [--only NAME,NAME...] [--pairs N]\n\
-    --only         Run only these parts: move, backup, memory\n\
+    --only         Run only these parts: move, backup, memory, scaling, overhead, freeze\n\
     --pairs        Set the number of measurement pairs";
 
 struct Plan {
@@ -23,7 +26,8 @@ struct Plan {
 }
 
 fn parse_args(mut args: impl Iterator<Item = String>) -> Result<Plan, String> {
-    let mut plan = Plan { parts: PartSelection::new(&["memory", "move", "backup"]), pairs: 3 };
+    let parts = PartSelection::new(&["memory", "move", "backup", "scaling", "overhead", "freeze"]);
+    let mut plan = Plan { parts, pairs: 3 };
     while let Some(word) = args.next() {
         let mut value = || args.next().ok_or(format!("{word} needs a value"));
         match word.as_str() {
@@ -56,8 +60,14 @@ fn run(plan: &Plan) -> Result<(), BoxError> {
     cluster.load_images();
     print_progress(&format!("{}, load {:.2}", launch::version()?, machine::load()));
     let mut report = Report::against("by hand");
-    for part in plan.parts.selected() {
+    let parts = plan.parts.selected();
+    let rows = many_files::Rows { has_scaling: parts.contains(&"scaling"), has_overhead: parts.contains(&"overhead") };
+    for part in parts {
         match part {
+            // Both parts use the same runs.
+            "scaling" if rows.has_overhead => continue,
+            "scaling" | "overhead" => many_files::compare(&cluster, rows, plan.pairs, &mut report)?,
+            "freeze" => freeze::compare(&cluster, plan.pairs, &mut report)?,
             "move" => moves::compare(&cluster, plan.pairs, &mut report)?,
             "backup" => backups::compare(&cluster, plan.pairs, &mut report)?,
             _ => memory::measure(&cluster, &mut report)?,

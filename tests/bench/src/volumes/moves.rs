@@ -47,7 +47,7 @@ pub(crate) fn compare(cluster: &DevCluster, pairs: u32, report: &mut Report) -> 
     Ok(())
 }
 
-fn other_node(place: &Place) -> &'static str {
+pub(crate) fn other_node(place: &Place) -> &'static str {
     if place.node == "n1" { "n2" } else { "n1" }
 }
 

@@ -3,7 +3,7 @@
 use quorate_proto::{
     ids::RequestId,
     kv::txn::Document,
-    rpc::volume::{Intent, Schedule, SecretDocument, TargetSettings, VolumeRequest},
+    rpc::volume::{BasicSchedule, Intent, Schedule, SecretDocument, TargetSettings, VolumeRequest},
 };
 
 use super::Golden;
@@ -17,7 +17,18 @@ fn volume_request_encoding_is_stable() {
     let target = TargetSettings { location: text("/backups"), credentials: SecretDocument(Document("{}".into())) };
     let promote =
         VolumeRequest::Promote { request, namespace: text("shop"), claim: text("db"), node: text("n2"), dry_run: true };
-    let schedule = Schedule { every_seconds: 3600, keep: 300 };
+    let schedule = BasicSchedule { every_seconds: 3600, keep: 300 };
+    let full = Schedule {
+        every_seconds: 3600,
+        keep: 300,
+        keep_daily: 7,
+        keep_weekly: 4,
+        keep_monthly: 12,
+        verify_bytes: 256 << 20,
+    };
+    let delete = VolumeRequest::DeleteBackup { request, namespace: Some(text("shop")), id: text("0f"), force: true };
+    let restore_objects =
+        VolumeRequest::RestoreObjects { request, namespace: text("shop"), snapshot: Some(text("0f")), dry_run: true };
     golden.variants(
         "volume-request",
         &[
@@ -31,6 +42,11 @@ fn volume_request_encoding_is_stable() {
             ("set-schedule", VolumeRequest::SetSchedule { request, schedule: Some(schedule) }),
             ("back-up-site", VolumeRequest::BackUpSite { request }),
             ("promote", promote),
+            ("set-full-schedule", VolumeRequest::SetFullSchedule { request, schedule: full }),
+            ("reset-target", VolumeRequest::ResetTarget { request }),
+            ("verify", VolumeRequest::Verify { request, namespace: Some(text("shop")) }),
+            ("delete-backup", delete),
+            ("restore-objects", restore_objects),
         ],
     );
     golden.variants(
@@ -40,6 +56,8 @@ fn volume_request_encoding_is_stable() {
             ("backup", Intent::Backup),
             ("restore", Intent::Restore { snapshot: Some(text("0f")), from: Some(text("old")), force: true }),
             ("migrate", Intent::Migrate { class: text("replicated"), force: true }),
+            ("undo", Intent::Undo { operation: text("a1"), force: true }),
+            ("test-restore", Intent::TestRestore { snapshot: Some(text("0f")) }),
         ],
     );
     golden.close();

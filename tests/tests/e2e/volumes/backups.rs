@@ -19,7 +19,7 @@ fn files_are_restored_in_place_to_a_new_claim_and_by_plain_restic() {
     let cluster = DevCluster::single_node();
     cluster.load_images();
     let expected = files::deploy_filled(&cluster, "files");
-    cluster.run("volume backup files").assert_error(1, &["volume target set"]);
+    cluster.run("volume backup files").assert_error(1, &["backup setup"]);
     let target = set_directory_target(&cluster);
     let mistyped = format!("volume target set {}/share --password-file password", target.display());
     cluster.run(&mistyped).assert_error(1, &["mount or create the directory"]);
@@ -69,9 +69,15 @@ fn tenant_reaches_only_its_own_backups_and_sees_their_failures() {
     let config = cluster.directory().join("tenant");
     let as_tenant = |args: &str| CommandOutput::capture(cluster.command(args).env("XDG_CONFIG_HOME", &config), b"");
     assert_eq!(as_tenant("volume snapshots -n lab -o json").expect_success().trim(), "[]");
-    for args in
-        ["snapshots -n default", "backup files -n default", "restore copy --from files -n default", "target remove"]
-    {
+    for args in [
+        "snapshots -n default",
+        "backup files -n default",
+        "restore copy --from files -n default",
+        "verify -n default",
+        "verify --site",
+        "target reset --yes",
+        "target remove",
+    ] {
         as_tenant(&format!("volume {args}")).assert_error_hint_optional(1, &["forbidden"]);
     }
     as_tenant("volume restore files -n lab").assert_error_hint_optional(1, &["no backup"]);

@@ -50,6 +50,29 @@ find . -type f -printf '%p %T@\n' -exec md5sum {} + | sort | cat -v
 python3 -c 'import os; print(os.getxattr("random", "user.origin"))'
 "#;
 
+/// Gives the root a default ACL, which the existing files must not inherit in a copy. The user 10 is a line feed.
+const ADD_ATTRIBUTES: &str = r#"
+python3 - <<'END'
+import os, struct
+entries = [(1, 7, -1), (2, 6, 10), (4, 0, -1), (16, 6, -1), (32, 0, -1)]
+acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+os.setxattr(".", "system.posix_acl_default", acl)
+os.setxattr(".", "user.root", b"\0\n\xff")
+os.setxattr("private/file", "system.posix_acl_access", acl)
+os.setxattr("random", "trusted.note", b"of the host")
+END
+"#;
+
+const DESCRIBE_ATTRIBUTES: &str = r#"
+python3 - <<'END'
+import os
+for path in [".", "empty", "hard-link", "pipe", "private", "private/file", "random"]:
+    names = sorted(name for name in os.listxattr(path) if not name.startswith("security."))
+    for name in names:
+        print(path, name, os.getxattr(path, name))
+END
+"#;
+
 /// Deploys a claim with further fields in its spec, and waits for its pod.
 pub(super) fn deploy(cluster: &DevCluster, claim: &str, fields: &str) {
     apply(cluster, claim, fields);
@@ -76,6 +99,17 @@ pub(super) fn deploy_filled(cluster: &DevCluster, claim: &str) -> String {
 /// Returns the names, attributes and digests of the files in a directory.
 pub(super) fn describe(volume: &Path) -> String {
     shell(volume, DESCRIBE)
+}
+
+/// Adds ACLs and attributes to a filled volume. Returns the description of those that a pod could have set.
+pub(super) fn add_attributes(volume: &Path) -> String {
+    shell(volume, ADD_ATTRIBUTES);
+    let described = describe_attributes(volume);
+    described.split_inclusive('\n').filter(|line| !line.contains(" trusted.")).collect()
+}
+
+pub(super) fn describe_attributes(volume: &Path) -> String {
+    shell(volume, DESCRIBE_ATTRIBUTES)
 }
 
 pub(super) fn assert_sparse(volume: &Path) {

@@ -10,7 +10,7 @@ use quorate_tests::e2e::{
 use super::{
     directory, directory_on, files, last_operation,
     ledger::{CLAIM, LOG_CLAIM, Ledger},
-    node_of, power_cycle, shell, summary, wait_for_operations,
+    node_of, power_cycle, set_directory_target, shell, summary, wait_for_operations,
 };
 
 fn other_host(host: &str) -> &'static str {
@@ -50,12 +50,14 @@ fn files_keep_their_attributes_in_moves_clones_and_archives() {
     assert_eq!(files::describe(&directory(&cluster, "clone")), expected);
     assert!(summary(&cluster, "clone")["usedBytes"].as_u64().unwrap() > 3 << 20);
 
+    let attributes = files::add_attributes(&directory(&cluster, "files"));
     let _ = cluster.run_ok("volume export files files.tar");
     cluster.apply(
         "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: imported}, \
          spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}",
     );
-    let _ = cluster.run_ok("volume import imported files.tar");
+    let import = cluster.run("volume import imported files.tar");
+    assert!(import.code == Some(0) && import.stderr.contains("kept: trusted.note, first on ./random"), "{import}");
     power_cycle(&cluster, &node_of(&cluster, "imported"));
     let imported = directory(&cluster, "imported");
     assert_eq!(shell(&imported, "stat -c '%u %h' private/file"), "1234 2\n");
@@ -63,7 +65,48 @@ fn files_keep_their_attributes_in_moves_clones_and_archives() {
         fs::read(imported.join("random")).unwrap(),
         fs::read(directory(&cluster, "files").join("random")).unwrap()
     );
+    assert_eq!(files::describe_attributes(&imported), attributes);
     cluster.run("volume import imported files.tar").assert_error(1, &["--force"]);
+
+    // Its pod keeps the claim.
+    files::wait_for_pod(&cluster, "files");
+    let _ = cluster.run_ok("delete pvc files --wait=false");
+    cluster.run("volume import files files.tar --force").assert_error_hint_optional(1, &["being deleted"]);
+    let _ = cluster.run_ok("volume export files exported");
+    assert_eq!(files::describe_attributes(&cluster.directory().join("exported")), attributes);
+    let _ = cluster.run_ok("delete deployment files clone");
+
+    let _ = cluster.run_ok("volume import imported exported --force");
+    assert_eq!(files::describe_attributes(&imported), attributes);
+    check_drain_of_retained_volume(&cluster, "imported");
+}
+
+/// Deletes a claim but retains its volume, and drains the volume's node.
+fn check_drain_of_retained_volume(cluster: &DevCluster, claim: &str) {
+    let source = node_of(cluster, claim);
+    let expected = files::describe(&directory(cluster, claim));
+    let name = summary(cluster, claim)["volume"].as_str().unwrap().to_owned();
+    let _ = cluster.run_ok(&format!(r#"patch pv {name} -p {{"spec":{{"persistentVolumeReclaimPolicy":"Retain"}}}}"#));
+    let _ = cluster.run_ok(&format!("delete pvc {claim}"));
+    let released = || {
+        wait_for("the volume to be released", WAIT_TIMEOUT, || {
+            let volume = cluster.json(&format!("get pv {name}"))?;
+            ensure(volume["status"]["phase"] == "Released", volume.to_string())?;
+            Ok(volume)
+        })
+    };
+    let before = released();
+
+    let _ = cluster.run_ok(&format!("drain {source} --move-volumes"));
+    let after = released();
+    for field in ["claimRef", "persistentVolumeReclaimPolicy"] {
+        assert_eq!(after["spec"][field], before["spec"][field]);
+    }
+    let target = after.pointer("/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0");
+    let target = target.unwrap().as_str().unwrap();
+    assert_ne!(target, source);
+    assert_eq!(files::describe(&cluster.data_dir(target).join("pods/volumes").join(&name)), expected);
+    assert!(!cluster.run_ok("get pvc -n kube-system").contains(&name));
 }
 
 #[test]
@@ -84,11 +127,24 @@ fn drain_moves_a_database_with_all_acknowledged_commits() {
     let _ = cluster.run_ok(&format!("uncordon {source}"));
     let _ = cluster.run_ok(&format!("node demote {source}"));
     let _ = cluster.run_ok(&format!("wait node/{source} --for condition=Ready --timeout 120s"));
-    for node in [&source, &target] {
+    let move_to = |node: &str| {
         let _ = cluster.run_ok(&format!("volume move {CLAIM} {node} --timeout 180s"));
-        assert_eq!(node_of(&cluster, CLAIM), *node);
+        assert_eq!(node_of(&cluster, CLAIM), node);
         ledger.check();
+    };
+    move_to(&source);
+
+    // It also writes backups and tests their restore, with only the namespace's password.
+    set_directory_target(&cluster);
+    let _ = cluster.run_ok(&format!("volume backup {CLAIM}"));
+    let _ = cluster.run_ok(&format!("volume verify {CLAIM} --restore"));
+    let operations = cluster.json("volume operations").unwrap();
+    for action in ["Backup", "TestRestore"] {
+        let operation = operations.as_array().unwrap().iter().find(|operation| operation["action"] == action);
+        assert_eq!(operation.unwrap()["node"], source.as_str(), "{operations}");
     }
+    assert!(summary(&cluster, CLAIM)["lastVerified"].is_i64());
+    move_to(&target);
 }
 
 #[test]

@@ -47,6 +47,8 @@ fn start_cluster() -> DevCluster {
 fn check_round_trip(cluster: &DevCluster) {
     let expected = files::deploy_filled(cluster, "files");
     let _ = cluster.run_ok("volume backup files");
+    let verified = cluster.run_ok("volume verify --restore");
+    assert!(verified.contains("verified") && verified.contains("passed a test restore"), "{verified}");
     let _ = cluster.run_ok("volume restore copy --from files");
     assert_eq!(files::describe(&directory(cluster, "copy")), expected);
     assert!(cluster.directory().join("served/bucket/namespaces/default/config").exists());

@@ -19,7 +19,8 @@ fn one_command_rebuilds_objects_images_and_volumes_on_new_hosts() {
     let ledger = Ledger::start(&cluster);
     let target = set_directory_target(&cluster);
     let before = ledger.acknowledged();
-    let _ = cluster.run_ok("site backup");
+    let saved = cluster.run("site backup");
+    assert!(saved.code == Some(0) && saved.stdout.contains("The site is backed up"), "{saved}");
     ledger.check();
     let all = ledger.finish();
 
@@ -35,7 +36,11 @@ fn one_command_rebuilds_objects_images_and_volumes_on_new_hosts() {
         machine.succeed(&format!("quorate join --service {} {}", token.trim(), machine.flags));
     }
     // Repeated, the command follows the restore that is under way.
-    first.succeed(&format!("{restore} --timeout 5m"));
+    let restored = first.succeed(&format!("{restore} --timeout 5m"));
+    assert!(restored.contains("The site is restored."), "{restored}");
+    // The new cluster has another ID, and the volumes of the old one.
+    let backups = first.succeed(&format!("quorate volume snapshots {}", ledger::CLAIM));
+    assert!(backups.contains("this volume in cluster"), "{backups}");
 
     ledger::check_restored(&before, &all);
     assert_eq!(first.succeed("quorate get secret token -o 'jsonpath={.data.key}' | base64 -d"), "value");

@@ -27,8 +27,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const REPEAT_HINT: &str = "the cluster keeps trying; run the same command again to wait for it";
 
-/// Waits until the volumes and images of the plan are restored.
-pub(super) async fn run(session: &mut Session<'_>, plan: &SitePlan, wait: OperationWaitArgs) -> Result<(), CliError> {
+/// Waits until the volumes and images of the plan are restored. It removes the undecided claims from the plan that
+/// the user has since restored or deleted.
+pub(super) async fn run(
+    session: &mut Session<'_>,
+    plan: &mut SitePlan,
+    wait: OperationWaitArgs,
+) -> Result<(), CliError> {
     let deadline = follower::deadline(wait.timeout);
     let request = VolumeRequest::Operations { namespace: None, id: None };
     let mut operations: Vec<OperationStatus> = volumes::request(&session.client, request, RESTORE_FAILED).await?;
@@ -42,7 +47,12 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &SitePlan, wait: Operat
     }
     let mut errors = match followed {
         // The record of a restore that failed before this command may have expired.
-        Ok(()) => unrestored_claims(&session.client, plan).await?,
+        Ok(()) => {
+            let request = VolumeRequest::List { namespace: None };
+            let list: VolumeList = volumes::request(&session.client, request, RESTORE_FAILED).await?;
+            plan.undecided_claims.retain(|name, _| awaits_choice(&list, name));
+            unrestored_claims(list, plan)
+        }
         // Some restores have failed, and all have ended.
         Err(CliError::Api(errors)) if errors.iter().all(|error| error.reason == Reason::Conflict) => {
             errors.into_iter().map(|error| error.hint("repeat it with `quorate volume restore`")).collect()
@@ -57,16 +67,29 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &SitePlan, wait: Operat
             errors.push(error.hint(REPEAT_HINT));
         }
     }
+    if !plan.undecided_claims.is_empty() {
+        let names: Vec<&str> = plan.undecided_claims.keys().map(String::as_str).collect();
+        let because = format!("these claims have no data until you choose their backups: {}", names.join(", "));
+        let hint = "run the `quorate volume restore` command that the warning gives for each";
+        errors.push(ApiError::new(Reason::Conflict, RESTORE_FAILED, because).hint(hint));
+    }
     CliError::if_any(errors)?;
     let claims: usize = plan.restores.iter().map(|restore| restore.claims.len()).sum();
-    writeln!(session.console.out, "The site is restored. Volumes: {claims}. Images: {}.", plan.images.len())?;
+    let is_complete = plan.lost_claims.is_empty() && plan.lost_images.is_empty() && plan.unprotected.is_empty();
+    let result =
+        if is_complete { "The site is restored." } else { "The restore has ended, without what the warnings name." };
+    writeln!(session.console.out, "{result} Volumes: {claims}. Images: {}.", plan.images.len())?;
     Ok(())
 }
 
+/// Returns whether the claim `NAMESPACE/NAME` exists and has no data.
+fn awaits_choice(list: &VolumeList, name: &str) -> bool {
+    let claim = list.items.iter().find(|claim| format!("{}/{}", claim.namespace, claim.claim) == name);
+    claim.is_some_and(|claim| claim.copies == 0)
+}
+
 /// Returns an error for each claim of the plan that exists and still has no data.
-async fn unrestored_claims(client: &Client, plan: &SitePlan) -> Result<Vec<ApiError>, ApiError> {
-    let mut claims: VolumeList =
-        volumes::request(client, VolumeRequest::List { namespace: None }, RESTORE_FAILED).await?;
+fn unrestored_claims(mut claims: VolumeList, plan: &SitePlan) -> Vec<ApiError> {
     claims.items.retain(|claim| claim.phase != "Bound" || claim.operation.as_deref() == Some("Restore"));
     let mut errors = Vec::new();
     for claim in claims.items {
@@ -77,7 +100,7 @@ async fn unrestored_claims(client: &Client, plan: &SitePlan) -> Result<Vec<ApiEr
             errors.push(ApiError::new(Reason::Conflict, RESTORE_FAILED, because).hint(hint));
         }
     }
-    Ok(errors)
+    errors
 }
 
 async fn wait_for_images(

@@ -3,36 +3,37 @@
 use std::io;
 
 use quorate_client::output::{self, Console, short_backup_id};
+use quorate_commands::volume::format;
 use quorate_node::recovery::backup::RestoreTarget;
 use quorate_operations::site::{catalog::SiteBackup, plan::SitePlan};
+use quorate_proto::clock::Timestamp;
 
-use crate::commands::site::target::time_text;
-
-/// Names the selected backup, and warns if the target also has those of another cluster.
-pub(super) fn print_choice(selected: &SiteBackup, backups: &[SiteBackup], console: &mut Console<'_>) -> io::Result<()> {
-    writeln!(console.out, "Selected site backup {} of {}.", short_backup_id(&selected.id), time_text(selected.time))?;
-    if backups.iter().any(|backup| backup.cluster != selected.cluster) {
-        writeln!(
-            console.err,
-            "warning: the target has backups of several clusters; `quorate site snapshots` lists them"
-        )?;
-    }
-    Ok(())
+/// Names the selected backup.
+pub(super) fn print_choice(selected: &SiteBackup, now: Timestamp, console: &mut Console<'_>) -> io::Result<()> {
+    let id = short_backup_id(&selected.id);
+    let time = format::timestamp(selected.time);
+    let size_and_age = format::size_and_age(selected.bytes, selected.time, now);
+    writeln!(console.out, "Selected site backup {id} of {time} ({size_and_age}, of cluster {:.8}).", selected.cluster)
 }
 
 /// Prints the volumes and images that are restored.
 pub(super) fn print_plan(plan: &SitePlan, console: &mut Console<'_>) -> io::Result<()> {
     let mut rows = Vec::new();
     for restore in &plan.restores {
-        let backup = short_backup_id(&restore.snapshot);
         for claim in &restore.claims {
-            rows.push(vec![restore.namespace.clone(), claim.clone(), backup.to_owned(), time_text(restore.time)]);
+            rows.push(vec![
+                restore.namespace.clone(),
+                claim.clone(),
+                short_backup_id(&restore.snapshot).to_owned(),
+                format::timestamp(restore.time),
+                format::backup_size(restore.bytes),
+            ]);
         }
     }
     writeln!(console.out, "\nImages to restore:   {}", plan.images.len())?;
     writeln!(console.out, "Volumes to restore:  {}\n", rows.len())?;
     if !plan.restores.is_empty() {
-        output::table(&["NAMESPACE", "CLAIM", "BACKUP", "TIME"], rows, console.out)?;
+        output::table(&["NAMESPACE", "CLAIM", "BACKUP", "TIME", "SIZE"], rows, console.out)?;
         writeln!(console.out)?;
     }
     Ok(())
@@ -56,11 +57,25 @@ pub(super) fn print_next_steps(node: &RestoreTarget, dry_run: bool, console: &mu
 
 /// Prints what the restored site lacks.
 pub(super) fn print_warnings(plan: &SitePlan, console: &mut Console<'_>) -> io::Result<()> {
+    for (claim, reason) in &plan.undecided_claims {
+        let arguments = match claim.split_once('/') {
+            Some((namespace, name)) => format!("{name} -n {namespace}"),
+            None => claim.clone(),
+        };
+        writeln!(
+            console.err,
+            "warning: claim {claim} is not restored, because {reason}; choose a backup from `quorate volume snapshots \
+             {arguments}`, and run `quorate volume restore {arguments} --snapshot ID`"
+        )?;
+    }
     for claim in &plan.lost_claims {
         writeln!(console.err, "warning: claim {claim} has no backup, so it stays Lost and its pods wait")?;
     }
     for image in &plan.lost_images {
         writeln!(console.err, "warning: image {image} is not in the backup; load it again with `quorate image load`")?;
+    }
+    for data in &plan.unprotected {
+        writeln!(console.err, "warning: the backup does not include {data}")?;
     }
     if !plan.resumes_schedules {
         writeln!(

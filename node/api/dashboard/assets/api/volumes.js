@@ -15,14 +15,35 @@ import { json } from "./client.js";
  * @property {number} copies
  * @property {{node: string, state: string, isServing: boolean, waiting: string | null}[]} [replicas]
  * @property {number | null} lastBackup
- * @property {{everySeconds: number, keep: number} | null} schedule
+ * @property {number | null} [lastVerified] A node of release 0.3 sends none of these three.
+ * @property {boolean} [isPartlyVerified]
+ * @property {string | null} [verificationError]
+ * @property {{everySeconds: number, keep: number, keepDaily?: number, keepWeekly?: number, keepMonthly?: number} | null} schedule
  * @property {string | null} operation
  */
+
+/** @typedef {{namespace: string | null, object: string, reason: string}} UnprotectedData `object` is `KIND/NAME`. */
 
 const POLL_INTERVAL = 10_000;
 
 /** A lost node may leave a request unanswered, which would stop the polling. */
 const TIMEOUT = 15_000;
+
+/** @param {string} namespace */
+function useVolumeList(namespace) {
+  return usePoll(`volume list ${namespace}`, POLL_INTERVAL, async () => {
+    /** @type {{items: Volume[], unprotected?: UnprotectedData[] | null}} */
+    const { items, unprotected } = await json(`/dashboard/volumes?namespace=${encodeURIComponent(namespace)}`, { signal: AbortSignal.timeout(TIMEOUT) });
+    return { volumes: new Map(items.map((volume) => [`${volume.namespace}/${volume.claim}`, volume])), unprotected };
+  }).value;
+}
+
+/**
+ * Returns the data that no backup covers.
+ * @param {string} namespace An empty string stands for all namespaces.
+ * @returns {UnprotectedData[]}
+ */
+export const useUnprotected = (namespace) => useVolumeList(namespace)?.unprotected ?? [];
 
 /**
  * Returns a function that finds the volume of a claim. It finds none for other classes, and none if the
@@ -31,10 +52,6 @@ const TIMEOUT = 15_000;
  * @returns {(claim?: {namespace?: string, name?: string}) => Volume | undefined}
  */
 export function useVolumes(namespace) {
-  const { value } = usePoll(`volume list ${namespace}`, POLL_INTERVAL, async () => {
-    /** @type {{items: Volume[]}} */
-    const { items } = await json(`/dashboard/volumes?namespace=${encodeURIComponent(namespace)}`, { signal: AbortSignal.timeout(TIMEOUT) });
-    return new Map(items.map((volume) => [`${volume.namespace}/${volume.claim}`, volume]));
-  });
-  return (claim) => value?.get(`${claim?.namespace}/${claim?.name}`);
+  const list = useVolumeList(namespace);
+  return (claim) => list?.volumes.get(`${claim?.namespace}/${claim?.name}`);
 }

@@ -12,7 +12,7 @@ import { empty, pageHeader, pending, searchBox, tabs } from "../ui/widgets.js";
 import { addNodeButton } from "./actions.js";
 import { OWN_COLUMNS, newestFirst, serverColumns, workloadColumns } from "./columns.js";
 import { sectionOf } from "./sections.js";
-import { volumeColumns } from "./volumes.js";
+import { unprotectedCard, volumeColumns } from "./volumes.js";
 
 /** @import { Child } from "../ui/dom.js" */
 
@@ -48,9 +48,10 @@ export function listPage(kind) {
   const withNamespace = kind.namespaced && !namespace;
   const rows = kind === KINDS.events ? newestFirst(informer.items) : informer.items;
   const columns = own?.(withNamespace) ?? serverColumns(informer, withNamespace);
+  const isOfClaims = kind === KINDS.persistentvolumeclaims;
   // The age stays the last column.
-  if (kind === KINDS.persistentvolumeclaims) columns.splice(-1, 0, ...volumeColumns(namespace));
-  return list(kind, columns, rows, pending(informer));
+  if (isOfClaims) columns.splice(-1, 0, ...volumeColumns(namespace));
+  return [list(kind, columns, rows, pending(informer)), isOfClaims && unprotectedCard(namespace)];
 }
 
 /** Lists the workloads of every kind that the user may read. */

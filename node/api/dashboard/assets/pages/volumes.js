@@ -1,10 +1,11 @@
 // @ts-check
-// The node, usage, copies and last backup of provisioned volumes, in the list of claims and in summaries.
+// The node, usage, copies and backups of provisioned volumes, in the list of claims and in summaries.
 
-import { useVolumes } from "../api/volumes.js";
+import { useUnprotected, useVolumes } from "../api/volumes.js";
 import { bytes } from "../model/format.js";
 import { h } from "../ui/dom.js";
-import { ago, objectLink, usageMeter } from "../ui/widgets.js";
+import { table } from "../ui/table.js";
+import { ago, badge, card, objectLink, usageMeter } from "../ui/widgets.js";
 
 /** @import { Volume } from "../api/volumes.js" */
 /** @import { Child } from "../ui/dom.js" */
@@ -28,8 +29,28 @@ function usageOf({ usedBytes, requestedBytes }) {
   return h("span.ratio", { title: `${bytes(usedBytes)} used, ${bytes(requestedBytes)} requested` }, usageMeter(fraction), bytes(usedBytes));
 }
 
+/** @param {number | null} time A Unix timestamp. @returns {Child} */
+const agoOrNever = (time) => (time === null ? "Never" : ago(new Date(1000 * time).toISOString(), " ago"));
+
 /** @param {Volume} volume @returns {Child} */
-const lastBackupOf = ({ lastBackup }) => (lastBackup === null ? "Never" : ago(new Date(1000 * lastBackup).toISOString(), " ago"));
+const lastBackupOf = ({ lastBackup }) => agoOrNever(lastBackup);
+
+/** @param {Volume} volume @returns {Child} */
+const lastVerifiedOf = ({ lastVerified, isPartlyVerified }) => (lastVerified === undefined ? "–" : [agoOrNever(lastVerified), isPartlyVerified && ", in part"]);
+
+/** @param {Volume} volume @returns {Child} A failure hides the earlier success. */
+function verificationOf(volume) {
+  if (!volume.verificationError) return lastVerifiedOf(volume);
+  return h("span", { title: volume.verificationError }, badge({ tone: "bad", label: "Failed" }));
+}
+
+/** @param {Volume} volume @returns {Child} */
+function scheduleOf({ schedule }) {
+  if (!schedule) return "None";
+  const { everySeconds, keep, keepDaily, keepWeekly, keepMonthly } = schedule;
+  const counts = [keep, keepDaily && `${keepDaily} daily`, keepWeekly && `${keepWeekly} weekly`, keepMonthly && `${keepMonthly} monthly`];
+  return `Every ${interval(everySeconds)}, keeping ${counts.filter(Boolean).join(", ")}`;
+}
 
 /** @param {Volume} volume @returns {Child} The number of current copies, out of all if the volume is replicated. */
 const copiesOf = ({ copies, replicas = [] }) => (replicas.length > 0 ? `${copies} of ${replicas.length}` : String(copies));
@@ -55,19 +76,39 @@ export function volumeColumns(namespace) {
     { title: "Used", style: "minor number", value: (claim) => find(claim.metadata)?.usedBytes ?? -1, cell: cell(usageOf) },
     { title: "Copies", style: "minor number", value: (claim) => find(claim.metadata)?.copies ?? -1, cell: cell(copiesOf) },
     { title: "Last backup", style: "minor number muted", value: (claim) => -(find(claim.metadata)?.lastBackup ?? 0), cell: cell(lastBackupOf) },
+    { title: "Verified", style: "minor number muted", value: (claim) => -(find(claim.metadata)?.lastVerified ?? 0), cell: cell(verificationOf) },
   ];
 }
 
+/** @param {string} namespace @returns {Child} The card with the data that no backup covers, if there is any. */
+export function unprotectedCard(namespace) {
+  const rows = useUnprotected(namespace);
+  /** @type {import("../ui/table.js").Column[]} */
+  const columns = [
+    { title: "Object", style: "name", value: (data) => data.object },
+    { title: "Reason", style: "wrap", value: (data) => data.reason },
+  ];
+  if (!namespace) columns.splice(1, 0, { title: "Namespace", style: "minor", value: (data) => data.namespace ?? "" });
+  return rows.length > 0 && card("Not protected by backups", table("unprotected", columns, rows));
+}
+
+/**
+ * Returns the reason why no backup covers a claim or a volume.
+ * @param {string} namespace An empty string for an object that has none. @param {string} object `pvc/NAME` or `pv/NAME`.
+ */
+export const unprotectedReason = (namespace, object) => useUnprotected(namespace).find((data) => data.object === object)?.reason;
+
 /** @param {Volume} volume @returns {[string, Child][]} */
 export function volumeFacts(volume) {
-  const { schedule } = volume;
   return [
     ["Node", nodeOf(volume)],
     ["Used", usageOf(volume)],
     ["Copies", copiesOf(volume)],
     ...copyFacts(volume),
     ["Last backup", lastBackupOf(volume)],
-    ["Backup schedule", schedule ? `Every ${interval(schedule.everySeconds)}, keeping ${schedule.keep}` : "None"],
+    ["Last verified", lastVerifiedOf(volume)],
+    ["Verification failed", volume.verificationError ?? undefined],
+    ["Backup schedule", scheduleOf(volume)],
     ["Operation", volume.operation ?? undefined],
   ];
 }

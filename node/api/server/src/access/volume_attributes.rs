@@ -16,21 +16,33 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
             on_claims("list", namespace.as_deref().unwrap_or_default())
         }
         VolumeRequest::Snapshots { namespace, .. } => on_claims("list", namespace),
-        VolumeRequest::Start { namespace, .. } | VolumeRequest::Cancel { namespace: Some(namespace), .. } => {
-            on_claims("update", namespace)
-        }
+        VolumeRequest::Start { namespace, .. }
+        | VolumeRequest::Cancel { namespace: Some(namespace), .. }
+        | VolumeRequest::Verify { namespace: Some(namespace), .. } => on_claims("update", namespace),
         VolumeRequest::Promote { .. } => volume_administration(),
-        VolumeRequest::BackUpSite { .. } | VolumeRequest::Cancel { namespace: None, .. } => site_backups(),
+        VolumeRequest::BackUpSite { .. }
+        | VolumeRequest::Cancel { namespace: None, .. }
+        | VolumeRequest::Verify { namespace: None, .. } => site_backups(),
+        // It reads the site's backups, which have every Secret. Each object is then created with the user's rights.
+        VolumeRequest::RestoreObjects { .. } => site_backups(),
+        // A manual backup is out of a tenant's reach.
+        VolumeRequest::DeleteBackup { .. } => Attributes::new("delete", GROUP, "backups"),
         VolumeRequest::Target => Attributes::new("get", GROUP, "backuptargets"),
-        VolumeRequest::SetTarget { .. } | VolumeRequest::SetSchedule { .. } => {
-            Attributes::new("update", GROUP, "backuptargets")
-        }
+        VolumeRequest::SetTarget { .. }
+        | VolumeRequest::SetSchedule { .. }
+        | VolumeRequest::SetFullSchedule { .. }
+        | VolumeRequest::ResetTarget { .. } => Attributes::new("update", GROUP, "backuptargets"),
     }
 }
 
 /// Returns the permission to start, see and cancel backups of the site.
 pub(crate) fn site_backups() -> Attributes {
     Attributes::new("create", GROUP, "backups")
+}
+
+/// Returns the permission to see the host paths and other storage of workloads.
+pub(crate) fn workloads(namespace: Option<&str>) -> Attributes {
+    Attributes::new("list", "", "pods").on(namespace.unwrap_or_default(), "")
 }
 
 /// Returns the permission to cordon nodes, which also lets a user start and cancel the moves of a drain.
@@ -47,7 +59,7 @@ fn volume_administration() -> Attributes {
 pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes, &'static str)> {
     let mut permissions = Vec::new();
     if let VolumeRequest::Start { namespace, intent, .. } = request
-        && *intent != Intent::Backup
+        && !matches!(intent, Intent::Backup | Intent::TestRestore { .. })
     {
         let hint = "a move, a restore or a migration deletes the pods that use the claims";
         permissions.push((Attributes::new("delete", "", "pods").on(namespace, ""), hint));
@@ -56,7 +68,7 @@ pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes
         let hint = "only an administrator may choose the node of a volume";
         permissions.push((volume_administration(), hint));
     }
-    if let VolumeRequest::SetTarget { .. } = request {
+    if let VolumeRequest::SetTarget { .. } | VolumeRequest::ResetTarget { .. } = request {
         let hint = "the target receives all volumes and Secrets, so only a cluster administrator may set it";
         permissions.push((Attributes::new("*", "*", "*"), hint));
     }
@@ -76,6 +88,8 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
                 Intent::Backup => "backup",
                 Intent::Restore { .. } => "restore",
                 Intent::Migrate { .. } => "migrate",
+                Intent::Undo { .. } => "undo",
+                Intent::TestRestore { .. } => "test-restore",
             };
             format!("{action}/{}", claims.join(","))
         }
@@ -83,7 +97,15 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
         VolumeRequest::Target => "target".to_owned(),
         VolumeRequest::SetTarget { target: Some(_), .. } => "target/set".to_owned(),
         VolumeRequest::SetTarget { target: None, .. } => "target/remove".to_owned(),
-        VolumeRequest::SetSchedule { .. } => "schedule".to_owned(),
+        VolumeRequest::ResetTarget { .. } => "target/reset".to_owned(),
+        VolumeRequest::SetSchedule { .. } | VolumeRequest::SetFullSchedule { .. } => "schedule".to_owned(),
+        VolumeRequest::Verify { .. } => "verify".to_owned(),
+        VolumeRequest::DeleteBackup { namespace: Some(namespace), id, .. } => format!("delete-backup/{namespace}/{id}"),
+        VolumeRequest::DeleteBackup { namespace: None, id, .. } => format!("delete-site-backup/{id}"),
+        VolumeRequest::RestoreObjects { namespace, dry_run, .. } => {
+            let query = if *dry_run { "?dryRun=All" } else { "" };
+            format!("restore-objects/{namespace}{query}")
+        }
         VolumeRequest::BackUpSite { .. } => "site-backup".to_owned(),
         VolumeRequest::Promote { namespace, claim, node, dry_run, .. } => {
             let query = if *dry_run { "?dryRun=All" } else { "" };

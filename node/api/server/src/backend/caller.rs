@@ -131,6 +131,14 @@ impl Caller {
         }
     }
 
+    /// Returns the same caller for a further request, which must be authorized on its own.
+    pub(crate) fn unauthorized(&self) -> Self {
+        match self {
+            Self::User(user) => User { authorized: None, created: OnceLock::new(), ..User::clone(user) }.into(),
+            Self::Node { .. } => self.clone(),
+        }
+    }
+
     /// Returns the attributes with which a user's request was authorized.
     pub(crate) fn authorized(&self) -> Option<&Attributes> {
         match self {

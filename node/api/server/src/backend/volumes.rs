@@ -6,7 +6,22 @@ use quorate_proto::{
     error::ApiError,
     rpc::volume::{BackupSnapshot, TargetCredentials, VolumeList},
 };
-use quorate_storage::backup_target::location::Location;
+use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
+
+/// The objects in a backup of the site.
+#[derive(Debug)]
+pub struct SiteObjects {
+    /// The ID of the backup.
+    pub id: String,
+    /// Its time, as a Unix timestamp.
+    pub time: i64,
+    /// The ID of the cluster that wrote it.
+    pub cluster: String,
+    /// The revision at which it was requested.
+    pub revision: Option<u64>,
+    /// All objects. Only the Secrets of the requested namespace are decrypted.
+    pub objects: Snapshot,
+}
 
 /// A member's access to volumes and backups. Requests are already authorized.
 #[async_trait]
@@ -17,15 +32,34 @@ pub trait VolumeBackend: Send + Sync + 'static {
     /// Lists the claims of one namespace or of all, with the usage that their nodes report in time.
     async fn list(&self, snapshot: &Snapshot, namespace: Option<&str>) -> VolumeList;
 
-    /// Opens a backup target, and initialises it if it is empty.
+    /// Opens a backup target, and initialises it if it is empty and `snapshot` has no target with its ID. Returns the
+    /// record of the site's repository.
     ///
     /// # Errors
-    /// Fails if the target is unreachable or unsuitable, or if it exists and has another password.
-    async fn check_target(&self, target: &Location, credentials: &TargetCredentials) -> Result<(), ApiError>;
+    /// Fails if the target is unreachable or unsuitable, has another password, or is not the recorded one.
+    async fn check_target(
+        &self,
+        snapshot: &Snapshot,
+        target: &BackupTarget,
+        credentials: &TargetCredentials,
+    ) -> Result<BackupRepository, ApiError>;
 
     /// Lists a namespace's complete backups in the target of `snapshot`, oldest first.
     ///
     /// # Errors
     /// Fails if the target cannot be read. A tenant reads the error, so it has no credentials.
     async fn snapshots(&self, snapshot: &Snapshot, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError>;
+
+    /// Reads the site backup whose ID starts with `id`, or else this cluster's latest one that has the namespace.
+    /// `now` is a Unix timestamp.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read, or unless exactly one backup can be meant and it has the namespace.
+    async fn site_objects(
+        &self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        id: Option<&str>,
+        now: i64,
+    ) -> Result<SiteObjects, ApiError>;
 }

@@ -77,6 +77,10 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             | VolumeRequest::SetTarget { request, .. }
             | VolumeRequest::SetSchedule { request, .. }
             | VolumeRequest::Promote { request, .. }
+            | VolumeRequest::SetFullSchedule { request, .. }
+            | VolumeRequest::ResetTarget { request }
+            | VolumeRequest::Verify { request, .. }
+            | VolumeRequest::DeleteBackup { request, .. }
             | VolumeRequest::BackUpSite { request },
         )
         | Request::Store(KvRequest::Execute(
@@ -90,6 +94,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         Request::User(UserRequest::Add(user)) => Some(&mut user.request),
         // The server proposes these under IDs of its own.
         Request::Report { .. }
+        | Request::Volume(VolumeRequest::RestoreObjects { .. })
         | Request::Cluster(
             ClusterRequest::Promote(_)
             | ClusterRequest::Demote(_)

@@ -5,6 +5,8 @@
 //! Invariant: a request that was authorized for one namespace neither sees nor changes an operation of
 //! another.
 
+mod batch;
+mod namespace;
 mod promote;
 mod restore;
 mod target;
@@ -35,7 +37,7 @@ use quorate_storage::{
 };
 use serde::Serialize;
 
-use self::{promote::PromoteRequest, restore::RestoreRequest};
+use self::{namespace::ObjectsRequest, promote::PromoteRequest, restore::RestoreRequest};
 use super::{
     Shared,
     idempotency::{self, MAX_WRITE_ATTEMPTS},
@@ -55,6 +57,9 @@ const MAX_RESPONSE: usize = cap::API - 1024;
 const NOT_MOVED: &str = "failed to start the move";
 const NOT_MIGRATED: &str = "failed to start the migration";
 const NOT_BACKED_UP: &str = "failed to start the backup";
+const NOT_UNDONE: &str = "failed to undo the restore";
+const NOT_VERIFIED: &str = "failed to start the verification";
+const NOT_DELETED: &str = "failed to delete the backup";
 const NOT_CANCELLED: &str = "failed to cancel the operation";
 
 /// A transaction, and the result of its request once it is applied.
@@ -71,7 +76,13 @@ impl Shared {
         match request {
             VolumeRequest::List { namespace } => {
                 let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-                respond(&self.cluster.volumes().list(&snapshot, namespace.as_deref()).await)
+                let mut list = self.cluster.volumes().list(&snapshot, namespace.as_deref()).await;
+                if let Some(unprotected) = &mut list.unprotected
+                    && !rbac::is_allowed(&caller.user(), &volume_attributes::workloads(namespace.as_deref()), &snapshot)
+                {
+                    unprotected.retain(|data| data.object.starts_with("pvc/"));
+                }
+                respond(&list)
             }
             VolumeRequest::Start { request, namespace, claims, intent } => {
                 check_namespace(&namespace)?;
@@ -100,16 +111,42 @@ impl Shared {
             }
             VolumeRequest::Target => {
                 let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-                respond(&BackupTarget::read(&snapshot)?.as_ref().map(BackupTarget::status))
+                let stored = BackupTarget::read(&snapshot)?;
+                respond(&stored.map(|stored| target::status(&snapshot, &stored)).transpose()?)
             }
             VolumeRequest::SetTarget { request, target: Some(settings) } => {
-                respond(&self.set_target(request, &settings).await?)
+                respond(&Box::pin(self.set_target(request, &settings)).await?)
             }
             VolumeRequest::SetTarget { request, target: None } => {
                 self.remove_target(request).await?;
                 respond(&serde_json::Value::Null)
             }
-            VolumeRequest::SetSchedule { request, schedule } => respond(&self.set_schedule(request, schedule).await?),
+            VolumeRequest::ResetTarget { request } => respond(&Box::pin(self.reset_target(request)).await?),
+            VolumeRequest::SetSchedule { request, schedule } => {
+                respond(&self.set_schedule(request, |current| schedule.map(|basic| basic.merge(current))).await?)
+            }
+            VolumeRequest::SetFullSchedule { request, schedule } => {
+                respond(&self.set_schedule(request, |_| Some(schedule)).await?)
+            }
+            VolumeRequest::Verify { request, namespace } => {
+                let namespace = namespace.as_deref();
+                namespace.map(check_namespace).transpose()?;
+                let construct = |new: NewOperation, snapshot: &Snapshot| new.verify(snapshot, namespace);
+                respond(&self.create_operation(NOT_VERIFIED, request, namespace, construct).await?)
+            }
+            VolumeRequest::DeleteBackup { request, namespace, id, force } => {
+                let namespace = namespace.as_deref();
+                namespace.map(check_namespace).transpose()?;
+                check_backup_id(NOT_DELETED, &id)?;
+                let construct =
+                    |new: NewOperation, snapshot: &Snapshot| new.delete_backup(snapshot, namespace, &id, force);
+                respond(&self.create_operation(NOT_DELETED, request, namespace, construct).await?)
+            }
+            VolumeRequest::RestoreObjects { request: _, namespace, snapshot, dry_run } => {
+                check_namespace(&namespace)?;
+                let restore = ObjectsRequest { namespace: &namespace, backup: snapshot.as_deref(), dry_run };
+                respond(&Box::pin(self.restore_objects(caller, restore)).await?)
+            }
             VolumeRequest::Promote { request, namespace, claim, node, dry_run } => {
                 check_namespace(&namespace)?;
                 let promotion = PromoteRequest { namespace: &namespace, claim: &claim, node: &node, dry_run };
@@ -150,6 +187,17 @@ impl Shared {
                 let construct =
                     |new: NewOperation, snapshot: &Snapshot| new.migrate(snapshot, namespace, claims, &class, force);
                 self.create_operation(NOT_MIGRATED, request, Some(namespace), construct).await
+            }
+            Intent::Undo { operation, force } => {
+                let construct =
+                    |new: NewOperation, snapshot: &Snapshot| new.undo(snapshot, namespace, claims, &operation, force);
+                self.create_operation(NOT_UNDONE, request, Some(namespace), construct).await
+            }
+            Intent::TestRestore { snapshot } => {
+                let backup = self.select_own_backup(caller, namespace, claims, snapshot.as_deref()).await?;
+                let construct =
+                    |new: NewOperation, snapshot: &Snapshot| new.test_restore(snapshot, namespace, claims, &backup);
+                self.create_operation(NOT_VERIFIED, request, Some(namespace), construct).await
             }
         }
     }
@@ -247,20 +295,16 @@ fn plan_operation(
         let refusal = ApiError::new(error.reason(), what, error.to_string());
         match error {
             CreateError::Record(_) => refusal.hint(RecordError::HINT),
-            CreateError::NoBackupTarget => refusal.hint("see `quorate volume target set`"),
+            CreateError::NoBackupTarget => refusal.hint("see `quorate backup setup`"),
             _ => refusal,
         }
     };
     let operation = constructed.map_err(refused)?;
     let mut txn = create::transaction(&operation).map_err(refused)?;
-    if uses_target(&operation) {
+    if operation.uses_repository() {
         txn = BackupTarget::expect_unchanged(snapshot, txn).map_err(|error| internal(what, &error))?;
     }
     Ok((txn, operation.status()))
-}
-
-const fn uses_target(operation: &Operation) -> bool {
-    !matches!(operation.action, Action::Move { .. } | Action::Clone { .. } | Action::Migrate { .. })
 }
 
 fn may_evacuate(caller: &Caller, snapshot: &Snapshot) -> bool {
@@ -332,6 +376,13 @@ fn check_claims(claims: &[String]) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(ApiError::new(Reason::Invalid, "failed to handle the request", CreateError::TooManyVolumes.to_string()))
+}
+
+fn check_backup_id(what: &str, id: &str) -> Result<(), ApiError> {
+    if (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(());
+    }
+    Err(ApiError::new(Reason::Invalid, what, "the ID of a backup consists of up to 64 hexadecimal digits"))
 }
 
 fn check_release(what: &str, snapshot: &Snapshot) -> Result<(), ApiError> {

@@ -6,7 +6,7 @@ use quorate_objects::{
     object::Object,
     pod::container_options::PodDefinition,
 };
-use quorate_storage::volume_backup::{self, AnnotationError, EVERY, KEEP, ScheduleSettings};
+use quorate_storage::volume_backup::{self, AnnotationError, ScheduleSettings};
 use serde_json::Value;
 
 use crate::errors::FieldError;
@@ -55,7 +55,7 @@ pub(super) fn validate(object: &Object, errors: &mut Vec<FieldError>) {
         report("metadata", ScheduleSettings::read(object).errors, errors);
     }
     for ClaimTemplate { metadata_path, annotations, .. } in claim_templates(object) {
-        let settings = ScheduleSettings::parse(annotations[EVERY].as_str(), annotations[KEEP].as_str());
+        let settings = ScheduleSettings::parse(|key| annotations[key].as_str());
         report(&metadata_path, settings.errors, errors);
     }
     if let Some(pod) = PodDefinition::find(object) {
@@ -71,7 +71,7 @@ fn report(metadata_path: &str, found: Vec<AnnotationError>, errors: &mut Vec<Fie
 
 #[cfg(test)]
 mod tests {
-    use quorate_storage::volume_backup::{COMMAND, FREEZE_LIMIT};
+    use quorate_storage::volume_backup::{COMMAND, EVERY, FREEZE_LIMIT, KEEP, KEEP_WEEKLY};
     use serde_json::json;
 
     use super::*;
@@ -88,6 +88,7 @@ mod tests {
         for (api_version, kind, mut body, path, limit) in [
             ("v1", "PersistentVolumeClaim", annotated(EVERY, "30s"), "`metadata.", "from `1m` to `366d`, or `never`"),
             ("v1", "Namespace", annotated(KEEP, "0"), "`metadata.", "from 1 to 1000"),
+            ("v1", "Namespace", annotated(KEEP_WEEKLY, "-1"), "`metadata.", "from 0 to 1000"),
             ("v1", "Pod", annotated(COMMAND, "pg_dump app"), "`metadata.", "a JSON array"),
             ("v1", "Pod", ephemeral, "`spec.volumes[0].ephemeral.volumeClaimTemplate.metadata.", "a number"),
             ("apps/v1", "StatefulSet", stateful, "`spec.volumeClaimTemplates[0].metadata.", "a duration"),

@@ -268,8 +268,15 @@ fn csi_source(source: &Field<'_>) {
     }
 }
 
+/// Returns whether a provisioned volume may name another claim. With the policy `Delete`, the UID of a claim that
+/// does not exist would remove its data.
+fn can_reserve(stored: &Object, next: &Object) -> bool {
+    let is_retained = |volume: &Object| volume.as_volume().reclaim_policy() == Some("Retain");
+    is_retained(stored) && is_retained(next) && stored.as_storage().phase() != Some("Bound")
+}
+
 /// Keeps the source of a volume immutable. The `claimRef` of a provisioned volume can be removed so
-/// that another claim can bind it, but never set.
+/// that another claim can bind it. It can be set only while the volume is retained and not bound.
 pub(crate) fn volume_change(stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
     const CLAIM: [&str; 2] = ["spec", "claimRef"];
     if next.at(&CLAIM).is_none() && stored.as_storage().phase() == Some("Bound") {
@@ -300,7 +307,7 @@ pub(crate) fn volume_change(stored: &Object, next: &Object, errors: &mut Vec<Fie
         {
             errors.push(FieldError::forbidden(&ATTRIBUTES_CLASS.join("."), "cannot be removed"));
         }
-    } else if next.at(&CLAIM).is_some() && next.at(&CLAIM) != stored.at(&CLAIM) {
+    } else if next.at(&CLAIM).is_some() && next.at(&CLAIM) != stored.at(&CLAIM) && !can_reserve(stored, next) {
         let problem = FieldError::forbidden(
             &CLAIM.join("."),
             "can only be removed, to make the volume available to another claim",

@@ -82,7 +82,9 @@ fn next_backup_is_due_one_interval_after_the_last() {
     let decision = decide(&cluster);
     assert!(decision.operations.is_empty());
     assert_eq!(decision.wake_at, Some(cluster.now + Duration::from_secs(300)));
-    cluster.now = cluster.now + Duration::from_secs(300);
+    cluster.now = cluster.now + Duration::from_millis(299_500);
+    assert_eq!(decide(&cluster).wake_at, decision.wake_at);
+    cluster.now = cluster.now + Duration::from_millis(500);
     assert_eq!(decide(&cluster).operations.len(), 1);
 }
 
@@ -114,7 +116,7 @@ fn locked_or_held_claim_waits() {
 #[test]
 fn site_schedule_starts_backups_unless_it_is_suspended() {
     let mut cluster = cluster();
-    let schedule = Some(Schedule { every_seconds: 3600, keep: 3 });
+    let schedule = Some(Schedule::new(3600, 3));
     set_target(&mut cluster, schedule, true);
     assert!(decide(&cluster).operations.is_empty());
     assert!(cluster.decide_with(reconcile_site).operations.is_empty());

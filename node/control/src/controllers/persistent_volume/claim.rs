@@ -8,6 +8,7 @@
 //! conditions belong to the driver's resizer and to the nodes.
 
 use quorate_objects::{
+    compose::is_export_pod,
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -20,6 +21,7 @@ use quorate_storage::{
     volume_operation::{
         LOCK,
         create::{self, Hold, NewOperation, held_reason},
+        readers::pending_reader,
     },
 };
 use serde_json::json;
@@ -96,7 +98,13 @@ pub(crate) fn reconcile(
             decision.explain(&claim.key, format!("the claim will be deleted when operation {operation} releases it"));
             return;
         }
-        match users.iter().find(|pod| pod.as_pod().node_name().is_some()) {
+        if let Some(reader) = pending_reader(objects, &claim.object) {
+            decision.explain(&claim.key, format!("the claim will be deleted when {reader}"));
+            return;
+        }
+        // The pod of an export is still scheduled, unless the claim has no data for it.
+        let is_bound = next.as_storage().phase() == Some("Bound");
+        match users.iter().find(|pod| pod.as_pod().node_name().is_some() || (is_bound && is_export_pod(pod))) {
             Some(pod) => {
                 decision.explain(
                     &claim.key,

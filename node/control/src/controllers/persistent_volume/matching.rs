@@ -50,7 +50,7 @@ impl<'a> Provisioner<'a> {
             PROVISIONER if attributes_class(claim).is_some() => {
                 Err(ProvisionError::AttributesClass { class: class_name() })
             }
-            PROVISIONER if has_data_source(claim) => Err(match cloned_claim(claim) {
+            PROVISIONER if has_data_source(claim) => Err(match persistent_volume::clone_source(claim) {
                 Some(source) => ProvisionError::AwaitsClone { claim: source.to_owned() },
                 None => ProvisionError::DataSource { class: class_name() },
             }),
@@ -135,10 +135,6 @@ pub(super) fn attributes_class(object: &Object) -> Option<&str> {
 fn has_data_source(claim: &Object) -> bool {
     let sources = [claim.as_claim().data_source(), claim.as_claim().data_source_ref()];
     sources.into_iter().flatten().any(|source| source["name"].is_string())
-}
-
-fn cloned_claim(claim: &Object) -> Option<&str> {
-    persistent_volume::cloned_claim(claim.as_claim().data_source_ref().or(claim.as_claim().data_source())?)
 }
 
 fn has_access_modes(volume: &Object, claim: &Object) -> bool {

@@ -25,7 +25,6 @@ use quorate_storage::{
     },
 };
 
-use super::limits;
 use crate::{
     controllers::{FitNodes, persistent_volume::provision},
     decision::{Decision, ReconcileContext, add_step},
@@ -130,6 +129,11 @@ impl<'a> Change<'a> {
         self.context.wall.as_second()
     }
 
+    /// Returns the revision at which the operation was requested.
+    pub(super) const fn requested_revision(&self) -> u64 {
+        self.stored.created.0
+    }
+
     /// Returns a volume's claim. A newer claim with the same name does not count.
     pub(super) fn claim(&self, volume: &OperationVolume) -> Option<&'a Stored> {
         let namespace = self.operation.namespace.as_deref();
@@ -142,7 +146,7 @@ impl<'a> Change<'a> {
     /// # Errors
     /// Fails if one is unreadable.
     pub(super) fn check_records(&self) -> Result<(), RecordError> {
-        if limits::uses_repository(&self.operation) {
+        if self.operation.uses_repository() {
             BackupTarget::read(self.objects)?;
         }
         for volume in locked_volumes(&self.operation) {
@@ -177,6 +181,17 @@ impl<'a> Change<'a> {
     pub(super) fn required_claims(&self) -> Result<Vec<&'a Stored>, Obstacle> {
         let deleted = |volume: &OperationVolume| Obstacle::Fail(format!("claim {} was deleted", volume.claim));
         locked_volumes(&self.operation).map(|volume| self.claim(volume).ok_or_else(|| deleted(volume))).collect()
+    }
+
+    /// Checks that no claim is being deleted that the operation writes or moves. A deletion waits for the others.
+    ///
+    /// # Errors
+    /// Fails if one is.
+    pub(super) fn check_written_claims(&self) -> Result<(), Obstacle> {
+        if matches!(self.operation.action, Action::Backup { .. }) {
+            return Ok(());
+        }
+        Ok(create::check_not_terminating(&objects_of(&self.claims()))?)
     }
 
     /// Returns the PersistentVolumes of `volumes` that still exist.

@@ -1,7 +1,5 @@
 //! The transaction with which an operation takes effect. It also releases the claims.
 
-use std::mem;
-
 use quorate_objects::{
     compose::{FILL_SOURCE, POPULATED},
     snapshot::{Snapshot, Stored},
@@ -9,11 +7,10 @@ use quorate_objects::{
 use quorate_policy::admission::admit_writes;
 use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
-    backup_target::BackupTarget,
     persistent_volume,
     replicated_volume::{self, SLOT},
-    volume_backup,
-    volume_operation::{Action, HOLD, markers},
+    volume_backup::restores::{self, PastRestore},
+    volume_operation::{Action, HOLD, create::Hold, markers},
     volume_space::USED_BYTES,
 };
 
@@ -102,8 +99,25 @@ pub(super) fn cloned_claim(change: &mut Change<'_>) {
     filled_claims(change, Phase::Succeeded);
 }
 
+/// Lets pods start on the claims of a restore, and records it on them so that it can be undone.
+pub(super) fn restored_claims(change: &mut Change<'_>) {
+    let operation = change.operation.clone();
+    let time = change.now();
+    for claim in change.claims() {
+        let node = operation.node.as_ref().filter(|_| !Hold::awaits_data(&claim.object));
+        let restore = PastRestore {
+            operation: operation.id.clone(),
+            time,
+            snapshot: operation.snapshot.clone(),
+            replaced_on: node.map(|node| node.name.clone()),
+        };
+        restores::record(change.edit(claim), restore, operation.undoes.as_deref());
+    }
+    filled_claims(change, Phase::Cleaning);
+}
+
 /// Lets pods start on the claims of a restore or a clone.
-pub(super) fn filled_claims(change: &mut Change<'_>, next_phase: Phase) {
+fn filled_claims(change: &mut Change<'_>, next_phase: Phase) {
     locks::release(change);
     for claim in change.claims() {
         let next = change.edit(claim);
@@ -115,46 +129,10 @@ pub(super) fn filled_claims(change: &mut Change<'_>, next_phase: Phase) {
         }
     }
     change.enter(next_phase);
-    let message = match &change.operation.action {
-        Action::Clone { source } => format!("Copied from claim {}", source.claim),
+    let message = match (&change.operation.action, &change.operation.undoes) {
+        (Action::Clone { source }, _) => format!("Copied from claim {}", source.claim),
+        (_, Some(undone)) => format!("Brought back the data from before restore {undone}"),
         _ => format!("Restored from backup {:.8}", change.operation.snapshot.as_deref().unwrap_or_default()),
     };
     change.announce("Normal", "Succeeded", &message);
-}
-
-/// Records a complete backup on its claims. Retention applies only to scheduled backups.
-pub(super) fn backup(change: &mut Change<'_>, is_scheduled: bool) {
-    locks::release(change);
-    let now = change.now();
-    for claim in change.claims() {
-        volume_backup::record_success(change.edit(claim), now);
-    }
-    change.enter(if is_scheduled { Phase::Pruning } else { Phase::Succeeded });
-    let message = format!("Wrote backup {:.8}", change.operation.snapshot.as_deref().unwrap_or_default());
-    change.announce("Normal", "Succeeded", &message);
-}
-
-/// Records a complete backup of the site in the target's record.
-///
-/// # Errors
-/// Fails if that record cannot be written.
-pub(super) fn site_backup(change: &mut Change<'_>) -> Result<(), Obstacle> {
-    let now = change.now();
-    edit_target(change, |target| target.record_site_success(now)).map_err(Obstacle::Fail)?;
-    change.enter(Phase::Pruning);
-    Ok(())
-}
-
-/// Changes the record of the backup target, if one is still set.
-///
-/// # Errors
-/// Returns the text for the operation's `error` if the record cannot be written.
-pub(super) fn edit_target(change: &mut Change<'_>, edit: impl FnOnce(&mut BackupTarget)) -> Result<(), String> {
-    let Some(mut target) = BackupTarget::read(change.objects).map_err(|error| error.to_string())? else {
-        return Ok(());
-    };
-    edit(&mut target);
-    let txn = target.write(change.objects, mem::take(&mut change.txn));
-    change.txn = txn.map_err(|error| format!("failed to record the result in the backup target: {error}"))?;
-    Ok(())
 }

@@ -13,8 +13,9 @@ use quorate_storage::{
 };
 
 use super::{
+    backups,
     change::{Change, Obstacle},
-    commit, locks, replicas,
+    locks, replicas,
 };
 
 /// Minimum interval between the attempts of a step that cannot be given up.
@@ -33,7 +34,7 @@ pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
             }
         }
         Action::SiteBackup { is_scheduled } if is_scheduled || !is_cancelled => {
-            if let Err(unrecorded) = commit::edit_target(change, |target| target.record_site_failure(&error, now)) {
+            if let Err(unrecorded) = backups::edit_target(change, |target| target.record_site_failure(&error, now)) {
                 error = format!("{error}; {unrecorded}");
             }
         }
@@ -70,14 +71,11 @@ pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
     change.operation.error = Some(error);
 }
 
-/// Returns the phase after a failed copy. A scheduled backup prunes even then, or a full target would stay full.
+/// Returns the phase after a failed copy. A backup prunes what it has uploaded, or a full target would stay full.
 fn after_failure(change: &Change<'_>) -> Phase {
-    let is_scheduled = matches!(
-        change.operation.action,
-        Action::Backup { is_scheduled: true } | Action::SiteBackup { is_scheduled: true }
-    );
+    let is_backup = matches!(change.operation.action, Action::Backup { .. } | Action::SiteBackup { .. });
     let prunes =
-        is_scheduled && !change.operation.is_cancelled && matches!(BackupTarget::read(change.objects), Ok(Some(_)));
+        is_backup && !change.operation.is_cancelled && matches!(BackupTarget::read(change.objects), Ok(Some(_)));
     if prunes { Phase::Pruning } else { Phase::Failed }
 }
 
@@ -124,7 +122,7 @@ pub(super) fn clean_up(change: &mut Change<'_>) -> Result<(), Obstacle> {
 /// Ends a backup after its pruning, whose outcome does not decide whether the backup has succeeded.
 pub(super) fn end_pruning(change: &mut Change<'_>) {
     let Some(outcome) = change.operation.outcome.clone() else { return };
-    change.enter(if change.operation.error.is_some() { Phase::Failed } else { Phase::Succeeded });
+    change.enter(if change.operation.snapshot.is_some() { Phase::Succeeded } else { Phase::Failed });
     if let StepOutcome::Failed { error } = outcome {
         change.announce("Warning", "PruningFailed", &error);
         change.operation.error.get_or_insert(error);

@@ -1,14 +1,15 @@
 //! The turn of a pending operation: limits on concurrency, and the operations that it must not overlap.
 //!
-//! Backups have their own slots, so they never delay a move, a restore or a clone of another claim. A
-//! namespace gets at most half of a node's slots.
+//! Backups and verifications have their own slots, so they never delay a move, a restore or a clone of another
+//! claim. A namespace gets at most half of a node's slots.
 
 use quorate_proto::rpc::volume::Phase;
-use quorate_storage::volume_operation::{Action, Actor, NodeRef, Operation};
+use quorate_storage::volume_operation::{AWAITS_COMMAND, Action, Actor, NodeRef, Operation};
 
 use super::change::{Obstacle, locked_volumes};
 
 /// The numbers of operations of one class that run at the same time.
+#[derive(PartialEq, Eq)]
 struct Slots {
     /// The class, in the plural.
     name: &'static str,
@@ -18,11 +19,7 @@ struct Slots {
 
 const BACKUP_SLOTS: Slots = Slots { name: "backups", per_node: 2, per_namespace: 4 };
 const TRANSFER_SLOTS: Slots = Slots { name: "moves, migrations, restores and clones", per_node: 4, per_namespace: 8 };
-
-/// Returns whether an operation needs the backup target.
-pub(super) const fn uses_repository(operation: &Operation) -> bool {
-    matches!(operation.action, Action::Backup { .. } | Action::Restore { .. } | Action::SiteBackup { .. })
-}
+const VERIFICATION_SLOTS: Slots = Slots { name: "verifications", per_node: 2, per_namespace: 2 };
 
 /// Checks that an operation can start beside the others.
 ///
@@ -31,15 +28,18 @@ pub(super) const fn uses_repository(operation: &Operation) -> bool {
 pub(super) fn check_turn(operation: &Operation, all: &[Operation]) -> Result<(), Obstacle> {
     for other in all.iter().filter(|other| other.namespace == operation.namespace) {
         // restic cannot wait for the lock of a repository.
-        if uses_repository(operation) && other.phase == Phase::Pruning {
+        if operation.uses_repository() && other.phase == Phase::Pruning {
             return Err(Obstacle::Wait("waiting for old backups to be deleted from the repository".to_owned()));
         }
         if operation.namespace.is_none() && other.phase == Phase::Copying {
-            return Err(Obstacle::Wait(format!("waiting for operation {} to back up the site", other.id)));
+            return Err(Obstacle::Wait(format!(
+                "waiting for operation {} to finish with the site's backups",
+                other.id
+            )));
         }
     }
     for node in nodes(operation) {
-        if !is_backup(operation)
+        if slots_of(operation) == TRANSFER_SLOTS
             && let Some(other) = unfinished_cleanup(operation, node, all)
         {
             let reason = format!("waiting for node {} to delete the old copy of operation {}", node.name, other.id);
@@ -65,9 +65,9 @@ pub(super) fn unfinished_cleanup<'a>(
 }
 
 fn check_slots(operation: &Operation, all: &[Operation]) -> Result<(), Obstacle> {
-    let Slots { name, per_node, per_namespace } = if is_backup(operation) { BACKUP_SLOTS } else { TRANSFER_SLOTS };
+    let Slots { name, per_node, per_namespace } = slots_of(operation);
     let running: Vec<&Operation> =
-        all.iter().filter(|other| has_slot(other) && is_backup(other) == is_backup(operation)).collect();
+        all.iter().filter(|other| has_slot(other) && slots_of(other) == slots_of(operation)).collect();
     let wait = |scope: String, limit: usize| {
         Err(Obstacle::Wait(format!("waiting for its turn: {name} are limited to {limit} at a time {scope}")))
     };
@@ -76,7 +76,9 @@ fn check_slots(operation: &Operation, all: &[Operation]) -> Result<(), Obstacle>
     }
     for node in nodes(operation) {
         let on_node: Vec<_> = running.iter().filter(|other| other.involves(&node.uid)).collect();
-        if on_node.len() >= per_node {
+        // A tenant decides how long its backup command takes, so that holds up only its own namespace.
+        let working = on_node.iter().filter(|other| other.waiting.as_deref() != Some(AWAITS_COMMAND));
+        if working.count() >= per_node {
             return wait(format!("on node {}", node.name), per_node);
         }
         if on_node.iter().filter(|other| other.namespace == operation.namespace).count() >= per_node / 2 {
@@ -95,8 +97,12 @@ fn has_slot(operation: &Operation) -> bool {
     }
 }
 
-const fn is_backup(operation: &Operation) -> bool {
-    matches!(operation.action, Action::Backup { .. })
+const fn slots_of(operation: &Operation) -> Slots {
+    match operation.action {
+        Action::Backup { .. } => BACKUP_SLOTS,
+        Action::Verify | Action::TestRestore => VERIFICATION_SLOTS,
+        _ => TRANSFER_SLOTS,
+    }
 }
 
 fn nodes(operation: &Operation) -> impl Iterator<Item = &NodeRef> {

@@ -92,7 +92,8 @@ pub(super) fn choose<'a>(
     let most_free = candidates.iter().filter_map(|(node, _)| volume_space::free_bytes(&node.object)).max();
     let best = candidates.into_iter().min_by_key(|(node, preference)| {
         let reference = NodeRef::new(&node.object);
-        let free = volume_space::free_bytes(&node.object);
+        // A node that has just joined has not reported its space yet, which must neither attract nor repel volumes.
+        let free = volume_space::free_bytes(&node.object).or(most_free);
         let lacks = |bytes: u64| free.is_some_and(|free| free < bytes);
         Score {
             has_old_copy: limits::unfinished_cleanup(operation, &reference, all).is_some(),

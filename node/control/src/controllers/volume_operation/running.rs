@@ -16,8 +16,9 @@ use quorate_storage::{
 };
 
 use super::{
+    backups,
     change::{CANCELLED, Change, Obstacle},
-    commit, ending, limits, replicas, stopping,
+    commit, ending, replicas, stopping,
 };
 
 /// Time for which a node may be not Ready while the application runs. It allows for a reboot.
@@ -33,6 +34,7 @@ const STALLED_FINISH_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation]) {
     let result = match (change.operation.phase, &change.operation.action) {
         (Phase::Cleaning | Phase::Aborting, _) => ending::clean_up(change),
+        (Phase::Pruning, Action::DeleteBackup { .. }) => backups::end_deletion(change),
         (Phase::Pruning, _) => {
             ending::end_pruning(change);
             Ok(())
@@ -50,14 +52,22 @@ pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation]) {
 fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     let phase = change.operation.phase;
     replicas::check_served(change)?;
-    let is_done = take_result(change)?;
+    let result = take_result(change)?;
+    let is_done = result.is_some();
+    let verdict = result.and_then(|result| result.verdict);
     // The result of these exists now, whatever has happened meanwhile.
     match change.operation.action {
-        Action::Backup { is_scheduled } if is_done && phase == Phase::Copying => {
-            commit::backup(change, is_scheduled);
+        Action::Backup { .. } if is_done && phase == Phase::Copying => {
+            return backups::commit(change, verdict.as_ref());
+        }
+        Action::TestRestore if is_done && phase == Phase::Copying => {
+            return backups::commit_test(change, verdict.as_ref());
+        }
+        Action::SiteBackup { .. } if is_done => return backups::commit_site(change),
+        Action::Verify if is_done => {
+            change.enter(Phase::Succeeded);
             return Ok(());
         }
-        Action::SiteBackup { .. } if is_done => return commit::site_backup(change),
         Action::Clone { .. } if is_done => {
             commit::cloned_claim(change);
             return Ok(());
@@ -67,14 +77,16 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     if change.operation.is_cancelled {
         return Err(Obstacle::Fail(CANCELLED.to_owned()));
     }
-    let reads_repository = limits::uses_repository(&change.operation) && phase != Phase::Stopping;
+    let reads_repository = change.operation.uses_repository() && phase != Phase::Stopping;
     if reads_repository && BackupTarget::read(change.objects)?.is_none() {
         return Err(CreateError::NoBackupTarget.into());
     }
-    if matches!(change.operation.action, Action::SiteBackup { .. }) {
+    if matches!(change.operation.action, Action::SiteBackup { .. } | Action::Verify) {
         return Ok(());
     }
-    check_claims(change)?;
+    if change.operation.action != Action::TestRestore {
+        check_claims(change)?;
+    }
     if phase == Phase::Finishing && is_done {
         if let Action::Migrate { class, .. } = change.operation.action.clone() {
             return commit::migrated_volumes(change, &class);
@@ -109,22 +121,23 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     Ok(())
 }
 
-/// Adds the result of the phase's step to the record. Returns whether the step is done.
-fn take_result(change: &mut Change<'_>) -> Result<bool, Obstacle> {
+/// Adds the result of the phase's step to the record. Returns it if the step is done.
+fn take_result(change: &mut Change<'_>) -> Result<Option<StepResult>, Obstacle> {
     let operation = &mut change.operation;
     match operation.outcome.clone() {
-        None => Ok(false),
+        None => Ok(None),
         Some(StepOutcome::Failed { error }) => Err(Obstacle::Fail(error)),
-        Some(StepOutcome::Done(StepResult { snapshot, frozen_millis })) => {
-            operation.snapshot = snapshot.or(operation.snapshot.take());
-            operation.frozen_millis = frozen_millis.or(operation.frozen_millis);
-            Ok(true)
+        Some(StepOutcome::Done(result)) => {
+            operation.snapshot = result.snapshot.clone().or(operation.snapshot.take());
+            operation.frozen_millis = result.frozen_millis.or(operation.frozen_millis);
+            Ok(Some(result))
         }
     }
 }
 
-/// Fails if a claim is being deleted, or if another node has adopted its local volume.
+/// Fails if a claim that it writes is being deleted, or if another node has adopted a local volume.
 fn check_claims(change: &Change<'_>) -> Result<(), Obstacle> {
+    change.check_written_claims()?;
     let own_uid = change.operation.node.as_ref().map(|node| node.uid.as_str());
     for claim in change.required_claims()? {
         if let ClaimData::Present { volume, node } = create::claim_data(change.objects, &claim.object)?
@@ -181,7 +194,7 @@ fn roll_forward(change: &mut Change<'_>) -> Result<(), Obstacle> {
     let node = change.node(change.operation.node.as_ref())?;
     match change.operation.outcome.clone() {
         Some(StepOutcome::Done(_)) => {
-            commit::filled_claims(change, Phase::Cleaning);
+            commit::restored_claims(change);
             Ok(())
         }
         Some(StepOutcome::Failed { error }) => Err(ending::retry(change, &error)),

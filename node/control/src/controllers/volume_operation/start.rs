@@ -18,12 +18,13 @@ use quorate_storage::{
 };
 
 use super::{
+    backups,
     change::{CANCELLED, Change, Obstacle, objects_of},
     commit, ending, limits, placement,
     replicas::{self, Replication},
     running::{NODE_TIMEOUT, refuse_adopted_data},
 };
-use crate::controllers::persistent_volume::ReplicaPlacer;
+use crate::{controllers::persistent_volume::ReplicaPlacer, object::taint};
 
 /// Starts a pending operation, fails it, or records what it waits for. `reserved` has the UIDs of the
 /// claims that operations with precedence lock or wait for.
@@ -39,15 +40,19 @@ fn try_start(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet
     if change.operation.is_cancelled {
         return Err(Obstacle::Fail(CANCELLED.to_owned()));
     }
-    if limits::uses_repository(&change.operation) && BackupTarget::read(change.objects)?.is_none() {
+    if change.operation.uses_repository() && BackupTarget::read(change.objects)?.is_none() {
         return Err(CreateError::NoBackupTarget.into());
     }
+    change.check_written_claims()?;
     match change.operation.action.clone() {
         Action::SiteBackup { .. } => {
-            limits::check_turn(&change.operation, all)?;
-            change.enter(Phase::Copying);
+            start_on_leader(change, Phase::Copying, all)?;
+            change.operation.revision = Some(change.requested_revision());
             Ok(())
         }
+        Action::Verify => start_on_leader(change, Phase::Copying, all),
+        Action::DeleteBackup { .. } => start_on_leader(change, Phase::Pruning, all),
+        Action::TestRestore => start_test_restore(change, all),
         Action::Backup { .. } => start_backup(change, all, reserved),
         Action::Move { force, .. } => start_move(change, force, all, reserved),
         Action::Restore { force, minimum_nodes } => start_restore(change, force, minimum_nodes, all, reserved),
@@ -56,12 +61,27 @@ fn try_start(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet
     }
 }
 
+fn start_on_leader(change: &mut Change<'_>, phase: Phase, all: &[Operation]) -> Result<(), Obstacle> {
+    limits::check_turn(&change.operation, all)?;
+    change.enter(phase);
+    Ok(())
+}
+
+fn start_test_restore(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
+    let node = create::common_node(change.objects, &objects_of(&change.required_claims()?))?;
+    create::check_verified_backups(change.objects, Some(&node.object))?;
+    take_turn(change, node, Some(NODE_TIMEOUT), all)?;
+    change.enter(Phase::Opening);
+    Ok(())
+}
+
 fn start_backup(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
     let node = gather_claims(change)?;
     wait_for_locks(change, reserved)?;
     create::check_imports(&objects_of(&change.claims()))?;
     take_turn(change, node, Some(NODE_TIMEOUT), all)?;
-    lock(change, node, Phase::Opening, reserved)
+    lock(change, node, Phase::Opening, reserved)?;
+    backups::prepare(change)
 }
 
 fn start_move(
@@ -139,6 +159,10 @@ fn start_restore(
     }
     refuse_adopted_data(change)?;
     wait_for_locks(change, reserved)?;
+    // The claims may have been lost or moved while an undo waited.
+    if let Some(undone) = &change.operation.undoes {
+        create::check_undo(change.objects, &objects_of(&change.claims()), undone)?;
+    }
     let with_data = change.claims_with_data();
     create::check_replaceable_pods(change.objects, &with_data, force)?;
     let node = match required_node(change)? {
@@ -146,7 +170,8 @@ fn start_restore(
         None => place_restore(change, minimum_nodes, all)?,
     };
     take_turn(change, node, None, all)?;
-    lock(change, node, Phase::Opening, reserved)
+    let phase = if change.operation.uses_repository() { Phase::Opening } else { Phase::Copying };
+    lock(change, node, phase, reserved)
 }
 
 /// Returns the node that has the data of a restore's claims, or serves the copies that an earlier attempt has
@@ -173,7 +198,9 @@ fn required_node<'a>(change: &Change<'a>) -> Result<Option<&'a Stored>, Obstacle
 /// Returns the node for claims that have no data anywhere.
 fn place_restore<'a>(change: &mut Change<'a>, minimum_nodes: u32, all: &[Operation]) -> Result<&'a Stored, Obstacle> {
     let is_usable = |node: &Stored| {
-        node.object.as_node().is_ready() && !node.object.is_terminating() && create::check_node(&node.object).is_ok()
+        // A node that has just joined is Ready for a moment before it loses the taint that keeps pods away.
+        let takes_pods = node.object.as_node().is_ready() && !taint::has_failure_taint(&node.object);
+        takes_pods && !node.object.is_terminating() && create::check_node(&node.object).is_ok()
     };
     let chosen = change.operation.node.take().and_then(|node| create::live_node(change.objects, &node));
     if let Some(node) = chosen.filter(|node| is_usable(node)) {
@@ -205,7 +232,7 @@ fn gather_claims<'a>(change: &mut Change<'a>) -> Result<&'a Stored, Obstacle> {
     let claims = objects_of(&change.required_claims()?);
     let node = create::common_node(change.objects, &claims)?;
     // A schedule leaves out the claims that opt out of backups.
-    if !is_scheduled_backup(&change.operation) {
+    if !change.operation.action.is_scheduled() {
         let claims = create::with_shared_claims(change.objects, &claims, &node.object)?;
         change.operation.volumes = claims.into_iter().map(create::operation_volume).collect();
     }
@@ -291,12 +318,8 @@ fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTr
         None => format!("Started on node {}", node.object.name()),
     };
     // A schedule would fill the namespace with these.
-    if !is_scheduled_backup(&change.operation) {
+    if !change.operation.action.is_scheduled() {
         change.announce("Normal", "Started", &message);
     }
     Ok(())
-}
-
-const fn is_scheduled_backup(operation: &Operation) -> bool {
-    matches!(operation.action, Action::Backup { is_scheduled: true })
 }

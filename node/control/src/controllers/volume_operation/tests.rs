@@ -13,24 +13,30 @@ use quorate_storage::{
     backup_target::{BackupTarget, location::Location},
     persistent_volume,
     volume_operation::{
-        LOCK, Operation, StepOutcome, StepResult,
+        Action, LOCK, Operation, StepOutcome, StepResult,
         create::{self, CreateError, NewOperation, RestoredClaim, held_reason},
     },
 };
 use serde_json::{Value, json};
 
-use crate::testing::{Cluster, statefulset};
+use crate::testing::{Cluster, claim, statefulset};
 
 mod backups;
+mod deletions;
 mod migrations;
 mod moves;
 mod refusals;
 mod replicated;
 mod restores;
 mod space;
+mod undo;
+mod verifications;
 
 /// The claim of the pod `db-0`.
 const DATA: &str = "data-db-0";
+
+/// The ID of every backup that is written or restored.
+const BACKUP: &str = "0123abcd";
 
 /// Returns three nodes with the built-in class and a backup target.
 fn empty_cluster() -> Cluster {
@@ -69,6 +75,12 @@ fn annotation(key: &str, value: &str) -> Value {
     json!({"metadata": {"annotations": {key: value}}})
 }
 
+fn clone_of(name: &str, source: &str) -> Value {
+    let mut copy = claim(name);
+    copy["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": source});
+    copy
+}
+
 impl Cluster {
     fn new_operation(&self) -> NewOperation {
         let context = self.context();
@@ -85,7 +97,15 @@ impl Cluster {
 
     fn plan_restore(&self, claim: &str) -> Result<Operation, CreateError> {
         let claims = [RestoredClaim { claim: self.stored_claim(claim), from: None }];
-        self.new_operation().restore(&self.objects, "default", &claims, None, false)
+        self.new_operation().restore(&self.objects, "default", &claims, BACKUP.to_owned(), false)
+    }
+
+    fn plan_test_restore(&self, claim: &str) -> Result<Operation, CreateError> {
+        self.new_operation().test_restore(&self.objects, "default", &[claim.to_owned()], BACKUP)
+    }
+
+    fn plan_deletion(&self, namespace: Option<&str>) -> Result<Operation, CreateError> {
+        self.new_operation().delete_backup(&self.objects, namespace, BACKUP, false)
     }
 
     /// Stores an operation, lets the cluster converge, and returns the ID.
@@ -118,9 +138,19 @@ impl Cluster {
         self.commit(&Txn::new().put(operation.key().unwrap(), operation.to_document())).unwrap();
     }
 
-    fn complete_step(&mut self, id: &str) {
-        self.edit_operation(id, |operation| operation.outcome = Some(StepOutcome::Done(StepResult::default())));
+    fn report_result(&mut self, id: &str, result: StepResult) {
+        self.edit_operation(id, |operation| operation.outcome = Some(StepOutcome::Done(result)));
         self.run();
+    }
+
+    fn complete_step(&mut self, id: &str) {
+        let Operation { action, phase, .. } = self.operation(id);
+        let writes_backup =
+            phase == Phase::Copying && matches!(action, Action::Backup { .. } | Action::SiteBackup { .. });
+        self.report_result(
+            id,
+            StepResult { snapshot: writes_backup.then(|| BACKUP.to_owned()), ..StepResult::default() },
+        );
     }
 
     fn fail_step(&mut self, id: &str) {

@@ -1,14 +1,18 @@
-//! Scheduling of pods with CSI volumes.
+//! Scheduling of pods with CSI volumes, and with claims that are being deleted.
 
-use quorate_objects::kinds::NODES;
+use quorate_objects::{
+    compose::{COPY_PROGRAM, FILL_SOURCE},
+    kinds::NODES,
+};
 use quorate_proto::kv::key::Key;
+use quorate_storage::persistent_volume;
 use serde_json::{Value, json};
 
 use super::unschedulable_message;
 use crate::{
     controllers::persistent_volume::SELECTED_NODE,
     testing::{
-        Cluster, pod, pod_with_claim,
+        Cluster, claim, pod, pod_with_claim,
         storage::{DRIVER, csi_claim, csi_class},
     },
 };
@@ -171,4 +175,38 @@ fn new_volume_types_wait_for_an_upgraded_node() {
         cluster.run();
         assert_eq!(cluster.show(), ["user n1 Ready"]);
     }
+}
+
+#[test]
+fn only_an_export_starts_on_a_deleted_claim_and_keeps_it() {
+    let mut cluster = Cluster::with_nodes(1);
+    cluster.apply(persistent_volume::class());
+    let mut exclusive = claim("data");
+    exclusive["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+    let data = cluster.apply(exclusive);
+    let user = cluster.apply(pod_with_claim("user", "data"));
+    cluster.run();
+    cluster.patch(&data, &json!({"metadata": {"deletionTimestamp": "2027-01-15T08:00:00Z"}}));
+
+    let pods = [("export", COPY_PROGRAM, true), ("import", COPY_PROGRAM, false), ("reader", "/bin/cat", true)];
+    let [export, import, reader] = pods.map(|(name, program, is_read_only)| {
+        let mut copier = pod_with_claim(name, "data");
+        copier["metadata"]["annotations"] = json!({FILL_SOURCE: "pod"});
+        let mounts = json!([{"name": "data", "mountPath": "/data", "readOnly": is_read_only}]);
+        copier["spec"]["containers"] =
+            json!([{"name": "main", "image": "copy:0", "command": [program], "volumeMounts": mounts}]);
+        cluster.apply(copier)
+    });
+    cluster.run();
+    assert_eq!(cluster.get(&export).object.as_pod().node_name(), Some("n1"));
+    for refused in [&import, &reader] {
+        assert_eq!(unschedulable_message(&cluster, refused), "persistentvolumeclaim \"data\" is being deleted");
+    }
+
+    cluster.remove(&user);
+    let decision = cluster.run();
+    assert_eq!(decision.reasons[&data], "in use by pod export: the claim will be deleted when the pod terminates");
+    cluster.remove(&export);
+    cluster.run();
+    assert!(cluster.objects.get(&data).is_none());
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_objects::{
     capability::Capability,
+    compose::is_export_pod,
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -132,7 +133,9 @@ impl<'a> Claim<'a> {
         };
         let stored: &'a Stored = stored;
         let claim = &stored.object;
-        if claim.is_terminating() {
+        // An export saves the data of a deleted claim, which then waits for its pod.
+        let is_last_export = claim.is_terminating() && claim.as_claim().bound_volume().is_some() && is_export_pod(pod);
+        if claim.is_terminating() && !is_last_export {
             return Err(ClaimProblem::Terminating);
         }
         if !pod.as_pod().uses_claim(claim) {
@@ -142,7 +145,9 @@ impl<'a> Claim<'a> {
             return Err(ClaimProblem::Held { reason: reason.to_owned() });
         }
         let is_exclusive = claim.as_storage().has_access_mode("ReadWriteOncePod");
+        // The export cannot wait for the other pod, because the claim would end with it.
         if is_exclusive
+            && !is_last_export
             && let Some(other) = claim_users(objects, claim).iter().find(|user| user.as_pod().node_name().is_some())
         {
             return Err(ClaimProblem::InUse { pod: other.name().to_owned() });

@@ -40,7 +40,7 @@ impl Network for NoPeerNetwork {
     }
 }
 
-/// Bootstraps a single-node cluster in a directory, writes an object, takes a backup and stops.
+/// Bootstraps a single-node cluster in a directory, writes a ConfigMap and a Secret, takes a backup and stops.
 async fn backup_of_new_cluster(data: &Path) -> Vec<u8> {
     let random: Arc<dyn Random> = Arc::new(SystemRandom);
     let settings = ClusterSettings {
@@ -72,9 +72,17 @@ async fn backup_of_new_cluster(data: &Path) -> Vec<u8> {
     let key = CONFIGMAPS.key(Some("default"), "greeting").unwrap();
     let txn = Txn::new().put(key, quorate_proto::kv::txn::Document(bytes::Bytes::from_static(greeting)));
     assert!(matches!(store.propose(random.request_id(), txn).await.unwrap(), Outcome::Applied(_)));
+    let sealer = SecretSealer::new(cluster_key, Arc::clone(&random));
+    let snapshot = crate::cache::load(&store).unwrap();
+    sealer.learn(&state::KeyState::read(&snapshot).unwrap());
+    let secret = serde_json::json!({"apiVersion": "v1", "kind": "Secret",
+        "metadata": {"name": "db", "namespace": "default"}, "data": {"password": "aHVudGVyMg=="}});
+    let key = SECRETS.key(Some("default"), "db").unwrap();
+    let txn = Txn::new().put(key, Object::from_value(secret).unwrap().to_document());
+    let txn = envelope::seal_writes(txn, &snapshot, &sealer).unwrap();
+    assert!(matches!(store.propose(random.request_id(), txn).await.unwrap(), Outcome::Applied(_)));
     data_dir.save_record(&record).unwrap();
     let read = quorate_proto::kv::query::ReadConsistency::Linearizable;
-    let sealer = SecretSealer::new(cluster_key, Arc::clone(&random));
     let chunks: Vec<bytes::Bytes> = futures_util::TryStreamExt::try_collect(
         backup_stream::stream(&store, &sealer, read, clock.wall()).await.unwrap(),
     )
@@ -142,6 +150,8 @@ async fn site_restore_saves_its_plan_without_clear_credentials() {
         resumes_schedules: false,
         restores: Vec::new(),
         lost_claims: vec!["shop/data".to_owned()],
+        undecided_claims: [].into(),
+        unprotected: Vec::new(),
         images: [].into(),
         lost_images: Vec::new(),
     };
@@ -306,4 +316,17 @@ async fn restore_seals_the_data_keys_with_the_new_cluster_key() {
     let Some(RecoveryKind::Restored { secrets }) = record.adoption else { panic!("the node was not restored") };
     let keys = serde_json::from_value::<state::KeyState>(secrets).unwrap().encryption.unwrap().keys;
     assert_eq!((keys.len(), &keys[1].id, &keys[1].key), (2, &exported.id, &None));
+}
+
+#[tokio::test]
+async fn secrets_of_one_namespace_are_decrypted_with_the_keys_in_the_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    let contents = backup_of_new_cluster(&directory.path().join("old")).await;
+    let random: Arc<dyn Random> = Arc::new(SystemRandom);
+    for (namespace, password) in [("default", Some("aHVudGVyMg==")), ("other", None)] {
+        let objects = load_with_secrets(&contents, "backup", namespace, &random).unwrap();
+        let secret = &objects.find(&SECRETS, Some("default"), "db").unwrap().object;
+        assert_eq!(secret.text(&["data", "password"]), password);
+        assert_eq!(secret.at(&["sealed"]).is_some(), password.is_none());
+    }
 }

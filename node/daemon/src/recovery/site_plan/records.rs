@@ -70,9 +70,10 @@ fn backup_target(snapshot: &Snapshot, restored: &RestoredCluster<'_>) -> Result<
         let suspended = old.map(|old| BackupTarget { is_suspended: true, ..old });
         return Ok(suspended.map(|target| target.write(snapshot, Txn::new())).transpose()?);
     };
-    // The ID stays, because the earlier backups are within reach even if their location has changed.
     let mut target =
         old.unwrap_or_else(|| BackupTarget::new(restored.cluster.to_string(), plan.location.clone(), restored.now));
+    // A repository may have been replaced since the backup. The user has just named those that count.
+    target.id = restored.cluster.to_string();
     target.location = plan.location.clone();
     target.is_suspended = !plan.resumes_schedules;
     target.configured = restored.now;
@@ -132,7 +133,7 @@ mod tests {
     use super::*;
 
     const NEW: ClusterId = ClusterId(8);
-    const DAILY: Schedule = Schedule { every_seconds: 86_400, keep: 7 };
+    const DAILY: Schedule = Schedule::new(86_400, 7);
 
     fn put(snapshot: &mut Snapshot, value: Value) {
         let object = Object::from_value(value).unwrap();
@@ -188,6 +189,7 @@ mod tests {
             snapshot: "abc".to_owned(),
             time: 0,
             claims: vec!["data".to_owned()],
+            bytes: None,
         };
         let plan = SitePlan {
             location: Location::parse("/mnt/new").unwrap(),
@@ -196,6 +198,8 @@ mod tests {
             resumes_schedules: false,
             restores: vec![restore],
             lost_claims: vec!["shop/cache".to_owned()],
+            undecided_claims: BTreeMap::new(),
+            unprotected: Vec::new(),
             images: [("sha256:2".to_owned(), "123".to_owned())].into(),
             lost_images: Vec::new(),
         };

@@ -18,7 +18,7 @@ use quorate_runtime::{
         upload_stream,
     },
 };
-use quorate_tar::{container::extract_into, pack::Source};
+use quorate_tar::{container::fill_volume, pack::Source};
 use rustix::fs::OFlags;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
@@ -81,7 +81,7 @@ async fn download_as_node(
     let archive = upload_stream::produce(move |output| {
         // This keeps the mounts below the source attached.
         let _files = files;
-        source.pack(output).map(drop)
+        source.pack_volume(output)
     });
     Ok(archive.map_err(|error| RuntimeError::Rejected(format!("failed to read {error}"))).boxed())
 }
@@ -96,7 +96,7 @@ async fn upload_as_node(
         files.root.locate(path.as_bytes(), OFlags::DIRECTORY).map_err(|errno| path_error(&path, &errno.into()))?;
         let extracted = run_isolated(|| {
             create_files_as_root_of(files.root.id_map)?;
-            Ok(extract_into(&files.root, &path, input, None))
+            Ok(fill_volume(&files.root, &path, input))
         });
         extracted.context("write files as the container's root")?.map_err(|error| extraction_error(&error))?;
         files.sync(Path::new(&path))

@@ -1,11 +1,11 @@
-//! What the steps of nodes and of the leader share: their repositories, and which failures they retry.
+//! What the steps of nodes and of the leader share: their cache, and which failures they retry.
 
 use std::path::{Path, PathBuf};
 
 use quorate_storage::volume_operation::{Action, Operation};
-use quorate_volume::repository::{Repository, RepositoryError};
+use quorate_volume::repository::RepositoryError;
 
-use crate::{calls::RepositoryAccess, step::StepError};
+use crate::step::StepError;
 
 /// Seconds from the start of a phase during which a backup retries an unreachable target.
 const BACKUP_RETRY_SECONDS: i64 = 60;
@@ -21,21 +21,12 @@ pub(crate) fn cache_directory(data_dir: &Path) -> PathBuf {
     data_dir.join("backup-cache")
 }
 
-/// Returns the client for a repository.
-pub(crate) fn repository(access: &RepositoryAccess, data_dir: &Path) -> Repository {
-    Repository::new(access.location.clone(), access.credentials.clone(), &cache_directory(data_dir))
-}
-
-/// Returns the names that the claims of a restore have in the backup.
-pub(crate) fn restored_claims(operation: &Operation) -> Vec<&str> {
-    operation.volumes.iter().map(|volume| volume.restore_from.as_deref().unwrap_or(&volume.claim)).collect()
-}
-
 /// Describes a failure. A missing repository gets a hint, because only setting the target creates the first.
 pub(crate) fn describe(error: &RepositoryError) -> String {
     match error {
         RepositoryError::NoRepository { .. } => format!(
-            "{error}; a directory target must be mounted on every node, and a target that was emptied must be set again"
+            "{error}; a directory target must be mounted on every node, and one that was emptied needs \
+             `quorate volume target reset`"
         ),
         _ => error.to_string(),
     }

@@ -17,14 +17,14 @@ use quorate_volume::{
     error::VolumeError,
     files,
     manifest::{self, Activity},
-    repository::{RepositoryError, SnapshotId, Source},
+    repository::{RepositoryError, SnapshotId, Source, WrittenSnapshot},
     rsync,
     space::Space,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Session, snapshots::Snapshots};
-use crate::step::{Step, StepError};
+use crate::step::{StepError, freeze::while_frozen};
 
 /// The time by which the clock of ctimes can lag.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
@@ -64,7 +64,7 @@ const fn choose_method(conditions: Conditions) -> Method {
 
 /// A snapshot of one point in time, which is not yet marked.
 pub(super) struct Written {
-    pub id: SnapshotId,
+    pub snapshot: WrittenSnapshot,
     pub method: Method,
     /// How long the pods were frozen.
     pub frozen: Option<Duration>,
@@ -217,9 +217,9 @@ impl<'a> Volumes<'a> {
             return Ok(None);
         }
         let root = self.snapshots.mount(&self.root).await?;
-        let Some(id) = self.live_pass(&root, parent.as_ref()).await? else { return Ok(None) };
+        let Some(snapshot) = self.live_pass(&root, parent.as_ref()).await? else { return Ok(None) };
         let has_changed = self.has_changed(|original| !original.is_replicated).await?;
-        Ok((!has_changed).then_some(Written { id, method: Method::InPlace, frozen: None }))
+        Ok((!has_changed).then_some(Written { snapshot, method: Method::InPlace, frozen: None }))
     }
 
     /// Returns `None` if no copy can be made after all.
@@ -230,27 +230,43 @@ impl<'a> Volumes<'a> {
             self.snapshots.take().await?;
             None
         } else {
-            let on_progress = |progress: Progress| step.progress(progress);
-            let capture = match Capture::prepare(&step.work, &self.locals, &on_progress).await {
-                Err(VolumeError::NoSpace { .. } | VolumeError::NoInodes(_) | VolumeError::RsyncMissing) => {
-                    return Ok(None);
-                }
-                prepared => prepared?,
-            };
-            self.snapshots.prepare().await?;
-            let finish = async {
-                capture.finish().await?;
-                self.snapshots.take().await
-            };
-            let ((), frozen) = while_frozen(step, Box::pin(finish)).await?;
+            let Some(frozen) = Box::pin(self.capture_locals()).await? else { return Ok(None) };
             Some(frozen)
         };
         let root = self.snapshots.mount(&step.work.staging()).await?;
         let written = self.session.when_unlocked(|| self.run_restic(&root, None)).await;
         // An overflow is also the cause of files that could not be read.
         self.snapshots.verify().await?;
-        let id = written.map_err(|error| self.session.error(&error))?;
-        Ok(Some(Written { id, method: Method::Capture, frozen }))
+        let snapshot = written.map_err(|error| self.session.error(&error))?;
+        Ok(Some(Written { snapshot, method: Method::Capture, frozen }))
+    }
+
+    /// Copies the local volumes and takes the snapshots at one point in time. Returns how long the pods were
+    /// frozen for it, or `None` if no copy can be made.
+    async fn capture_locals(&self) -> Result<Option<Duration>, StepError> {
+        let step = self.session.step;
+        let claims = step.claims();
+        let on_progress = |progress: Progress| step.progress(progress);
+        let mut capture = match Capture::prepare(&step.work, &self.locals, &on_progress).await {
+            Err(error) if prevents_copy(&error) => return Ok(None),
+            prepared => prepared?,
+        };
+        loop {
+            self.snapshots.prepare().await?;
+            let limit = step.freeze_limit(&claims)?;
+            let finish = async {
+                capture.finish().await?;
+                self.snapshots.take().await
+            };
+            let finished = while_frozen(step, &claims, limit, Box::pin(finish)).await?;
+            if let Some(((), frozen)) = finished {
+                return Ok(Some(frozen));
+            }
+            match capture.prepare_again(limit, &on_progress).await {
+                Err(error) if prevents_copy(&error) => return Ok(None),
+                prepared => prepared?,
+            }
+        }
     }
 
     async fn write_frozen_pass(&self) -> Result<Written, StepError> {
@@ -266,8 +282,8 @@ impl<'a> Volumes<'a> {
         self.snapshots.take().await?;
         let root = self.snapshots.mount(&self.root).await?;
         for _ in 0..MAX_LIVE_PASSES {
-            if let Some(id) = self.live_pass(&root, parent.as_ref()).await? {
-                parent = Some(id);
+            if let Some(snapshot) = self.live_pass(&root, parent.as_ref()).await? {
+                parent = Some(snapshot.id);
                 break;
             }
         }
@@ -280,8 +296,12 @@ impl<'a> Volumes<'a> {
             self.snapshots.verify().await?;
             written.map_err(|error| self.session.error(&error))
         };
-        match while_frozen(step, Box::pin(pass)).await {
-            Ok((id, frozen)) => Ok(Written { id, method: Method::FrozenPass, frozen: Some(frozen) }),
+        let claims = step.claims();
+        let limit = step.freeze_limit(&claims)?;
+        let outcome = while_frozen(step, &claims, limit, Box::pin(pass)).await;
+        let expired = StepError::from(VolumeUserError::FreezeExpired { limit });
+        match outcome.and_then(|finished| finished.ok_or(expired)) {
+            Ok((snapshot, frozen)) => Ok(Written { snapshot, method: Method::FrozenPass, frozen: Some(frozen) }),
             Err(StepError::Failed(error)) => Err(StepError::Failed(format!(
                 "{error} (the freeze is shorter on a node that has rsync and room for a copy of the volumes)"
             ))),
@@ -305,17 +325,17 @@ impl<'a> Volumes<'a> {
     }
 
     /// Reads the volumes while the pods run. Returns `None` if a file could not be read.
-    async fn live_pass(&self, root: &Path, parent: Option<&SnapshotId>) -> Result<Option<SnapshotId>, StepError> {
+    async fn live_pass(&self, root: &Path, parent: Option<&SnapshotId>) -> Result<Option<WrittenSnapshot>, StepError> {
         let written = self.session.when_unlocked(|| self.run_restic(root, parent)).await;
         self.snapshots.verify().await?;
         match written {
-            Ok(id) => Ok(Some(id)),
+            Ok(snapshot) => Ok(Some(snapshot)),
             Err(RepositoryError::Incomplete { .. }) => Ok(None),
             Err(error) => Err(self.session.error(&error)),
         }
     }
 
-    async fn run_restic(&self, root: &Path, parent: Option<&SnapshotId>) -> Result<SnapshotId, RepositoryError> {
+    async fn run_restic(&self, root: &Path, parent: Option<&SnapshotId>) -> Result<WrittenSnapshot, RepositoryError> {
         let source = Source { root, directories: self.names, tags: self.tags, parent };
         let step = self.session.step;
         let on_progress = |progress: Progress| step.progress(progress);
@@ -330,19 +350,9 @@ fn settle_delay(settled_at: Duration, now: Timestamp) -> Duration {
     remaining.min(manifest::SETTLE_TIME) + CLOCK_TICK
 }
 
-/// Runs `work` while the pods are frozen. Returns its result, and how long they were frozen.
-async fn while_frozen<T>(
-    step: &Step,
-    work: impl Future<Output = Result<T, StepError>>,
-) -> Result<(T, Duration), StepError> {
-    let claims = step.claims();
-    let limit = step.freeze_limit(&claims)?;
-    let freeze = step.host.agent.freeze(step.namespace(), &claims, limit);
-    let frozen = Box::pin(freeze).await?;
-    let outcome = timeout(limit, work).await;
-    let frozen_for = frozen.thaw().await?;
-    let result = outcome.map_err(|_| VolumeUserError::FreezeExpired { limit })??;
-    Ok((result, frozen_for))
+/// Returns whether an error rules out a copy, but not a method that needs none.
+const fn prevents_copy(error: &VolumeError) -> bool {
+    matches!(error, VolumeError::NoSpace { .. } | VolumeError::NoInodes(_) | VolumeError::RsyncMissing)
 }
 
 #[cfg(test)]

@@ -23,10 +23,10 @@ use quorate_proto::{
     rpc::volume::Phase,
 };
 use quorate_storage::{
-    backup_target::{self, BackupTarget},
+    backup_target::{self, BackupTarget, repository::BackupRepository},
     volume_operation::{Action, Actor, Operation, StepOutcome},
 };
-use quorate_volume::repository::namespace_password;
+use quorate_volume::repository::own_password;
 use tokio::io::AsyncWriteExt as _;
 
 use super::{
@@ -179,29 +179,31 @@ fn begin(snapshot: &Snapshot, party: Party, id: &str, phase: Phase) -> Result<As
     if operation.outcome.is_some() {
         return Err(CallError::Superseded);
     }
-    let copies_backup =
-        phase == Phase::Copying && matches!(operation.action, Action::Backup { .. } | Action::Restore { .. });
-    let needs_repository = party == Party::Leader || copies_backup;
-    let repository = needs_repository.then(|| repository(snapshot, party, &operation)).transpose()?;
+    let needs_repository = party != Party::Leader && phase == Phase::Copying && operation.uses_repository();
+    let repository = if needs_repository {
+        Some(repository(snapshot, &operation)?)
+    } else if party != Party::Leader && phase == Phase::Aborting && matches!(operation.action, Action::Backup { .. }) {
+        // The node removes its locks. The step must also end if the target is gone.
+        repository(snapshot, &operation).ok()
+    } else {
+        None
+    };
     Ok(Assignment { operation, repository })
 }
 
-fn repository(snapshot: &Snapshot, party: Party, operation: &Operation) -> Result<RepositoryAccess, CallError> {
+fn repository(snapshot: &Snapshot, operation: &Operation) -> Result<RepositoryAccess, CallError> {
     let refused = |because: &str| CallError::Refused(format!("{because}; an administrator must set the backup target"));
     let target = BackupTarget::read(snapshot)?.ok_or_else(|| refused("the cluster has no backup target"))?;
     let mut credentials = backup_target::read_credentials(snapshot)
         .ok_or_else(|| refused("the credentials of the backup target cannot be decrypted"))?;
-    let location = match (&operation.namespace, party) {
-        (None, Party::Leader) => target.location.site_repository(),
-        (None, Party::Node(_)) => return Err(CallError::Refused("the operation has no namespace".to_owned())),
-        (Some(namespace), _) => {
-            if party != Party::Leader {
-                credentials.password = namespace_password(&credentials.password, namespace);
-            }
-            target.location.namespace_repository(namespace).map_err(|error| CallError::Refused(error.to_string()))?
-        }
+    let Some(namespace) = operation.namespace.as_deref() else {
+        return Err(CallError::Refused("the operation has no namespace".to_owned()));
     };
-    Ok(RepositoryAccess { location, credentials })
+    credentials.password = own_password(&credentials.password, Some(namespace));
+    let location = target.location.namespace_repository(namespace);
+    let location = location.map_err(|error| CallError::Refused(error.to_string()))?;
+    let fingerprint = BackupRepository::read(snapshot, &target.id, Some(namespace))?.map(|record| record.fingerprint);
+    Ok(RepositoryAccess { location, credentials, fingerprint })
 }
 
 fn confirm(snapshot: &Snapshot, party: Party, id: &str) -> Result<Option<Assignment>, CallError> {
@@ -242,6 +244,12 @@ pub(super) fn bounded(report: Report) -> Report {
         Report::Outcome(StepOutcome::Failed { error }) => failed(one_line(&error)),
         Report::Outcome(StepOutcome::Done(result)) if !result.snapshot.as_deref().is_none_or(is_snapshot_id) => {
             failed("the node reported an invalid ID for the backup".to_owned())
+        }
+        Report::Outcome(StepOutcome::Done(mut result)) => {
+            if let Some(fault) = result.verdict.as_mut().and_then(|verdict| verdict.fault.as_mut()) {
+                fault.error = one_line(&fault.error);
+            }
+            Report::Outcome(StepOutcome::Done(result))
         }
         other => other,
     }

@@ -1,87 +1,223 @@
 //! The requests that a member answers by reading the backup target.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use futures_util::future::BoxFuture;
-use quorate_objects::snapshot::Snapshot;
+use quorate_apiserver::SiteObjects;
+use quorate_objects::{kinds::NAMESPACES, snapshot::Snapshot};
+use quorate_offload::offload;
 use quorate_proto::{
+    clock::{Timestamp, rfc3339},
     error::{ApiError, Reason},
     rpc::volume::{BackupSnapshot, TargetCredentials},
 };
-use quorate_storage::backup_target::{self, BackupTarget, location::Location};
-use quorate_volume::repository::{Repository, RepositoryError};
+use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
+use quorate_volume::repository::{RepositoryError, SnapshotId};
 use tokio::time::timeout;
+use zeroize::Zeroizing;
 
-use crate::backup::access;
+use crate::{
+    site::catalog::{self, STORE_FILE, SelectError, SiteBackup},
+    target::{Target, TargetError},
+};
 
 /// The time that a listing may take.
 const LIST_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Opens the site's repository in a target, and creates it if there is none. Nodes never create it, so
-/// it shows them that the target is in place.
+/// The time that the search for a namespace may take. A client waits five minutes.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Maximum number of site backups that are read in search of a namespace.
+const MAX_SEARCHED: usize = 24;
+
+/// Maximum number of other clusters that an error names.
+const MAX_NAMED_CLUSTERS: usize = 10;
+
+const NOT_READ: &str = "failed to read the site backup";
+const LIST_HINT: &str = "`quorate site snapshots` lists the backups of the site";
+
+/// Verifies a backup of the store and returns its objects. The second argument names the backup in errors.
+pub type Load<'a> = &'a (dyn Fn(&[u8], &str) -> Result<Snapshot, ApiError> + Sync);
+
+/// The site backup that a user asks for.
+#[derive(Debug, Clone, Copy)]
+pub struct WantedNamespace<'a> {
+    /// The namespace that it must have.
+    pub namespace: &'a str,
+    /// Its ID, or the start of that. `None` selects this cluster's latest.
+    pub id: Option<&'a str>,
+    /// The time, as a Unix timestamp.
+    pub now: i64,
+}
+
+/// Opens the site's repository in a target that is about to be stored, and returns its record. It is created only
+/// in a new target. Nodes never create it, so it shows them that the target is in place.
 pub fn check_target<'a>(
-    location: &'a Location,
+    snapshot: &'a Snapshot,
+    settings: &'a BackupTarget,
     credentials: &'a TargetCredentials,
     data_dir: &'a Path,
-) -> BoxFuture<'a, Result<(), ApiError>> {
+) -> BoxFuture<'a, Result<BackupRepository, ApiError>> {
     Box::pin(async move {
-        let failure = |because: String| {
-            ApiError::new(Reason::BadRequest, format!("failed to open the backup target {location}"), because)
-        };
+        let what = format!("failed to open the backup target {}", settings.location);
         // restic would create a mistyped or unmounted directory on this node's own disk.
-        if let Some(directory) = location.directory()
+        if let Some(directory) = settings.location.directory()
             && let Err(error) = tokio::fs::metadata(directory).await
         {
-            return Err(failure(error.to_string()).hint("mount or create the directory on every node first"));
+            let error = ApiError::new(Reason::BadRequest, what, error.to_string());
+            return Err(error.hint("mount or create the directory on every node first"));
         }
-        let site = Repository::new(location.site_repository(), credentials.clone(), &access::cache_directory(data_dir));
-        Box::pin(site.initialize()).await.map_err(|error| failure(error.to_string()))
+        let is_new = BackupTarget::read(snapshot)?.is_none_or(|stored| stored.id != settings.id);
+        let open = async {
+            let target = Target::new(snapshot, settings.clone(), credentials.clone(), data_dir)?;
+            match target.open_site().await {
+                Err(TargetError::Repository(RepositoryError::NoRepository { .. })) if is_new => {
+                    target.create(None).await
+                }
+                opened => opened,
+            }
+        };
+        Box::pin(open).await.map(|opened| opened.record).map_err(|error| error.into_api_error(&what))
     })
 }
 
-/// Lists the complete backups of a namespace, or those of them that contain `claim`, oldest first.
+/// Lists the complete backups of a namespace, oldest first.
 pub fn snapshots<'a>(
     snapshot: &'a Snapshot,
     data_dir: &'a Path,
     namespace: &'a str,
-    claim: Option<&'a str>,
 ) -> BoxFuture<'a, Result<Vec<BackupSnapshot>, ApiError>> {
     Box::pin(async move {
-        let failure = |reason: Reason, because: String| ApiError::new(reason, "failed to list the backups", because);
-        let (Some(target), Some(credentials)) =
-            (BackupTarget::read(snapshot)?, backup_target::read_credentials(snapshot))
-        else {
-            let error = failure(Reason::NotFound, "the cluster has no backup target".to_owned());
-            return Err(error.hint("an administrator sets one with `quorate volume target set`"));
-        };
-        let location = target.location.namespace_repository(namespace);
-        let location = location.map_err(|error| failure(Reason::BadRequest, error.to_string()))?;
-        let cache = access::cache_directory(data_dir);
-        let repository = Repository::new(location, credentials.clone(), &cache);
-        let site = Repository::new(target.location.site_repository(), credentials, &cache);
-
-        let mut backups = match timeout(LIST_TIMEOUT, Box::pin(list_backups(&repository, &site))).await {
-            Ok(listed) => listed.map_err(|error| failure(Reason::BadRequest, access::describe(&error)))?,
+        let what = "failed to list the backups";
+        let list = async { Target::read(snapshot, data_dir)?.backups(namespace).await };
+        match timeout(LIST_TIMEOUT, Box::pin(list)).await {
+            Ok(listed) => listed.map_err(|error| error.into_api_error(what)),
             Err(_) => {
                 let because = format!("the backup target did not answer within {} s", LIST_TIMEOUT.as_secs());
-                return Err(failure(Reason::BadRequest, because));
+                Err(ApiError::new(Reason::BadRequest, what, because))
             }
-        };
-        if let Some(claim) = claim {
-            backups.retain(|backup| backup.volumes.iter().any(|volume| volume.claim == claim));
         }
-        Ok(backups)
     })
 }
 
-/// Lists the backups in a namespace's repository, which its first backup creates.
-pub(super) async fn list_backups(
-    repository: &Repository,
-    site: &Repository,
-) -> Result<Vec<BackupSnapshot>, RepositoryError> {
-    match repository.backups().await {
-        // A directory target that is not mounted must not look like one without backups.
-        Err(RepositoryError::NoRepository { .. }) => site.open().await.map(|()| Vec::new()),
-        listed => listed,
+/// Reads the objects of a site backup in which a namespace exists and is not terminating. They stay in memory, because
+/// the backup has the keys of its Secrets.
+pub fn site_objects<'a>(
+    snapshot: &'a Snapshot,
+    data_dir: &'a Path,
+    wanted: WantedNamespace<'a>,
+    load: Load<'a>,
+) -> BoxFuture<'a, Result<SiteObjects, ApiError>> {
+    Box::pin(async move {
+        let target = Target::read(snapshot, data_dir).map_err(|error| error.into_api_error(NOT_READ))?;
+        timeout(SEARCH_TIMEOUT, Box::pin(search(&target, wanted, load))).await.unwrap_or_else(|_| {
+            let because = format!("no backup with the namespace was read within {} s", SEARCH_TIMEOUT.as_secs());
+            Err(ApiError::new(Reason::BadRequest, NOT_READ, because).hint("name a backup with `--snapshot ID`"))
+        })
+    })
+}
+
+async fn search(target: &Target, wanted: WantedNamespace<'_>, load: Load<'_>) -> Result<SiteObjects, ApiError> {
+    let unreadable = |error: RepositoryError| TargetError::from(error).into_api_error(NOT_READ);
+    let site = target.open_site().await.map_err(|error| error.into_api_error(NOT_READ))?.repository;
+    let backups = catalog::backups(&Box::pin(site.snapshots()).await.map_err(unreadable)?);
+    let candidates = candidates(&backups, &target.cluster, wanted)?;
+    for backup in &candidates {
+        let id = SnapshotId::parse(&backup.id);
+        let id = id.ok_or_else(|| unreadable(RepositoryError::NoSnapshot { detail: backup.id.clone() }))?;
+        let mut contents = Zeroizing::new(Vec::<u8>::new());
+        Box::pin(site.dump(&id, STORE_FILE, &mut *contents)).await.map_err(unreadable)?;
+        // The closure also frees what it does not return, which takes as long as the cluster is large.
+        let found = offload(move || {
+            let objects = load(contents.as_slice(), &format!("site backup {:.8}", backup.id))?;
+            let namespace = objects.find(&NAMESPACES, None, wanted.namespace);
+            let has_namespace = namespace.is_some_and(|stored| !stored.object.is_terminating());
+            Ok::<_, ApiError>(has_namespace.then_some(objects))
+        });
+        if let Some(objects) = found? {
+            let SiteBackup { id, time, cluster, revision, .. } = (*backup).clone();
+            return Ok(SiteObjects { id, time, cluster, revision, objects });
+        }
+    }
+    let searched = match candidates.as_slice() {
+        [only] => format!("site backup {:.8}", only.id),
+        _ => format!("the latest {} site backups", candidates.len()),
+    };
+    let because = format!("namespace {} is missing or terminating in {searched}", wanted.namespace);
+    Err(ApiError::new(Reason::NotFound, NOT_READ, because)
+        .hint(format!("choose one with `--snapshot ID`; {LIST_HINT}")))
+}
+
+/// Returns the backups to search, newest first. `backups` is oldest first, and `cluster` is this cluster's ID.
+fn candidates<'a>(
+    backups: &'a [SiteBackup],
+    cluster: &str,
+    wanted: WantedNamespace<'_>,
+) -> Result<Vec<&'a SiteBackup>, ApiError> {
+    let selected = match wanted.id {
+        Some(id) => catalog::find(backups, &id.to_ascii_lowercase()).map(|backup| vec![backup]),
+        None => catalog::latest(backups, Some(cluster), wanted.now)
+            .map(|_| backups.iter().rev().filter(|backup| backup.cluster == cluster).take(MAX_SEARCHED).collect()),
+    };
+    selected.map_err(|error| {
+        let (reason, because) = match error {
+            SelectError::UnknownCluster(_) => (Reason::Conflict, describe_other_clusters(backups)),
+            SelectError::Empty | SelectError::Unknown(_) => (Reason::NotFound, error.to_string()),
+            SelectError::Ambiguous(_) => (Reason::Invalid, error.to_string()),
+            _ => (Reason::Conflict, error.to_string()),
+        };
+        ApiError::new(reason, NOT_READ, because).hint(LIST_HINT)
+    })
+}
+
+fn describe_other_clusters(backups: &[SiteBackup]) -> String {
+    let mut latest = BTreeMap::new();
+    for backup in backups {
+        latest.insert(backup.cluster.as_str(), backup);
+    }
+    let mut named = Vec::new();
+    for backup in latest.into_values().take(MAX_NAMED_CLUSTERS) {
+        let time = rfc3339(Timestamp::from_second(backup.time).unwrap_or(Timestamp::UNIX_EPOCH));
+        named.push(format!("{:.8} (cluster {:.32}, {time})", backup.id, backup.cluster));
+    }
+    format!(
+        "the target has site backups only of other clusters, so choose one with `--snapshot ID`; the latest of each: {}",
+        named.join(", ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the IDs of the candidates among backups of these clusters, which are numbered from `a00`.
+    fn searched(clusters: &[&str], id: Option<&str>) -> Result<Vec<String>, ApiError> {
+        let backup = |(cluster, sequence): (&&str, u64)| SiteBackup {
+            id: format!("a{sequence:02}"),
+            cluster: (*cluster).to_owned(),
+            sequence: Some(sequence),
+            ..SiteBackup::default()
+        };
+        let backups: Vec<SiteBackup> = clusters.iter().zip(0..).map(backup).collect();
+        let found = candidates(&backups, "own", WantedNamespace { namespace: "shop", id, now: 0 })?;
+        Ok(found.iter().map(|backup| backup.id.clone()).collect())
+    }
+
+    #[test]
+    fn search_goes_back_through_a_bounded_number_of_own_backups() {
+        assert_eq!(searched(&["own", "other", "own", "other"], None).unwrap(), ["a02", "a00"]);
+        assert_eq!(searched(&["own"; 50], None).unwrap().len(), MAX_SEARCHED);
+        assert_eq!(searched(&[], None).unwrap_err().reason, Reason::NotFound);
+    }
+
+    #[test]
+    fn backup_of_another_cluster_must_be_named() {
+        for clusters in [&["first", "first"][..], &["first", "first", "second"]] {
+            let because = searched(clusters, None).unwrap_err().because;
+            assert!(because.contains("a01 (cluster first, 1970-01-01T00:00:00Z)") && !because.contains("a00"));
+            assert_eq!(because.contains("a02 (cluster second"), clusters.len() == 3, "{because}");
+            assert_eq!(searched(clusters, Some("A00")).unwrap(), ["a00"]);
+            assert_eq!(searched(clusters, Some("a")).unwrap_err().reason, Reason::Invalid);
+        }
     }
 }

@@ -13,13 +13,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::ids::ClusterId;
-use quorate_storage::volume_backup::{DatedBackup, beyond_keep};
-use quorate_volume::repository::{COMPLETE, Repository, RepositoryError, SnapshotId};
+use quorate_proto::{ids::ClusterId, rpc::volume::Schedule};
+use quorate_storage::volume_backup::{
+    DatedBackup, beyond_keep,
+    selection::{Doubt, is_latest_known},
+};
+use quorate_volume::repository::{Provenance, RepositoryError, Snapshot, SnapshotId};
 use serde::Serialize;
 use thiserror::Error;
 
-pub(super) const STORE_FILE: &str = "cluster.backup";
+pub(crate) const STORE_FILE: &str = "cluster.backup";
 pub(super) const IMAGE_FILE: &str = "image.tar";
 
 const STORE_TAG: &str = "site-store";
@@ -34,28 +37,8 @@ const IMAGE_PREFIX: &str = "image=";
 /// Precedes the ID of an image that could not be saved.
 const MISSING_PREFIX: &str = "missing=";
 
-/// A snapshot of the site repository.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Part {
-    /// restic's full ID.
-    pub id: String,
-    /// A Unix timestamp.
-    pub time: i64,
-    pub tags: Vec<String>,
-}
-
-impl Part {
-    fn has(&self, tag: &str) -> bool {
-        self.tags.iter().any(|known| known == tag)
-    }
-
-    fn values<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
-        self.tags.iter().filter_map(move |tag| tag.strip_prefix(prefix))
-    }
-}
-
 /// A complete backup of a site.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SiteBackup {
     /// restic's ID of the store's snapshot.
@@ -70,11 +53,23 @@ pub struct SiteBackup {
     pub images: BTreeMap<String, String>,
     /// The IDs of the loaded images that the backup lacks.
     pub missing_images: BTreeSet<String>,
+    /// Its place in the order of the repository. Release 0.3 recorded none of these three.
+    pub sequence: Option<u64>,
+    /// The revision of its cluster's store at which it was requested.
+    pub revision: Option<u64>,
+    /// The size of the objects.
+    pub bytes: Option<u64>,
+}
+
+impl SiteBackup {
+    fn dated(&self) -> DatedBackup<'_> {
+        DatedBackup { id: &self.id, time: self.time, sequence: self.sequence }
+    }
 }
 
 /// The description of a new backup.
 pub(super) struct Contents<'a> {
-    pub cluster: ClusterId,
+    pub provenance: Provenance,
     pub is_scheduled: bool,
     /// The snapshots of the loaded images, by image ID. An image without one is missing.
     pub images: BTreeMap<&'a str, Option<&'a str>>,
@@ -83,7 +78,8 @@ pub(super) struct Contents<'a> {
 impl Contents<'_> {
     /// Returns the tags of the store's snapshot.
     pub(super) fn tags(&self) -> Vec<String> {
-        let mut tags = vec![STORE_TAG.to_owned(), cluster_tag(self.cluster)];
+        let mut tags = vec![STORE_TAG.to_owned()];
+        tags.extend(self.provenance.tags());
         tags.extend(self.is_scheduled.then(|| SCHEDULED_TAG.to_owned()));
         for (image, snapshot) in &self.images {
             tags.push(match snapshot {
@@ -103,26 +99,20 @@ fn cluster_tag(cluster: ClusterId) -> String {
     format!("{CLUSTER_PREFIX}{cluster}")
 }
 
-/// Lists all snapshots of the site repository, oldest first.
-pub(super) async fn read(repository: &Repository) -> Result<Vec<Part>, RepositoryError> {
-    let snapshots = repository.snapshots().await?.into_iter();
-    Ok(snapshots.map(|it| Part { id: it.id.to_string(), time: it.time.as_second(), tags: it.tags }).collect())
-}
-
 pub(super) fn parse_id(id: &str) -> Result<SnapshotId, RepositoryError> {
     SnapshotId::parse(id).ok_or_else(|| RepositoryError::NoSnapshot { detail: id.to_owned() })
 }
 
 /// Returns the complete backups, oldest first. An image whose snapshot someone has deleted is missing.
-pub(super) fn backups(parts: &[Part]) -> Vec<SiteBackup> {
+pub(crate) fn backups(parts: &[Snapshot]) -> Vec<SiteBackup> {
     let existing: BTreeSet<&str> = parts.iter().map(|part| part.id.as_str()).collect();
-    let stores = parts.iter().filter(|part| part.has(STORE_TAG) && part.has(COMPLETE));
+    let stores = parts.iter().filter(|part| part.has_tag(STORE_TAG) && part.is_complete());
     let mut backups: Vec<SiteBackup> = stores.filter_map(|store| read_backup(store, &existing)).collect();
-    backups.sort_by_key(|backup| backup.time);
+    backups.sort_by_key(|backup| (backup.sequence, backup.time));
     backups
 }
 
-fn read_backup(store: &Part, existing: &BTreeSet<&str>) -> Option<SiteBackup> {
+fn read_backup(store: &Snapshot, existing: &BTreeSet<&str>) -> Option<SiteBackup> {
     let mut images = BTreeMap::new();
     let mut missing_images: BTreeSet<String> = store.values(MISSING_PREFIX).map(str::to_owned).collect();
     for (image, snapshot) in store.values(IMAGE_PREFIX).filter_map(|entry| entry.rsplit_once('=')) {
@@ -132,22 +122,30 @@ fn read_backup(store: &Part, existing: &BTreeSet<&str>) -> Option<SiteBackup> {
             missing_images.insert(image.to_owned());
         }
     }
-    let cluster = store.values(CLUSTER_PREFIX).next()?.to_owned();
-    let is_scheduled = store.has(SCHEDULED_TAG);
-    Some(SiteBackup { id: store.id.clone(), time: store.time, cluster, is_scheduled, images, missing_images })
+    Some(SiteBackup {
+        id: store.id.to_string(),
+        time: store.time.as_second(),
+        cluster: store.cluster()?.to_owned(),
+        is_scheduled: store.has_tag(SCHEDULED_TAG),
+        images,
+        missing_images,
+        sequence: store.sequence(),
+        revision: store.revision(),
+        bytes: store.bytes(),
+    })
 }
 
 /// Returns the complete snapshots of images, by image ID. They include those of an interrupted backup.
-pub(super) fn saved_images(parts: &[Part]) -> BTreeMap<String, String> {
-    let images = parts.iter().filter(|part| part.has(IMAGE_TAG) && part.has(COMPLETE));
-    images.filter_map(|part| Some((part.values(ID_PREFIX).next()?.to_owned(), part.id.clone()))).collect()
+pub(super) fn saved_images(parts: &[Snapshot]) -> BTreeMap<String, String> {
+    let images = parts.iter().filter(|part| part.has_tag(IMAGE_TAG) && part.is_complete());
+    images.filter_map(|part| Some((part.values(ID_PREFIX).next()?.to_owned(), part.id.to_string()))).collect()
 }
 
 /// The rule by which a cluster deletes site backups.
 pub(super) struct Retention<'a> {
     pub cluster: ClusterId,
-    /// The number of scheduled backups that remain. `None` keeps all.
-    pub keep: Option<u32>,
+    /// Decides which scheduled backups remain. `None` keeps all.
+    pub schedule: Option<Schedule>,
     /// The backup that has just been written.
     pub written: Option<&'a str>,
     /// The time, as a Unix timestamp.
@@ -155,22 +153,26 @@ pub(super) struct Retention<'a> {
 }
 
 /// Returns the snapshots of expired and interrupted backups.
-pub(super) fn surplus(parts: &[Part], retention: &Retention<'_>) -> Vec<String> {
+pub(super) fn surplus(parts: &[Snapshot], retention: &Retention<'_>) -> Vec<String> {
     let backups = backups(parts);
     let cluster = retention.cluster.to_string();
     let scheduled = backups.iter().filter(|backup| backup.is_scheduled && backup.cluster == cluster);
-    let series: Vec<_> = scheduled.map(|backup| DatedBackup { id: &backup.id, time: backup.time }).collect();
-    let expired = match retention.keep {
-        Some(keep) => beyond_keep(&series, keep, retention.written, retention.now),
+    let series: Vec<_> = scheduled.map(SiteBackup::dated).collect();
+    let expired = match retention.schedule {
+        Some(schedule) => beyond_keep(&series, schedule, retention.written, retention.now),
         None => Vec::new(),
     };
     let mut needed = BTreeSet::new();
     for backup in backups.iter().filter(|backup| !expired.contains(&backup.id.as_str())) {
-        needed.insert(&backup.id);
-        needed.extend(backup.images.values());
+        needed.insert(backup.id.as_str());
+        needed.extend(backup.images.values().map(String::as_str));
     }
     let own = cluster_tag(retention.cluster);
-    parts.iter().filter(|part| part.has(&own) && !needed.contains(&part.id)).map(|part| part.id.clone()).collect()
+    parts
+        .iter()
+        .filter(|part| part.has_tag(&own) && !needed.contains(part.id.as_str()))
+        .map(|part| part.id.to_string())
+        .collect()
 }
 
 /// The reason why no backup was selected.
@@ -185,15 +187,24 @@ pub enum SelectError {
     /// Several IDs start with the text.
     #[error("several site backups have an ID that starts with `{0}`")]
     Ambiguous(String),
+    /// No backup is of the named cluster.
+    #[error("no site backup is of a cluster whose ID starts with `{0}`")]
+    UnknownCluster(String),
+    /// "The latest" could be that of several sites.
+    #[error(
+        "the target has backups of several clusters; choose one with `--cluster ID`, or a backup with `--snapshot ID`"
+    )]
+    SeveralClusters,
+    /// The order of the backups depends on a clock that has been wrong.
+    #[error("{}; choose one with `--snapshot ID`", Doubt::UnknownOrder)]
+    UnknownOrder,
 }
 
-/// Selects the backup whose ID starts with `prefix`, or else the latest. `backups` is oldest first.
+/// Returns the one backup whose ID starts with `prefix`.
 ///
 /// # Errors
-/// Fails unless exactly one backup fits.
-pub fn select<'a>(backups: &'a [SiteBackup], prefix: Option<&str>) -> Result<&'a SiteBackup, SelectError> {
-    let latest = backups.last().ok_or(SelectError::Empty)?;
-    let Some(prefix) = prefix else { return Ok(latest) };
+/// Fails if there is none, or several.
+pub fn find<'a>(backups: &'a [SiteBackup], prefix: &str) -> Result<&'a SiteBackup, SelectError> {
     let mut matches = backups.iter().filter(|backup| !prefix.is_empty() && backup.id.starts_with(prefix));
     match (matches.next(), matches.next()) {
         (Some(backup), None) => Ok(backup),
@@ -202,34 +213,69 @@ pub fn select<'a>(backups: &'a [SiteBackup], prefix: Option<&str>) -> Result<&'a
     }
 }
 
+/// Returns the latest backup of the only cluster, or of the one whose ID starts with `cluster`. `backups` is oldest
+/// first, and `now` is a Unix timestamp.
+///
+/// # Errors
+/// Fails unless exactly one backup can be meant.
+pub fn latest<'a>(backups: &'a [SiteBackup], cluster: Option<&str>, now: i64) -> Result<&'a SiteBackup, SelectError> {
+    let start = cluster.unwrap_or_default();
+    let series: Vec<&SiteBackup> = backups.iter().filter(|backup| backup.cluster.starts_with(start)).collect();
+    let Some(last) = series.last().copied() else {
+        return Err(if backups.is_empty() {
+            SelectError::Empty
+        } else {
+            SelectError::UnknownCluster(start.to_owned())
+        });
+    };
+    if series.iter().any(|backup| backup.cluster != last.cluster) {
+        return Err(SelectError::SeveralClusters);
+    }
+    let dated: Vec<DatedBackup<'_>> = series.into_iter().map(SiteBackup::dated).collect();
+    if is_latest_known(&dated, now) { Ok(last) } else { Err(SelectError::UnknownOrder) }
+}
+
 #[cfg(test)]
 mod tests {
+    use quorate_proto::clock::Timestamp;
+    use quorate_volume::repository::COMPLETE;
+
     use super::*;
 
     const OWN: ClusterId = ClusterId(7);
     const OTHER: ClusterId = ClusterId(8);
 
-    fn part(id: &str, time: i64, mut tags: Vec<String>, is_complete: bool) -> Part {
+    /// Returns the ID of the snapshot with this name.
+    fn id(name: &str) -> String {
+        format!("{name:12}").bytes().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+    }
+
+    fn part(name: &str, time: i64, mut tags: Vec<String>, is_complete: bool) -> Snapshot {
         tags.extend(is_complete.then(|| COMPLETE.to_owned()));
-        Part { id: id.to_owned(), time, tags }
+        let time = Timestamp::from_second(time).unwrap();
+        Snapshot { id: SnapshotId::parse(&id(name)).unwrap(), time, tags, original: None }
     }
 
-    /// Returns the tags of a backup with one image, whose snapshot has the same ID.
-    fn tags(cluster: ClusterId, is_scheduled: bool, image: &str) -> Vec<String> {
-        Contents { cluster, is_scheduled, images: [(image, Some(image)), ("lost", None)].into() }.tags()
+    /// Returns a backup with one image, whose snapshot has the same name. The clock runs backwards.
+    fn store(sequence: u64, cluster: ClusterId, is_scheduled: bool, image: &str, is_complete: bool) -> Snapshot {
+        let provenance = Provenance { cluster: cluster.to_string(), sequence, revision: None };
+        let snapshot = id(image);
+        let images = [(image, Some(snapshot.as_str())), ("lost", None)].into();
+        let tags = Contents { provenance, is_scheduled, images }.tags();
+        part(&format!("store{sequence}"), 100 - sequence.cast_signed(), tags, is_complete)
     }
 
-    fn repository() -> Vec<Part> {
+    fn repository() -> Vec<Snapshot> {
         let mut parts = Vec::from(["a", "b", "c"].map(|image| part(image, 0, image_tags(OWN, image), true)));
         parts.extend([
             part("torn", 0, image_tags(OWN, "torn"), false),
-            part("store40", 40, tags(OWN, true, "c"), true),
-            part("store5", 5, tags(OTHER, true, "deleted"), true),
-            part("store10", 10, tags(OWN, false, "a"), true),
-            part("store20", 20, tags(OWN, true, "a"), true),
-            part("store30", 30, tags(OWN, true, "b"), true),
-            part("interrupted", 50, tags(OWN, true, "c"), false),
-            part("running", 50, tags(OTHER, true, "c"), false),
+            store(40, OWN, true, "c", true),
+            store(5, OTHER, true, "deleted", true),
+            store(10, OWN, false, "a", true),
+            store(20, OWN, true, "a", true),
+            store(30, OWN, true, "b", true),
+            store(50, OWN, true, "c", false),
+            store(51, OTHER, true, "c", false),
             part("foreign", 50, Vec::new(), false),
         ]);
         parts
@@ -238,26 +284,39 @@ mod tests {
     #[test]
     fn only_complete_snapshots_count() {
         let backups = backups(&repository());
-        assert_eq!(backups.iter().map(|backup| backup.time).collect::<Vec<_>>(), [5, 10, 20, 30, 40]);
+        assert_eq!(backups.iter().filter_map(|backup| backup.sequence).collect::<Vec<_>>(), [5, 10, 20, 30, 40]);
         assert_eq!(backups[0].missing_images, BTreeSet::from(["deleted", "lost"].map(str::to_owned)));
         assert_eq!(saved_images(&repository()).into_keys().collect::<Vec<_>>(), ["a", "b", "c"]);
     }
 
     #[test]
     fn retention_keeps_manual_and_foreign_backups_with_their_images() {
-        let deleted = |keep| surplus(&repository(), &Retention { cluster: OWN, keep, written: None, now: 60 });
-        assert_eq!(deleted(None), ["torn", "interrupted"]);
-        assert_eq!(deleted(Some(2)), ["torn", "store20", "interrupted"]);
-        assert_eq!(deleted(Some(1)), ["b", "torn", "store20", "store30", "interrupted"]);
+        let deleted = |keep: Option<u32>| {
+            let schedule = keep.map(|keep| Schedule::new(10, keep));
+            surplus(&repository(), &Retention { cluster: OWN, schedule, written: None, now: 60 })
+        };
+        assert_eq!(deleted(None), ["torn", "store50"].map(id));
+        assert_eq!(deleted(Some(2)), ["torn", "store20", "store50"].map(id));
+        assert_eq!(deleted(Some(1)), ["b", "torn", "store20", "store30", "store50"].map(id));
     }
 
     #[test]
     fn selection_needs_exactly_one_match() {
         let backups = backups(&repository());
-        let selected = |prefix: Option<&str>| select(&backups, prefix).map(|backup| backup.time);
-        assert_eq!([selected(None), selected(Some("store2"))], [Ok(40), Ok(20)]);
-        assert_eq!(selected(Some("store")), Err(SelectError::Ambiguous("store".to_owned())));
-        assert_eq!(selected(Some("")), Err(SelectError::Unknown(String::new())));
-        assert_eq!(select(&[], None), Err(SelectError::Empty));
+        let found = |prefix: &str| find(&backups, prefix).map(|backup| backup.sequence);
+        assert_eq!(found(&id("store20")[..12]), Ok(Some(20)));
+        assert_eq!(found("73"), Err(SelectError::Ambiguous("73".to_owned())));
+        assert_eq!(found(""), Err(SelectError::Unknown(String::new())));
+    }
+
+    #[test]
+    fn latest_needs_one_cluster() {
+        let backups = backups(&repository());
+        let selected = |backups, cluster: Option<&str>| latest(backups, cluster, 0).map(|backup| backup.sequence);
+        assert_eq!(selected(&backups, None), Err(SelectError::SeveralClusters));
+        assert_eq!(selected(&backups, Some(&OWN.to_string())), Ok(Some(40)));
+        assert_eq!(selected(&backups[1..], None), Ok(Some(40)));
+        assert_eq!(selected(&backups, Some("f")), Err(SelectError::UnknownCluster("f".to_owned())));
+        assert_eq!(selected(&[], None), Err(SelectError::Empty));
     }
 }

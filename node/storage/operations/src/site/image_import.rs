@@ -20,13 +20,11 @@ use quorate_proto::{
     random::Random,
     task_health::TaskHandle,
 };
-use quorate_storage::backup_target::{self, BackupTarget};
-use quorate_volume::repository::Repository;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::images::{self, ImageArchives};
-use crate::backup::access::cache_directory;
+use crate::target::{Target, TargetError};
 
 /// The name of the task in the cluster's status.
 pub const TASK_NAME: &str = "image_import";
@@ -87,19 +85,11 @@ impl ImageImport {
         if pending.is_empty() {
             return Ok(());
         }
-        let Some((target, credentials)) =
-            BackupTarget::read(&snapshot)?.zip(backup_target::read_credentials(&snapshot))
-        else {
-            return Err(ApiError::new(
-                Reason::NotFound,
-                "failed to restore images",
-                "the cluster has no backup target",
-            ));
-        };
+        let failed = |error: TargetError| error.into_api_error("failed to restore images");
+        let target = Target::read(&snapshot, &self.data_dir).map_err(failed)?;
         let names = images::loaded(&snapshot);
         drop(snapshot);
-        let repository =
-            Repository::new(target.location.site_repository(), credentials, &cache_directory(&self.data_dir));
+        let repository = target.open_site().await.map_err(failed)?.repository;
         let mut outcome = Ok(());
         for (id, source) in &pending {
             let name = names.get(id).unwrap_or(id);

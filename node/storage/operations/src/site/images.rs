@@ -225,7 +225,7 @@ mod tests {
         let loaded = BTreeMap::from(["sha256:gone", "sha256:web"].map(|id| (id.to_owned(), "web".to_owned())));
 
         for _backup in 0..2 {
-            let saved = catalog::saved_images(&catalog::read(&repository).await.unwrap());
+            let saved = catalog::saved_images(&repository.snapshots().await.unwrap());
             let mut writer = ImageWriter::new(&nodes, &repository, ClusterId(7), saved);
             Box::pin(writer.save_all(&loaded, &|_| {})).await.unwrap();
             assert_eq!(writer.snapshot_of("sha256:gone"), None);

@@ -94,7 +94,7 @@ impl SiteTarget {
             let site = self.repository(self.location.site_repository());
             // This call has a short deadline, so a wrong address fails quickly.
             Box::pin(site.open()).await.map_err(|error| api_error(&error))?;
-            Ok(catalog::backups(&Box::pin(catalog::read(&site)).await.map_err(|error| api_error(&error))?))
+            Ok(catalog::backups(&site.snapshots().await.map_err(|error| api_error(&error))?))
         })
     }
 
@@ -120,7 +120,8 @@ impl SiteTarget {
             let objects = load_objects(&contents, &format!("site backup {id}"))?;
 
             let namespaces: BTreeSet<&str> = plan::claims_with_data(&objects).filter_map(|it| it.namespace()).collect();
-            let listings = stream::iter(namespaces).map(|namespace| Box::pin(self.volume_backups(namespace)));
+            let listings = stream::iter(namespaces)
+                .map(|namespace| Box::pin(self.volume_backups(namespace, &options.backup.cluster)));
             let volumes: BTreeMap<_, _> = listings.buffered(CONCURRENT_LISTINGS).try_collect().await?;
             let available = Available { location: &self.location, site: backups, volumes: &volumes };
             let plan = plan::plan(&objects, &available, options, random);
@@ -129,10 +130,10 @@ impl SiteTarget {
     }
 
     /// Returns a namespace with its backups. It has no repository before its first backup.
-    async fn volume_backups(&self, namespace: &str) -> Result<(String, Vec<BackupSnapshot>), ApiError> {
+    async fn volume_backups(&self, namespace: &str, cluster: &str) -> Result<(String, Vec<BackupSnapshot>), ApiError> {
         let location = self.location.namespace_repository(namespace);
         let location = location.map_err(|error| ApiError::new(Reason::Invalid, READ_FAILED, chain(&error)))?;
-        match self.repository(location).backups().await {
+        match self.repository(location).backups(cluster).await {
             Ok(backups) => Ok((namespace.to_owned(), backups)),
             Err(RepositoryError::NoRepository { .. }) => Ok((namespace.to_owned(), Vec::new())),
             Err(error) => Err(api_error(&error)),
@@ -170,6 +171,6 @@ mod tests {
         right.repository(right.location.site_repository()).create().await.unwrap();
         assert!(wrong.backups().await.unwrap_err().because.starts_with("the password does not open"));
         assert_eq!(right.backups().await.unwrap(), []);
-        assert_eq!(right.volume_backups("shop").await.unwrap().1, []);
+        assert_eq!(right.volume_backups("shop", "7").await.unwrap().1, []);
     }
 }

@@ -8,10 +8,17 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
-use quorate_proto::{random::Random, rpc::volume::BackupSnapshot};
+use quorate_proto::{
+    random::Random,
+    rpc::volume::{BackupSnapshot, UnprotectedData},
+};
 use quorate_storage::{
     backup_target::location::Location,
     persistent_volume,
+    volume_backup::{
+        coverage,
+        selection::{self, SelectError, SiteMoment, WantedClaim},
+    },
     volume_operation::create::{Hold, NewOperation},
 };
 use serde::{Deserialize, Serialize};
@@ -34,6 +41,12 @@ pub struct SitePlan {
     pub restores: Vec<PlannedRestore>,
     /// The claims that have no backup, as `NAMESPACE/NAME`.
     pub lost_claims: Vec<String>,
+    /// The claims whose backup the user must choose, as `NAMESPACE/NAME`, each with the reason.
+    #[serde(default)]
+    pub undecided_claims: BTreeMap<String, String>,
+    /// The data that backups do not include.
+    #[serde(default)]
+    pub unprotected: Vec<UnprotectedData>,
     /// The snapshots of the loaded images, by image ID.
     pub images: BTreeMap<String, String>,
     /// The names of the loaded images that are not in the backup.
@@ -54,6 +67,9 @@ pub struct PlannedRestore {
     pub time: i64,
     /// The names of the claims.
     pub claims: Vec<String>,
+    /// The size of the backup's files.
+    #[serde(default)]
+    pub bytes: Option<u64>,
 }
 
 /// The choices of the user who restores a site.
@@ -67,6 +83,8 @@ pub struct RestoreOptions<'a> {
     pub minimum_nodes: u32,
     /// Whether scheduled backups and their retention continue.
     pub resumes_schedules: bool,
+    /// The time, as a Unix timestamp.
+    pub now: i64,
 }
 
 /// The backups in a target.
@@ -95,22 +113,34 @@ pub(super) fn plan(
     options: &RestoreOptions<'_>,
     random: &dyn Random,
 ) -> SitePlan {
-    let cutoff = if options.is_point_in_time { options.backup.time } else { i64::MAX };
-    let mut restores: BTreeMap<(&str, &str), PlannedRestore> = BTreeMap::new();
+    let SiteBackup { cluster, time, revision, .. } = options.backup;
+    let moment = SiteMoment { cluster, time: *time, revision: *revision, is_point_in_time: options.is_point_in_time };
+    let mut restores: BTreeMap<(&str, String), PlannedRestore> = BTreeMap::new();
     let mut lost_claims = Vec::new();
+    let mut undecided_claims = BTreeMap::new();
     for claim in claims_with_data(objects) {
         let namespace = claim.namespace().unwrap_or_default();
         let backups = available.volumes.get(namespace).map(Vec::as_slice).unwrap_or_default();
-        let Some(backup) = choose(backups, claim.name(), cutoff) else {
-            lost_claims.push(format!("{namespace}/{}", claim.name()));
-            continue;
+        let name = format!("{namespace}/{}", claim.name());
+        let wanted = WantedClaim { name: claim.name(), volume: claim.as_claim().volume_name() };
+        let backup = match selection::select_for_site(backups, wanted, moment, options.now) {
+            Ok(backup) => backup,
+            Err(SelectError::MustChoose { doubt, .. }) => {
+                undecided_claims.insert(name, doubt.to_string());
+                continue;
+            }
+            Err(_) => {
+                lost_claims.push(name);
+                continue;
+            }
         };
-        let restore = restores.entry((namespace, backup.id.as_str())).or_insert_with(|| PlannedRestore {
+        let restore = restores.entry((namespace, backup.id.clone())).or_insert_with(|| PlannedRestore {
             operation: NewOperation::new(random, backup.time).id,
             namespace: namespace.to_owned(),
             snapshot: backup.id.clone(),
             time: backup.time,
             claims: Vec::new(),
+            bytes: backup.bytes,
         });
         restore.claims.push(claim.name().to_owned());
     }
@@ -136,22 +166,15 @@ pub(super) fn plan(
         resumes_schedules: options.resumes_schedules,
         restores: restores.into_values().collect(),
         lost_claims,
+        undecided_claims,
+        unprotected: coverage::never_backed_up(objects, None),
         images,
         lost_images,
     }
 }
 
-/// Returns the claim's last backup until `cutoff`, or else its first one. `backups` is oldest first.
-fn choose<'a>(backups: &'a [BackupSnapshot], claim: &str, cutoff: i64) -> Option<&'a BackupSnapshot> {
-    let mut of_claim = backups.iter().filter(|backup| backup.volumes.iter().any(|volume| volume.claim == claim));
-    let first = of_claim.next()?;
-    Some(of_claim.rfind(|backup| backup.time <= cutoff).unwrap_or(first))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use quorate_objects::kinds::Kind;
     use quorate_proto::{kv::txn::Txn, rpc::volume::BackedUpVolume, testing::SeededRandom};
     use quorate_storage::persistent_volume::NODE_UID;
@@ -184,31 +207,42 @@ mod tests {
         let volume = |claim: &&str| BackedUpVolume {
             claim: (*claim).to_owned(),
             directory: (*claim).to_owned(),
-            requested_bytes: 1,
-            class: None,
+            ..BackedUpVolume::default()
         };
-        BackupSnapshot { id: time.to_string(), time, is_scheduled: true, volumes: claims.iter().map(volume).collect() }
+        BackupSnapshot {
+            id: time.to_string(),
+            time,
+            volumes: claims.iter().map(volume).collect(),
+            ..BackupSnapshot::default()
+        }
     }
 
     fn planned(is_point_in_time: bool) -> SitePlan {
+        planned_with(is_point_in_time, Vec::new())
+    }
+
+    fn planned_with(is_point_in_time: bool, more: Vec<BackupSnapshot>) -> SitePlan {
         let site = [SiteBackup {
             id: "site".to_owned(),
             time: 25,
             cluster: "7".to_owned(),
-            is_scheduled: false,
             images: [("sha256:1".to_owned(), "image".to_owned())].into(),
-            missing_images: BTreeSet::new(),
+            revision: Some(5),
+            ..SiteBackup::default()
         }];
-        let backups = vec![
+        let mut backups = vec![
             backup(10, &["data", "wal", "nfs"]),
             backup(20, &["data", "wal", "deleted"]),
             backup(30, &["data", "wal"]),
             backup(40, &["late"]),
             backup(50, &["late"]),
         ];
+        backups.extend(more);
+        selection::arrange(&mut backups, "7");
         let volumes = [("shop".to_owned(), backups)].into();
         let available = Available { location: &Location::parse("/mnt/b").unwrap(), site: &site, volumes: &volumes };
-        let options = RestoreOptions { backup: &site[0], is_point_in_time, minimum_nodes: 1, resumes_schedules: false };
+        let options =
+            RestoreOptions { backup: &site[0], is_point_in_time, minimum_nodes: 1, resumes_schedules: false, now: 100 };
         plan(&objects(), &available, &options, &SeededRandom::new(1))
     }
 
@@ -218,6 +252,42 @@ mod tests {
             let describe = |restore: PlannedRestore| format!("{} {}", restore.snapshot, restore.claims.join(","));
             assert_eq!(planned(is_point_in_time).restores.into_iter().map(describe).collect::<Vec<_>>(), expected);
         }
+    }
+
+    /// Returns a backup of the claim `scratch`, whose volume has the same name.
+    fn of_scratch(time: i64, cluster: &str, directory: &str, revision: u64) -> BackupSnapshot {
+        let mut backup = backup(time, &["scratch"]);
+        backup.volumes[0].directory = directory.to_owned();
+        BackupSnapshot {
+            cluster: Some(cluster.to_owned()),
+            sequence: Some(revision),
+            revision: Some(revision),
+            ..backup
+        }
+    }
+
+    fn restored_scratch(is_point_in_time: bool, backups: Vec<BackupSnapshot>) -> Option<String> {
+        let plan = planned_with(is_point_in_time, backups);
+        let restore = plan.restores.into_iter().find(|restore| restore.claims == ["scratch"]);
+        assert_eq!(plan.undecided_claims.contains_key("shop/scratch"), restore.is_none());
+        restore.map(|restore| restore.snapshot)
+    }
+
+    #[test]
+    fn claim_gets_the_backup_of_its_own_origin_or_none() {
+        let own = of_scratch(60, "7", "scratch", 4);
+        let (of_other_site, of_later_claim) = (of_scratch(70, "8", "other", 6), of_scratch(70, "7", "empty", 6));
+        assert_eq!(restored_scratch(false, vec![own.clone(), of_other_site.clone()]).unwrap(), "60");
+        assert_eq!(restored_scratch(false, vec![of_other_site]), None);
+        assert_eq!(restored_scratch(false, vec![own.clone(), of_later_claim.clone()]), None);
+        assert_eq!(restored_scratch(true, vec![own, of_later_claim]).unwrap(), "60");
+    }
+
+    #[test]
+    fn point_in_time_includes_a_slow_backup_of_the_same_run() {
+        let backups = [(10, 1), (60, 4), (20, 6)].map(|(time, revision)| of_scratch(time, "7", "scratch", revision));
+        assert_eq!(restored_scratch(true, backups.to_vec()).unwrap(), "60");
+        assert_eq!(restored_scratch(false, backups.to_vec()).unwrap(), "20");
     }
 
     #[test]

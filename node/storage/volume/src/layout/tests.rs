@@ -126,22 +126,6 @@ async fn work_directory_is_not_created_in_an_unmounted_volume() {
 }
 
 #[tokio::test]
-async fn discarded_data_is_deleted_with_the_work_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let layout = Layout::new(dir.path());
-    let work = layout.open_work("op").await.unwrap();
-    fill(&layout.volume("a").unwrap(), "old");
-    fill(&work.staged("a").unwrap(), "new");
-    for _ in 0..2 {
-        layout.install(&work, "a", "op-new", Fate::Delete).await.unwrap();
-        work.discard_displaced().await.unwrap();
-    }
-    layout.remove_work("op").await.unwrap();
-    assert_eq!(rows(&layout.volume("a").unwrap()), "new");
-    assert!(!work.path().exists() && !layout.volumes().join(".kept").exists());
-}
-
-#[tokio::test]
 async fn migrated_volume_is_missing_until_it_is_restored() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());

@@ -1,5 +1,7 @@
 //! Tests of passes with the real rsync, on one machine and through a connection.
 
+mod generated_trees;
+
 use std::{
     ffi::OsStr,
     os::unix::{
@@ -53,6 +55,21 @@ impl Source for Remote {
         assert!(self.connections.send(far).is_ok());
         Ok(Route::Remote { connection: near, relay: format!("perl {}", self.relay.display()) })
     }
+}
+
+/// Returns a source that reaches `original` through a connection, and its server, which runs as long as it exists.
+fn connect(sending: &WorkDir, original: Original) -> (Remote, BoxFuture<'_, ()>) {
+    let relay = sending.path().join("relay.pl");
+    fs::write(&relay, RELAY).unwrap();
+    let (connections, mut accepted) = mpsc::unbounded_channel();
+    let path = original.path.clone();
+    let remote = Remote { original, relay, connections };
+    let server = async move {
+        while let Some(connection) = accepted.recv().await {
+            rsync::serve(sending, &path, Activity::Live, connection).await.unwrap();
+        }
+    };
+    (remote, Box::pin(server))
 }
 
 /// Writes to a file, and gives it the same mtime as all others.
@@ -127,20 +144,48 @@ async fn root_remote_copy_equals_its_source_after_hidden_changes() {
     let layout = Layout::new(dir.path());
     let (sending, receiving) = (layout.open_work("source").await.unwrap(), layout.open_work("target").await.unwrap());
     let path = layout.existing("data").await.unwrap();
-    let relay = dir.path().join("relay.pl");
-    fs::write(&relay, RELAY).unwrap();
-    let (connections, mut accepted) = mpsc::unbounded_channel();
     let original = Original { name: "data".to_owned(), path: path.clone(), is_replicated: false };
-    let remote = Remote { original, relay, connections };
-    let server = async {
-        while let Some(connection) = accepted.recv().await {
-            rsync::serve(&sending, &path, Activity::Live, connection).await.unwrap();
-        }
-    };
+    let (remote, server) = connect(&sending, original);
     tokio::select! {
         () = Box::pin(check_passes(&receiving, &remote, &path)) => {}
-        () = Box::pin(server) => unreachable!("the source outlives the passes"),
+        () = server => unreachable!("the source outlives the passes"),
     }
+}
+
+#[tokio::test]
+async fn root_quiet_pass_updates_a_large_file_by_block_and_keeps_the_baseline() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let work = layout.open_work("op").await.unwrap();
+    let original =
+        Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap(), is_replicated: false };
+    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false };
+    let (disk, copy) = (original.path.join("disk"), work.staged("data").unwrap().join("disk"));
+    write_at(&disk, 8 << 20, b"1");
+    mirror.pass(Activity::Live, &|_| {}).await.unwrap();
+    let opened = File::open(&copy).unwrap();
+    let baseline = fs::read(mirror.state().join("baseline")).unwrap();
+
+    File::options().write(true).open(&disk).unwrap().write_all_at(b"2", 100).unwrap();
+    mirror.pass(Activity::Quiet, &|_| {}).await.unwrap();
+
+    assert!(fs::read(&copy).unwrap().eq(&fs::read(&disk).unwrap()));
+    assert_eq!(opened.metadata().unwrap().nlink(), 1, "rsync has replaced the file");
+    assert_eq!(fs::read(mirror.state().join("baseline")).unwrap(), baseline);
+}
+
+#[tokio::test]
+async fn path_beyond_the_limit_is_refused_before_the_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let layout = Layout::new(dir.path());
+    let work = layout.open_work("op").await.unwrap();
+    let original =
+        Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap(), is_replicated: false };
+    let deep = format!("{}/", "d".repeat(255)).repeat(17);
+    Program::new("mkdir").arg("--parents").arg(deep).current_dir(&original.path).run().await.unwrap();
+    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false };
+    let refused = mirror.pass(Activity::Quiet, &|_| {}).await;
+    assert!(matches!(refused, Err(VolumeError::PathTooLong { limit: 4095, .. })), "{refused:?}");
 }
 
 #[tokio::test]

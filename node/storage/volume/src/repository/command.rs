@@ -15,7 +15,7 @@ use quorate_process::{Exit, Program, ProgramError, is_installed};
 use quorate_storage::backup_target::location::Backend;
 use tempfile::TempDir;
 
-use super::{Repository, RepositoryError};
+use super::{Repository, RepositoryError, STALL_TIMEOUT};
 
 /// The time that an interrupted restic gets to remove its lock.
 const GRACE: Duration = Duration::from_secs(5);
@@ -161,6 +161,19 @@ impl Call<'_> {
     ) -> Result<(), RepositoryError> {
         let outcome = limit.apply(self.program).max_output(MAX_LINE).run_lines(on_line).await;
         classify(self.repository, outcome).map(drop)
+    }
+
+    /// Runs a command of restic that shows its progress as text.
+    pub(super) async fn run_while_progressing(self) -> Result<(), RepositoryError> {
+        let mut previous = String::new();
+        let on_line = |line: &str| {
+            // A progress line starts with the elapsed time, which also advances while restic hangs.
+            let state = line.split_once("] ").map_or(line, |(_elapsed, state)| state);
+            let has_changed = state != previous;
+            state.clone_into(&mut previous);
+            has_changed
+        };
+        self.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await
     }
 }
 

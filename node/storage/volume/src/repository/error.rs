@@ -19,6 +19,18 @@ const TIMED_OUT: i32 = 124;
 const ABSENT: [&str; 4] =
     ["no such file or directory", "file does not exist", "key does not exist", "bucket does not exist"];
 
+/// Messages about contents that differ from what was written.
+const CORRUPT: [&str; 5] = [
+    "ciphertext verification failed",
+    "id does not match",
+    "invalid data returned",
+    "not found in index",
+    "not found in repository",
+];
+
+/// The remedy for a repository that is not the recorded one.
+const RESET_HINT: &str = "if that is intended, an administrator runs `quorate volume target reset`";
+
 const FULL: [&str; 4] =
     ["no space left on device", "disk quota exceeded", "storage backend has reached", "quotaexceeded"];
 
@@ -67,6 +79,33 @@ pub enum RepositoryError {
     NoRepository {
         /// The repository.
         location: String,
+    },
+    /// A repository that the cluster has used is gone.
+    #[error("the backup repository {location} is missing; mount the target on every node; or, {RESET_HINT}")]
+    Missing {
+        /// The repository.
+        location: String,
+    },
+    /// A repository has another master key than the recorded one, or has lost the cluster's key.
+    #[error("the backup repository {location} or its keys have been replaced; put the original back; or, {RESET_HINT}")]
+    Replaced {
+        /// The repository.
+        location: String,
+    },
+    /// A repository has the master key of another one, whose readers could read it too.
+    #[error(
+        "the backup repository {location} has the master key of another one, so its keys were copied from there; \
+         move it away, find out which node has done that, and run `quorate volume target reset`"
+    )]
+    SharedKey {
+        /// The repository.
+        location: String,
+    },
+    /// Data in the repository is corrupt or missing.
+    #[error("the backup repository is damaged: {detail}")]
+    Damaged {
+        /// restic's messages.
+        detail: String,
     },
     /// The target does not answer.
     #[error("the backup target is unreachable: {detail}")]
@@ -161,10 +200,14 @@ impl RepositoryError {
             _ if has(&["repository is already locked"]) => Self::Locked { detail },
             _ if has(&["unable to open config file"]) && has(&ABSENT) => Self::NoRepository { location },
             _ if has(&["no matching id found", "failed to load snapshot"]) => Self::NoSnapshot { detail },
+            _ if has(&CORRUPT) => Self::Damaged { detail },
             _ if has(&FULL) => Self::DiskFull { detail },
             _ if has(&DENIED) => Self::Denied { detail },
             TIMED_OUT => Self::Unreachable { detail: format!("restic got no answer in time: {detail}") },
             _ if has(&UNREACHABLE) => Self::Unreachable { detail },
+            // A check also says this after a network failure, so it comes last.
+            _ if has(&["repository contains errors"]) => Self::Damaged { detail },
+            _ if has(&["<data/"]) && has(&ABSENT) => Self::Damaged { detail },
             _ => Self::Failed { code, detail },
         }
     }
@@ -174,7 +217,9 @@ impl RepositoryError {
 fn plain_text(stderr: &str) -> String {
     let unframe =
         |line: &str| serde_json::from_str::<JsonMessage>(line).map_or_else(|_| line.to_owned(), |json| json.message);
-    let lines: Vec<String> = stderr.lines().map(unframe).collect();
+    let mut lines: Vec<String> = stderr.lines().map(unframe).collect();
+    // The notices of retries would fill the detail before the error that ended them.
+    lines.sort_by_key(|line| line.contains("returned error, retrying"));
     one_line(&lines.join(" ").replace(char::is_control, " "))
 }
 

@@ -27,7 +27,7 @@ enum Holder {
     OtherHost,
     Running,
     Ended,
-    /// The process has ended, and another program has its ID.
+    /// The process has ended, but its ID still answers a signal: another program has it, or nobody has reaped it yet.
     Replaced,
 }
 
@@ -81,16 +81,27 @@ async fn find_holder(lock: &Lock) -> io::Result<Holder> {
     if tokio::fs::read_to_string("/proc/sys/kernel/hostname").await?.trim() != lock.hostname {
         return Ok(Holder::OtherHost);
     }
-    Ok(match if_exists(tokio::fs::read(format!("/proc/{}/comm", lock.pid)).await)? {
-        None => Holder::Ended,
-        Some(name) if name.starts_with(b"restic") => Holder::Running,
-        Some(_) => Holder::Replaced,
-    })
+    let status = if_exists(tokio::fs::read(format!("/proc/{}/status", lock.pid)).await)?;
+    Ok(status.map_or(Holder::Ended, |status| local_holder(&String::from_utf8_lossy(&status))))
+}
+
+/// Classifies a process of this host by its `/proc/PID/status`.
+fn local_holder(status: &str) -> Holder {
+    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim_start();
+    let is_running_restic = field("Name:").starts_with("restic") && !field("State:").starts_with('Z');
+    if is_running_restic { Holder::Running } else { Holder::Replaced }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn interrupted_restic_holds_no_lock_while_it_is_a_zombie() {
+        assert_eq!(local_holder("Name:\trestic\nUmask:\t0022\nState:\tS (sleeping)\n"), Holder::Running);
+        assert_eq!(local_holder("Name:\trestic\nState:\tZ (zombie)\n"), Holder::Replaced);
+        assert_eq!(local_holder("Name:\tpostgres\nState:\tR (running)\n"), Holder::Replaced);
+    }
 
     #[test]
     fn removal_spares_running_holders_and_other_programs() {

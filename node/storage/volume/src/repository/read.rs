@@ -4,6 +4,8 @@ use std::{path::Path, time::Duration};
 
 use futures_util::future::BoxFuture;
 use quorate_process::{Program, one_line};
+use quorate_proto::rpc::volume::Progress;
+use quorate_storage::volume_operation::Sample;
 use serde::Deserialize;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
@@ -11,7 +13,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, UNOBSERVED_TIMEOUT, command::Limit};
+use super::{
+    Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, UNOBSERVED_TIMEOUT, command::Limit, sample::Sampler,
+};
 
 /// The shortest time between two measurements of a running restore.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,9 +23,16 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// Each multiple of this number of files adds a second between two measurements.
 const FILES_PER_SECOND: u64 = 10_000;
 
-/// A line of `restic ls --json`.
+/// The largest number of files that a scheduled test restores all of. Each costs the node a write.
+const MAX_WHOLE_FILES: u64 = 10_000;
+
+/// The bytes per second that even a slow disk reads.
+const MIN_READ_RATE: u64 = 5 << 20;
+
+/// A line of `restic ls --json` about a regular file. The others have no size.
 #[derive(Deserialize)]
 struct ListedFile {
+    path: String,
     size: u64,
 }
 
@@ -46,19 +57,104 @@ impl Repository {
     /// # Errors
     /// Fails if the snapshot cannot be read.
     pub async fn restore_size(&self, id: &SnapshotId, directories: &[String]) -> Result<u64, RepositoryError> {
+        let mut listed: u64 = 0;
+        self.list_files(id, directories, |file| listed = listed.saturating_add(file.size)).await?;
+        // `ls` counts each hard link, and `stats` counts the other directories too.
+        Ok(listed.min(self.total_size(&[id.as_str()]).await?))
+    }
+
+    async fn list_files(
+        &self,
+        id: &SnapshotId,
+        directories: &[String],
+        mut on_file: impl FnMut(ListedFile) + Send,
+    ) -> Result<(), RepositoryError> {
         let mut call = self.call(&["ls", "--no-lock", "--json", "--recursive", id.as_str()]).await?;
         call.program = call.program.args(directories.iter().map(|name| format!("/{name}")));
-        let mut listed: u64 = 0;
-        let add = |line: &str| {
-            // Only the lines of regular files have a size.
-            listed = listed.saturating_add(serde_json::from_str::<ListedFile>(line).map_or(0, |file| file.size));
+        let on_line = |line: &str| {
+            if let Ok(file) = serde_json::from_str(line) {
+                on_file(file);
+            }
             true
         };
-        call.run_lines(Limit::Stall(STALL_TIMEOUT), add).await?;
-        // `ls` counts each hard link, and `stats` counts the other directories too.
-        let output = self.run(&["stats", "--no-lock", "--json", id.as_str()], Limit::Total(STALL_TIMEOUT)).await?;
-        let statistics: Statistics = serde_json::from_str(&output)?;
-        Ok(listed.min(statistics.total_size))
+        call.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await
+    }
+
+    /// Returns the size that `restic stats` reports with these arguments.
+    pub(super) async fn total_size(&self, arguments: &[&str]) -> Result<u64, RepositoryError> {
+        let arguments = [&["stats", "--no-lock", "--json"][..], arguments].concat();
+        Ok(parse_statistics(&self.run(&arguments, Limit::Total(STALL_TIMEOUT)).await?)?.total_size)
+    }
+
+    /// Restores directories of a snapshot into the empty, private directory `target`, and compares the restored
+    /// files with the digests in the snapshot. With `sample`, a backup that exceeds it is restored in part.
+    ///
+    /// Returns whether all files were restored, or `None` if no file fits in the sample.
+    ///
+    /// # Errors
+    /// Fails if the snapshot cannot be read, or a file cannot be written or differs.
+    pub fn test_restore<'a>(
+        &'a self,
+        id: &'a SnapshotId,
+        directories: &'a [String],
+        sample: Option<Sample>,
+        target: &'a Path,
+        on_progress: &'a (dyn Fn(Progress) + Sync),
+    ) -> BoxFuture<'a, Result<Option<bool>, RepositoryError>> {
+        Box::pin(async move {
+            let mut sampler = sample.map(Sampler::new);
+            let (mut total_bytes, mut files) = (0_u64, 0_u64);
+            let on_file = |file: ListedFile| {
+                total_bytes = total_bytes.saturating_add(file.size);
+                files += 1;
+                if let Some(sampler) = &mut sampler {
+                    sampler.offer(file.path, file.size);
+                }
+            };
+            self.list_files(id, directories, on_file).await?;
+            let is_whole = sample.is_none_or(|sample| total_bytes <= sample.bytes && files <= MAX_WHOLE_FILES);
+            let (paths, total_bytes) = match sampler.filter(|_| !is_whole) {
+                Some(sampler) => sampler.finish(),
+                None => (directories.iter().map(|name| format!("/{name}")).collect(), total_bytes),
+            };
+            if paths.is_empty() {
+                return Ok(None);
+            }
+            let on_bytes = |bytes: u64| on_progress(Progress { done_bytes: bytes.min(total_bytes), total_bytes });
+            self.restore_paths(id, &paths, Some(total_bytes), target, &on_bytes).await?;
+            // restic reports success for a path that matches nothing.
+            for path in paths {
+                let restored = target.join(path.trim_start_matches('/'));
+                if quorate_fs::if_exists(tokio::fs::symlink_metadata(restored).await)?.is_none() {
+                    return Err(RepositoryError::Damaged { detail: format!("{path:?} was not restored") });
+                }
+            }
+            Ok(Some(is_whole))
+        })
+    }
+
+    /// Runs `restic restore` for the absolute paths in a snapshot. With `verified_bytes`, which is their size, it then
+    /// reads them back. Returns whether it has kept holes.
+    async fn restore_paths(
+        &self,
+        id: &SnapshotId,
+        paths: &[String],
+        verified_bytes: Option<u64>,
+        target: &Path,
+        on_progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<bool, RepositoryError> {
+        self.cache.trim().await?;
+        let restores_holes = self.restores_holes().await?;
+        let mut call = self.call(&["restore", "--no-lock", id.as_str(), "--target"]).await?;
+        call.program = call.program.arg(target).args(restores_holes.then_some("--sparse"));
+        call.program = call.program.args(verified_bytes.map(|_| "--verify"));
+        // Reading the files back changes none of them, which must not count as a stall.
+        let stall_limit = STALL_TIMEOUT + Duration::from_secs(verified_bytes.unwrap_or(0) / MIN_READ_RATE);
+        call.program = call.program.args(paths.iter().map(|path| format!("--include={path}")));
+        tokio::select! {
+            restored = call.run_lines(Limit::Stall(UNOBSERVED_TIMEOUT), |_| true) => restored.map(|()| restores_holes),
+            stalled = watch_restore(target, stall_limit, on_progress) => Err(stalled),
+        }
     }
 
     /// Returns whether restic restores holes, which it does since 0.15. Otherwise a restore needs the
@@ -83,15 +179,8 @@ impl Repository {
         on_progress: &'a (dyn Fn(u64) + Sync),
     ) -> BoxFuture<'a, Result<(), RepositoryError>> {
         Box::pin(async move {
-            self.cache.trim().await?;
-            let restores_holes = self.restores_holes().await?;
-            let mut call = self.call(&["restore", "--no-lock", id.as_str(), "--target"]).await?;
-            call.program = call.program.arg(target).args(restores_holes.then_some("--sparse"));
-            call.program = call.program.args(directories.iter().map(|name| format!("--include=/{name}")));
-            tokio::select! {
-                restored = call.run_lines(Limit::Stall(UNOBSERVED_TIMEOUT), |_| true) => restored?,
-                stalled = watch_restore(target, on_progress) => return Err(stalled),
-            }
+            let paths: Vec<String> = directories.iter().map(|name| format!("/{name}")).collect();
+            let restores_holes = self.restore_paths(id, &paths, None, target, on_progress).await?;
             for name in directories {
                 // A symbolic link in its place would become a pod's mount of any path on the node.
                 let metadata = quorate_fs::if_exists(tokio::fs::symlink_metadata(target.join(name)).await)?;
@@ -150,11 +239,17 @@ impl Repository {
     }
 }
 
+/// Parses the output of `restic stats --json`, into which restic 0.19.0 also prints a progress bar.
+fn parse_statistics(output: &str) -> serde_json::Result<Statistics> {
+    let start = output.find('{').unwrap_or_default();
+    Statistics::deserialize(&mut serde_json::Deserializer::from_str(&output[start..]))
+}
+
 /// Reports the progress of a restore, which restic 0.14 does not print. Returns when it has stalled.
-async fn watch_restore(target: &Path, on_progress: &(dyn Fn(u64) + Sync)) -> RepositoryError {
+async fn watch_restore(target: &Path, stall_limit: Duration, on_progress: &(dyn Fn(u64) + Sync)) -> RepositoryError {
     let mut previous = Measurement::default();
     let mut unchanged_for = Duration::ZERO;
-    while unchanged_for < STALL_TIMEOUT {
+    while unchanged_for < stall_limit {
         let delay = MEASURE_INTERVAL + Duration::from_secs(previous.files / FILES_PER_SECOND);
         sleep(delay).await;
         let current = match measure(target).await {
@@ -165,7 +260,7 @@ async fn watch_restore(target: &Path, on_progress: &(dyn Fn(u64) + Sync)) -> Rep
         on_progress(current.bytes);
         previous = current;
     }
-    RepositoryError::stalled(STALL_TIMEOUT.as_secs())
+    RepositoryError::stalled(stall_limit.as_secs())
 }
 
 async fn measure(target: &Path) -> Result<Measurement, RepositoryError> {
@@ -181,4 +276,18 @@ async fn measure(target: &Path) -> Result<Measurement, RepositoryError> {
     // restic replaces some files while `find` lists them.
     find.accept(&[1]).low_priority().run_lines(add).await?;
     Ok(measurement)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statistics_are_found_between_progress_bars() {
+        let (bar, json) = ("[0:00] 100.00%  1 / 1 snapshots, 2 files, 5 B", r#"{"total_size":5,"total_file_count":2}"#);
+        for output in [json.to_owned(), format!("{bar}\n{json}\n"), format!("\x1b[2K{bar}\r{json}\n{bar}\n")] {
+            assert_eq!(parse_statistics(&output).unwrap().total_size, 5, "{output}");
+        }
+        assert!(parse_statistics(bar).is_err());
+    }
 }

@@ -1,4 +1,4 @@
-//! Snapshots, the tags that describe a backup of volumes, and the choice of a backup to restore.
+//! Snapshots, and the tags that describe a backup.
 //!
 //! Any node that has backed up a namespace can write snapshots to its repository, so tags are
 //! untrusted input.
@@ -8,12 +8,14 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use data_encoding::BASE64URL_NOPAD;
 use quorate_proto::{
     clock::Timestamp,
-    rpc::volume::{BackedUpVolume, BackupSnapshot, MAX_VOLUMES},
+    rpc::volume::{BackedUpVolume, BackupSnapshot, ClaimMetadata, MAX_VOLUMES},
 };
+use quorate_storage::volume_backup::selection;
 use serde::Deserialize;
-use thiserror::Error;
+use serde_json::json;
 
 /// The tag of a snapshot that has all files, at one point in time.
 pub const COMPLETE: &str = "complete";
@@ -23,6 +25,16 @@ const SCHEDULED: &str = "scheduled";
 const OPERATION: &str = "operation=";
 /// The start of the tag `volume=CLAIM:DIRECTORY:BYTES`. A replicated volume has `:CLASS` after that.
 const VOLUME: &str = "volume=";
+/// The start of the tag `metadata=CLAIM:JSON`. The JSON is in base64, because restic splits tags at commas.
+const METADATA: &str = "metadata=";
+/// The start of the tag with the name of a claim whose volume got its data from a restore.
+const RESTORED: &str = "restored=";
+/// The starts of the tags of a [`Provenance`].
+const CLUSTER: &str = "cluster=";
+const SEQUENCE: &str = "sequence=";
+const REVISION: &str = "revision=";
+/// The start of the tag with the size of a snapshot's files.
+const SIZE: &str = "size=";
 
 /// Maximum length of an object's name.
 const MAX_NAME: usize = 253;
@@ -71,7 +83,43 @@ pub struct Snapshot {
     /// The tags.
     pub tags: Vec<String>,
     /// The ID that the snapshot had before its tags were changed.
-    pub(super) original: Option<String>,
+    pub original: Option<String>,
+}
+
+/// The origin of a new backup, and its place in orders that no clock decides.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Provenance {
+    /// The ID of the cluster.
+    pub cluster: String,
+    /// See [`next_sequence`].
+    pub sequence: u64,
+    /// The revision of the cluster's store at which the backup was requested.
+    pub revision: Option<u64>,
+}
+
+impl Provenance {
+    /// Returns the tags.
+    #[must_use]
+    pub fn tags(&self) -> Vec<String> {
+        let mut tags = vec![format!("{CLUSTER}{}", self.cluster), format!("{SEQUENCE}{}", self.sequence)];
+        tags.extend(self.revision.map(|revision| format!("{REVISION}{revision}")));
+        tags
+    }
+}
+
+/// Returns the place of the next backup in a repository that has these snapshots. The repository counts instead of
+/// the cluster, whose store can be restored to an earlier state.
+#[must_use]
+pub fn next_sequence(snapshots: &[Snapshot]) -> u64 {
+    snapshots.iter().filter_map(Snapshot::sequence).max().unwrap_or(0).saturating_add(1)
+}
+
+/// Returns the complete backups of volumes as the cluster with this ID sees them, oldest first.
+#[must_use]
+pub fn to_backups(snapshots: &[Snapshot], cluster: &str) -> Vec<BackupSnapshot> {
+    let mut backups: Vec<BackupSnapshot> = snapshots.iter().filter_map(Snapshot::to_backup).collect();
+    selection::arrange(&mut backups, cluster);
+    backups
 }
 
 /// An entry of `restic snapshots`.
@@ -117,22 +165,70 @@ impl Snapshot {
     /// Returns the ID of the operation that has written the snapshot. One that a user has written has none.
     #[must_use]
     pub fn operation(&self) -> Option<&str> {
-        self.tags.iter().find_map(|tag| tag.strip_prefix(OPERATION))
+        self.values(OPERATION).next()
+    }
+
+    /// Returns the ID of the cluster that has written the snapshot.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&str> {
+        self.values(CLUSTER).find(|id| is_object_name(id))
+    }
+
+    /// Returns the snapshot's [`Provenance::sequence`].
+    #[must_use]
+    pub fn sequence(&self) -> Option<u64> {
+        self.values(SEQUENCE).next()?.parse().ok()
+    }
+
+    /// Returns the snapshot's [`Provenance::revision`].
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        self.values(REVISION).next()?.parse().ok()
+    }
+
+    /// Returns the size of the snapshot's files.
+    #[must_use]
+    pub fn bytes(&self) -> Option<u64> {
+        self.values(SIZE).next()?.parse().ok()
+    }
+
+    /// Iterates over the rest of each tag that starts with `prefix`.
+    pub fn values<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        self.tags.iter().filter_map(move |tag| tag.strip_prefix(prefix))
+    }
+
+    /// Returns what was recorded of a claim. An invalid tag must not hide the backup's data, so it counts as none.
+    fn metadata(&self, claim: &str) -> Option<ClaimMetadata> {
+        let encoded = self.values(METADATA).find_map(|tag| tag.strip_prefix(claim)?.strip_prefix(':'))?;
+        serde_json::from_slice(&BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?).ok()
     }
 
     /// Returns the backup of volumes, if the snapshot is complete and its tags are valid.
     #[must_use]
     pub fn to_backup(&self) -> Option<BackupSnapshot> {
-        let tags = self.tags.iter().filter_map(|tag| tag.strip_prefix(VOLUME));
-        let volumes: Vec<BackedUpVolume> = tags.take(MAX_VOLUMES + 1).map(parse_volume).collect::<Option<_>>()?;
+        let tags = self.values(VOLUME).take(MAX_VOLUMES + 1);
+        let mut volumes: Vec<BackedUpVolume> = tags.map(parse_volume).collect::<Option<_>>()?;
         let claims: BTreeSet<&String> = volumes.iter().map(|volume| &volume.claim).collect();
         let directories: BTreeSet<&String> = volumes.iter().map(|volume| &volume.directory).collect();
         let are_distinct = claims.len() == volumes.len() && directories.len() == volumes.len();
         if !self.is_complete() || !are_distinct || !(1..=MAX_VOLUMES).contains(&volumes.len()) {
             return None;
         }
-        let is_scheduled = self.has_tag(SCHEDULED);
-        Some(BackupSnapshot { id: self.id.to_string(), time: self.time.as_second(), is_scheduled, volumes })
+        for volume in &mut volumes {
+            volume.is_restored = self.values(RESTORED).any(|claim| claim == volume.claim);
+            volume.metadata = self.metadata(&volume.claim);
+        }
+        Some(BackupSnapshot {
+            id: self.id.to_string(),
+            time: self.time.as_second(),
+            is_scheduled: self.has_tag(SCHEDULED),
+            volumes,
+            cluster: self.cluster().map(str::to_owned),
+            is_foreign: false,
+            sequence: self.sequence(),
+            revision: self.revision(),
+            bytes: self.bytes(),
+        })
     }
 }
 
@@ -149,6 +245,7 @@ fn parse_volume(text: &str) -> Option<BackedUpVolume> {
         directory: directory.to_owned(),
         requested_bytes,
         class,
+        ..BackedUpVolume::default()
     })
 }
 
@@ -164,63 +261,37 @@ pub fn operation_tag(operation: &str) -> String {
     format!("{OPERATION}{operation}")
 }
 
-/// Returns the tags of a backup of volumes, except for [`COMPLETE`].
+pub(super) fn size_tag(bytes: u64) -> String {
+    format!("{SIZE}{bytes}")
+}
+
+/// Returns the tags of a backup of volumes, except for those that it gets when it is complete.
 #[must_use]
-pub fn backup_tags(operation: &str, is_scheduled: bool, volumes: &[BackedUpVolume]) -> Vec<String> {
+pub fn backup_tags(
+    operation: &str,
+    is_scheduled: bool,
+    provenance: &Provenance,
+    volumes: &[BackedUpVolume],
+) -> Vec<String> {
     let mut tags = vec![operation_tag(operation)];
+    tags.extend(provenance.tags());
     if is_scheduled {
         tags.push(SCHEDULED.to_owned());
     }
-    for BackedUpVolume { claim, directory, requested_bytes, class } in volumes {
+    for BackedUpVolume { claim, directory, requested_bytes, class, is_restored, metadata } in volumes {
         // restic selects snapshots only by whole tags.
         tags.push(format!("claim={claim}"));
         let bytes = (*requested_bytes).min(i64::MAX.cast_unsigned());
         let class = class.as_ref().map(|class| format!(":{class}")).unwrap_or_default();
         tags.push(format!("{VOLUME}{claim}:{directory}:{bytes}{class}"));
+        if *is_restored {
+            tags.push(format!("{RESTORED}{claim}"));
+        }
+        if let Some(metadata) = metadata {
+            tags.push(format!("{METADATA}{claim}:{}", BASE64URL_NOPAD.encode(json!(metadata).to_string().as_bytes())));
+        }
     }
     tags
-}
-
-/// The reason why no backup can be restored.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum SelectError {
-    /// No backup has all claims.
-    #[error("no backup in this namespace contains {0}; `quorate volume snapshots` lists the backups")]
-    NoBackup(String),
-    /// No backup has the ID.
-    #[error("this namespace has no complete backup {0:?}; `quorate volume snapshots` lists the backups")]
-    UnknownId(String),
-    /// Several backups have IDs with this start.
-    #[error("the IDs of several backups start with {0:?}; give more digits")]
-    Ambiguous(String),
-    /// The named backup lacks a claim.
-    #[error("the backup does not contain the claim {0}; `quorate volume snapshots` lists the backups")]
-    MissingClaim(String),
-}
-
-/// Selects the backup whose ID starts with `id`, or else the latest that has all `claims`. `backups` is
-/// sorted by time.
-///
-/// # Errors
-/// Fails unless exactly one backup is selected, and it has all claims.
-pub fn select<'a>(
-    backups: &'a [BackupSnapshot],
-    id: Option<&str>,
-    claims: &[&str],
-) -> Result<&'a BackupSnapshot, SelectError> {
-    let missing_claim = |backup: &BackupSnapshot| {
-        claims.iter().copied().find(|claim| !backup.volumes.iter().any(|volume| volume.claim == *claim))
-    };
-    let Some(id) = id else {
-        let latest = backups.iter().rfind(|backup| missing_claim(backup).is_none());
-        return latest.ok_or_else(|| SelectError::NoBackup(claims.join(" and ")));
-    };
-    let mut matching = backups.iter().filter(|backup| backup.id.starts_with(id));
-    let backup = matching.next().ok_or_else(|| SelectError::UnknownId(id.to_owned()))?;
-    if matching.next().is_some() {
-        return Err(SelectError::Ambiguous(id.to_owned()));
-    }
-    missing_claim(backup).map_or(Ok(backup), |claim| Err(SelectError::MissingClaim(claim.to_owned())))
 }
 
 #[cfg(test)]
@@ -256,19 +327,16 @@ mod tests {
     }
 
     #[test]
-    fn selection_takes_the_named_or_the_latest_backup() {
-        let backups = [
-            snapshot("aa000000", &[COMPLETE, "volume=data:pvc-1:5", "volume=logs:pvc-2:5"]).to_backup().unwrap(),
-            snapshot("ab000000", &[COMPLETE, "volume=data:pvc-1:5"]).to_backup().unwrap(),
-        ];
-        let selected = |id, claims: &[&str]| select(&backups, id, claims).map(|backup| backup.id.as_str());
-        assert_eq!(selected(None, &["data"]), Ok("ab000000"));
-        assert_eq!(selected(None, &["data", "logs"]), Ok("aa000000"));
-        assert_eq!(selected(Some("aa"), &["data"]), Ok("aa000000"));
-        assert_eq!(selected(None, &["other"]), Err(SelectError::NoBackup("other".to_owned())));
-        assert_eq!(selected(Some("a"), &["data"]), Err(SelectError::Ambiguous("a".to_owned())));
-        assert_eq!(selected(Some("b"), &["data"]), Err(SelectError::UnknownId("b".to_owned())));
-        assert_eq!(selected(Some("ab"), &["logs"]), Err(SelectError::MissingClaim("logs".to_owned())));
+    fn order_follows_the_repository_and_not_the_clock() {
+        let backup = |id, time, tag| Snapshot {
+            time: Timestamp::from_second(time).unwrap(),
+            ..snapshot(id, &[COMPLETE, "volume=data:pvc-1:5", "metadata=data:!", tag])
+        };
+        let snapshots =
+            [backup("cc000000", 1, "sequence=10"), backup("bb000000", 2, "sequence=9"), backup("aa000000", 3, "old")];
+        let ids: Vec<String> = to_backups(&snapshots, "own").into_iter().map(|backup| backup.id).collect();
+        assert_eq!(ids, ["aa000000", "bb000000", "cc000000"]);
+        assert_eq!((next_sequence(&snapshots), next_sequence(&[])), (11, 1));
     }
 
     proptest! {

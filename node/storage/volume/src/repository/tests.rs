@@ -6,7 +6,8 @@ use std::{
     slice,
 };
 
-use quorate_proto::rpc::volume::BackedUpVolume;
+use quorate_proto::rpc::volume::{BackedUpVolume, ClaimMetadata};
+use quorate_storage::{backup_target::repository::Share, volume_operation::Sample};
 use tempfile::TempDir;
 
 use super::*;
@@ -24,10 +25,13 @@ async fn keys_open_the_repository_and_failures_are_typed() {
     let without_restic = Repository { program: "restic-absent".to_owned(), ..node.clone() };
     assert!(matches!(without_restic.open().await, Err(RepositoryError::NotInstalled { .. })));
     assert!(matches!(node.open().await, Err(RepositoryError::NoRepository { .. })));
-    administrator.initialize().await.unwrap();
-    assert!(matches!(node.initialize().await, Err(RepositoryError::WrongPassword { .. })));
+    assert!(matches!(node.check_identity("any").await, Err(RepositoryError::Missing { .. })));
+    administrator.create().await.unwrap();
+    assert!(matches!(node.open().await, Err(RepositoryError::WrongPassword { .. })));
     administrator.add_key("derived").await.unwrap();
     node.open().await.unwrap();
+    node.check_identity(&administrator.fingerprint().await.unwrap()).await.unwrap();
+    assert!(matches!(node.check_identity("other").await, Err(RepositoryError::Replaced { .. })));
 
     let id = node.back_up_stream("objects", &[], &b"contents"[..], &|_| {}).await.unwrap();
     let mut dumped = Vec::new();
@@ -59,18 +63,26 @@ async fn marked_snapshot_is_listed_and_restores_metadata() {
         directory: "pvc-1".to_owned(),
         requested_bytes: 5,
         class: Some("replicated".to_owned()),
+        is_restored: true,
+        metadata: Some(ClaimMetadata {
+            annotations: [("note".to_owned(), "a, \"b\"\né".to_owned())].into(),
+            ..ClaimMetadata::default()
+        }),
     };
-    let tags = backup_tags("op1", true, slice::from_ref(&described));
+    let provenance = Provenance { cluster: "c1".to_owned(), sequence: 3, revision: Some(9) };
+    let tags = backup_tags("op1", true, &provenance, slice::from_ref(&described));
     let directories = ["pvc-1".to_owned(), "pvc-2".to_owned()];
     let deleted_parent = SnapshotId::parse("deadbeef");
     let source = Source { root: root.path(), directories: &directories, tags: &tags, parent: deleted_parent.as_ref() };
     let written = repository.back_up(source, &|_| {}).await.unwrap();
-    assert_eq!(repository.backups().await.unwrap(), []);
+    assert_eq!(repository.backups("c2").await.unwrap(), []);
     let id = repository.mark_complete(&written).await.unwrap();
-    let backups = repository.backups().await.unwrap();
+    let backups = repository.backups("c2").await.unwrap();
     assert_eq!(backups.len(), 1);
     assert_eq!(backups[0].id, id.as_str());
     assert_eq!(backups[0].volumes, [described]);
+    assert_eq!((backups[0].is_foreign, backups[0].sequence, backups[0].revision), (true, Some(3), Some(9)));
+    assert!(backups[0].bytes >= Some(4 << 20));
 
     let target = root.path().join("restored");
     fs::create_dir(&target).unwrap();
@@ -87,4 +99,38 @@ async fn marked_snapshot_is_listed_and_restores_metadata() {
 
     let link_as_volume = repository.restore(&id, &directories[1..], &target, &|_| {}).await;
     assert!(matches!(link_as_volume, Err(RepositoryError::NoDirectory(_))));
+}
+
+#[tokio::test]
+async fn six_corrupt_bytes_fail_the_check_and_the_test_restore() {
+    let root = tempfile::tempdir().unwrap();
+    let repository = repository(&root, "secret");
+    repository.create().await.unwrap();
+    let volume = root.path().join("pvc-1");
+    fs::create_dir(&volume).unwrap();
+    let noise = (0..1_u32 << 14).map(|block| ring::digest::digest(&ring::digest::SHA512, &block.to_le_bytes()));
+    fs::write(volume.join("photo"), noise.flat_map(|block| block.as_ref().to_vec()).collect::<Vec<u8>>()).unwrap();
+    fs::write(volume.join("a, $b \"c\" "), "small").unwrap();
+    let directories = ["pvc-1".to_owned()];
+    let source = Source { root: root.path(), directories: &directories, tags: &[], parent: None };
+    let id = repository.back_up(source, &|_| {}).await.unwrap().id;
+    let test = async |sample_bytes: Option<u64>| {
+        let sample = sample_bytes.map(|bytes| Sample { bytes, seed: 0 });
+        repository.test_restore(&id, &directories, sample, tempfile::tempdir().unwrap().path(), &|_| {}).await
+    };
+    assert!(repository.stored_size().await.unwrap() > 1 << 20);
+    repository.check(Share::ALL).await.unwrap();
+    assert_eq!(test(None).await.unwrap(), Some(true));
+    assert_eq!(test(Some(100)).await.unwrap(), Some(false));
+    assert_eq!(test(Some(1)).await.unwrap(), None);
+
+    let groups = fs::read_dir(root.path().join("repository/data")).unwrap();
+    let packs = groups.flat_map(|group| fs::read_dir(group.unwrap().path()).unwrap()).map(|pack| pack.unwrap().path());
+    let pack = packs.max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap();
+    let mut contents = fs::read(&pack).unwrap();
+    contents[100_000..100_006].copy_from_slice(b"rotten");
+    fs::remove_file(&pack).unwrap();
+    fs::write(&pack, contents).unwrap();
+    assert!(matches!(repository.check(Share::ALL).await, Err(RepositoryError::Damaged { .. })));
+    assert!(matches!(test(None).await, Err(RepositoryError::Damaged { .. })));
 }

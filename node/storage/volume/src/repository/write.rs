@@ -10,6 +10,7 @@ use tokio::{io::AsyncRead, net::unix::pipe, time::sleep};
 use super::{
     COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, cache,
     command::{Call, Limit},
+    snapshot::size_tag,
 };
 use crate::{error::VolumeError, space::Space};
 
@@ -32,6 +33,15 @@ pub struct Source<'a> {
     pub parent: Option<&'a SnapshotId>,
 }
 
+/// A snapshot that restic has saved, and that is not yet marked as complete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WrittenSnapshot {
+    /// Its ID.
+    pub id: SnapshotId,
+    /// The size of its files.
+    pub bytes: u64,
+}
+
 /// A line of `restic backup --json` or `restic tag --json`.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
@@ -40,6 +50,7 @@ struct Message {
     files_done: u64,
     total_bytes: u64,
     bytes_done: u64,
+    total_bytes_processed: u64,
     snapshot_id: Option<SnapshotId>,
     new_snapshot_id: Option<SnapshotId>,
 }
@@ -53,7 +64,7 @@ impl Repository {
         &'a self,
         source: Source<'a>,
         on_progress: &'a (dyn Fn(Progress) + Sync),
-    ) -> BoxFuture<'a, Result<SnapshotId, RepositoryError>> {
+    ) -> BoxFuture<'a, Result<WrittenSnapshot, RepositoryError>> {
         Box::pin(async move {
             match self.back_up_once(source, on_progress).await {
                 // Retention or a user has deleted the parent.
@@ -69,7 +80,7 @@ impl Repository {
         &self,
         source: Source<'_>,
         on_progress: &(dyn Fn(Progress) + Sync),
-    ) -> Result<SnapshotId, RepositoryError> {
+    ) -> Result<WrittenSnapshot, RepositoryError> {
         // Without `--force`, restic would choose a parent, which may hold half-written files. Never add
         // `--ignore-inode`: it also ignores ctime, and so misses changes that keep size and mtime.
         let parent = source.parent.map_or_else(|| "--force".to_owned(), |id| format!("--parent={id}"));
@@ -101,12 +112,12 @@ impl Repository {
         };
         // If the stream fails, restic sees its end and saves a snapshot, which is never marked.
         let (fed, written) = tokio::join!(feed, self.run_backup(call, on_progress));
-        let id = match (fed, written) {
+        let written = match (fed, written) {
             (Ok(_), written) => written?,
             (Err(error), Err(cause)) if error.kind() == std::io::ErrorKind::BrokenPipe => return Err(cause),
             (Err(error), _) => return Err(error.into()),
         };
-        self.mark_complete(&id).await
+        self.mark_complete(&written).await
     }
 
     async fn backup_call(&self, tags: &[String]) -> Result<Call<'_>, RepositoryError> {
@@ -120,7 +131,7 @@ impl Repository {
         &self,
         call: Call<'_>,
         on_progress: &(dyn Fn(Progress) + Sync),
-    ) -> Result<SnapshotId, RepositoryError> {
+    ) -> Result<WrittenSnapshot, RepositoryError> {
         tokio::select! {
             written = Box::pin(follow_backup(call, on_progress)) => written,
             detail = self.space_exhausted() => Err(RepositoryError::DiskFull { detail }),
@@ -150,14 +161,15 @@ impl Repository {
         }
     }
 
-    /// Adds the tag [`COMPLETE`] to a snapshot. That changes its ID, so this returns the new, full one.
+    /// Adds the tag [`COMPLETE`] and its size to a snapshot. That changes its ID, so this returns the new, full one.
     ///
     /// # Errors
     /// Fails if the snapshot does not exist, or the repository cannot be written. Current releases of
     /// restic also fail while another one holds any lock.
-    pub async fn mark_complete(&self, id: &SnapshotId) -> Result<SnapshotId, RepositoryError> {
+    pub async fn mark_complete(&self, written: &WrittenSnapshot) -> Result<SnapshotId, RepositoryError> {
+        let (id, size) = (&written.id, size_tag(written.bytes));
         // The change touches no data, so it needs no lock in the releases that can do without.
-        let arguments = ["tag", "--no-lock", "--json", "--add", COMPLETE, id.as_str()];
+        let arguments = ["tag", "--no-lock", "--json", "--add", COMPLETE, "--add", &size, id.as_str()];
         let mut call = self.call(&arguments).await?;
         let own_cache = tempfile::tempdir_in(self.cache.temporary_directory())?;
         call.program = call.program.env("RESTIC_CACHE_DIR", own_cache.path());
@@ -195,13 +207,16 @@ impl Repository {
     }
 }
 
-async fn follow_backup(call: Call<'_>, on_progress: &(dyn Fn(Progress) + Sync)) -> Result<SnapshotId, RepositoryError> {
+async fn follow_backup(
+    call: Call<'_>,
+    on_progress: &(dyn Fn(Progress) + Sync),
+) -> Result<WrittenSnapshot, RepositoryError> {
     let mut latest = Message::default();
     let mut written = None;
     let on_line = |line: &str| {
         let Some(message) = parse_message(line) else { return false };
-        if message.snapshot_id.is_some() {
-            written = message.snapshot_id;
+        if let Some(id) = &message.snapshot_id {
+            written = Some(WrittenSnapshot { id: id.clone(), bytes: message.total_bytes_processed });
             return true;
         }
         // restic repeats its status while it hangs.

@@ -13,8 +13,8 @@ use std::{
 use rustix::fs::{CWD, FileType, Mode, RenameFlags, XattrFlags};
 use tempfile::TempDir;
 
-use super::extract_into;
-use crate::{pack::Source, root::Root};
+use super::{extract_into, fill_volume};
+use crate::{attributes::COMPLETE_MARKER, pack::Source, root::Root};
 
 /// A root with the directory `data`, beside the directory `outside` with the file `secret`.
 struct Fixture {
@@ -106,6 +106,38 @@ fn root_copy_keeps_types_and_metadata() {
     assert_eq!(copied, capability);
     extract_into(&to.root, "/", archive.as_slice(), Some((5, 6))).unwrap();
     assert_eq!((program.metadata().unwrap().uid(), program.metadata().unwrap().gid()), (5, 6));
+}
+
+#[test]
+fn root_volume_gets_the_attributes_that_a_pod_could_set() {
+    let (from, to) = (Fixture::new(), Fixture::new());
+    fs::write(from.inside.join("data/file"), "text").unwrap();
+    // The user 10 may write, which makes one byte a line feed.
+    let acl: &[u8] = b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x06\0\n\0\0\0\x04\0\0\0\xff\xff\xff\xff\
+        \x10\0\x06\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
+    let attributes = [
+        ("data", "system.posix_acl_default", acl, true),
+        ("data", "user.empty", b"".as_slice(), true),
+        ("data", "trusted.overlay.opaque", b"y".as_slice(), false),
+        ("data/file", "system.posix_acl_access", acl, true),
+        ("data/file", "user.a=b%25", b"\0\n\xff".as_slice(), true),
+        ("data/file", "trusted.note", b"1".as_slice(), false),
+        ("data/file", "security.note", b"1".as_slice(), false),
+    ];
+    for (path, name, value, _) in attributes {
+        rustix::fs::setxattr(from.inside.join(path), name, value, XattrFlags::empty()).unwrap();
+    }
+    assert!(!String::from_utf8_lossy(&from.pack("/data").unwrap()).contains("SCHILY"));
+
+    let mut archive = Vec::new();
+    Source::find(&from.root, "/data").unwrap().pack_volume(&mut archive).unwrap();
+    assert_eq!(archive.windows(COMPLETE_MARKER.len()).filter(|bytes| *bytes == COMPLETE_MARKER).count(), 1);
+    fill_volume(&to.root, "/", archive.as_slice()).unwrap();
+    for (path, name, value, is_kept) in attributes {
+        let mut stored = [0_u8; 64];
+        let length = rustix::fs::getxattr(to.inside.join(path), name, &mut stored[..]).ok();
+        assert_eq!(length.map(|length| &stored[..length]), is_kept.then_some(value), "{name}");
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use rustix::fs::Timespec;
 
 use super::Dialect;
-use crate::{error::FormatError, metadata::Attribute};
+use crate::{acl, error::FormatError, metadata::Attribute};
 
 /// The prefix of the records that hold extended attributes.
 pub(crate) const ATTRIBUTE_PREFIX: &[u8] = b"SCHILY.xattr.";
@@ -48,14 +48,14 @@ impl Records {
             // An empty value means that the record is unset, unless GNU tar gives it a meaning.
             let may_be_empty = dialect == Dialect::Gnu && (key == b"linkpath" || key.starts_with(ATTRIBUTE_PREFIX));
             if !value.is_empty() || may_be_empty {
-                records.set(key, value)?;
+                records.set(key, value, dialect)?;
             }
             data = rest;
         }
         Ok(records)
     }
 
-    fn set(&mut self, key: &[u8], value: &[u8]) -> Result<(), FormatError> {
+    fn set(&mut self, key: &[u8], value: &[u8], dialect: Dialect) -> Result<(), FormatError> {
         match key {
             b"path" => self.path = name(value)?,
             b"linkpath" => self.link_path = Some(name(value)?),
@@ -71,14 +71,36 @@ impl Records {
                     self.sparse.map.push(decimal(number, "sparse map")?);
                 }
             }
+            _ if dialect == Dialect::Gnu && key.starts_with(acl::RECORD_PREFIX) => {
+                self.attributes.push(Attribute { name: name(key)?, value: value.to_vec() });
+            }
             _ => {
                 if let Some(attribute) = key.strip_prefix(ATTRIBUTE_PREFIX) {
-                    self.attributes.push(Attribute { name: name(attribute)?, value: value.to_vec() });
+                    let attribute = if dialect == Dialect::Gnu { unescape(attribute) } else { attribute.to_vec() };
+                    self.attributes.push(Attribute { name: name(&attribute)?, value: value.to_vec() });
                 }
             }
         }
         Ok(())
     }
+}
+
+/// Returns the byte for which a leading `%XX` stands.
+pub(crate) fn escaped_byte(text: &[u8]) -> Option<u8> {
+    let [b'%', high, low, ..] = text else { return None };
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()
+}
+
+/// Decodes the name of an attribute. GNU tar escapes `%` and `=`, and bsdtar also all but printable ASCII.
+fn unescape(mut text: &[u8]) -> Vec<u8> {
+    let mut name = Vec::new();
+    while let Some(first) = text.first() {
+        let (byte, length) = escaped_byte(text).map_or((*first, 1), |byte| (byte, 3));
+        name.push(byte);
+        text = &text[length..];
+    }
+    name
 }
 
 pub(super) fn decimal(digits: &[u8], field: &'static str) -> Result<u64, FormatError> {
@@ -130,5 +152,16 @@ mod tests {
             assert_eq!(time(text.as_bytes()), Ok(Timespec { tv_sec, tv_nsec }));
         }
         assert!(time(b"5.x").is_err());
+    }
+
+    #[test]
+    fn only_the_gnu_dialect_reads_acls_and_escaped_names() {
+        let data = b"33 SCHILY.xattr.user.a%20%3D%=\0\n\n31 SCHILY.acl.access=user::rwx\n";
+        let names = |dialect| {
+            let attributes = Records::parse(data, dialect).unwrap().attributes;
+            attributes.into_iter().map(|attribute| String::from_utf8(attribute.name).unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(names(Dialect::Gnu), ["user.a =%", "SCHILY.acl.access"]);
+        assert_eq!(names(Dialect::Go), ["user.a%20%3D%"]);
     }
 }

@@ -56,13 +56,9 @@ pub fn live_node<'a>(snapshot: &'a Snapshot, reference: &NodeRef) -> Option<&'a 
 /// Locates the data of a claim.
 ///
 /// # Errors
-/// Fails if the claim is terminating, if the built-in provisioner does not serve it, or if the record of
-/// its copies is unreadable.
+/// Fails if the built-in provisioner does not serve it, or if the record of its copies is unreadable.
 pub fn claim_data<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<ClaimData<'a>, CreateError> {
     let name = || claim.name().to_owned();
-    if claim.is_terminating() {
-        return Err(CreateError::Terminating { claim: name() });
-    }
     let Some(volume) = claim.as_claim().bound_volume() else {
         let class = persistent_volume::builtin_class(snapshot, claim);
         return class.map(ClaimData::Unbound).ok_or_else(|| CreateError::NotBuiltIn { claim: name() });
@@ -171,6 +167,17 @@ pub fn with_shared_claims<'a>(
     }
     group.sort_by(|first, second| first.name().cmp(second.name()));
     Ok(group)
+}
+
+/// Checks that claims may be written. One that is being deleted can still be read.
+///
+/// # Errors
+/// Fails if one is terminating.
+pub fn check_not_terminating(claims: &[&Object]) -> Result<(), CreateError> {
+    match claims.iter().find(|claim| claim.is_terminating()) {
+        Some(claim) => Err(CreateError::Terminating { claim: claim.name().to_owned() }),
+        None => Ok(()),
+    }
 }
 
 /// Checks that claims have data that is worth copying.

@@ -4,6 +4,8 @@ use quorate_objects::record::RecordError;
 use quorate_proto::{error::Reason, kv::key::KeyError, rpc::volume::MAX_VOLUMES};
 use thiserror::Error;
 
+use crate::volume_backup::AnnotationError;
+
 /// A refused operation. Each message says what to do.
 #[derive(Debug, Error)]
 pub enum CreateError {
@@ -104,6 +106,31 @@ pub enum CreateError {
         /// The node.
         node: String,
     },
+    /// A member, or a node with a part in the operation, predates the request.
+    #[error("node {node} runs a release before 0.4, which does not know this request: upgrade it")]
+    NoVerifiedBackups {
+        /// The node.
+        node: String,
+    },
+    /// A restore cannot be undone.
+    #[error("no restore {id:.64} has replaced data of claim {claim}, or it has already been undone")]
+    NothingReplaced {
+        /// The claim.
+        claim: String,
+        /// The ID of the restore.
+        id: String,
+    },
+    /// A volume has moved since its restore.
+    #[error("the replaced data of claim {claim} is on node {node}: move the volume back there first")]
+    ReplacedElsewhere {
+        /// The claim.
+        claim: String,
+        /// The node on which it was restored.
+        node: String,
+    },
+    /// A claim has an invalid annotation.
+    #[error(transparent)]
+    Annotation(#[from] AnnotationError),
     /// A pod would not be replaced.
     #[error("pod {pod} has no controller, so nothing would start it again: delete it, or pass `--force`")]
     BarePod {

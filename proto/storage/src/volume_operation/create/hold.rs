@@ -48,7 +48,8 @@ impl Hold {
                 "it has no data until a restore completes; if that has failed, restore it again or delete the claim"
             }
             Self::Uncloned => {
-                "it has no data until its source is copied; if that has failed, delete the claim and create it again"
+                "it has no data until its source is copied; if that has failed, create another clone, and then delete \
+                 this claim"
             }
         }
     }

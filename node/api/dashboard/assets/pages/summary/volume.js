@@ -3,7 +3,7 @@
 
 import { useVolumes } from "../../api/volumes.js";
 import { objectLink } from "../../ui/widgets.js";
-import { volumeFacts } from "../volumes.js";
+import { unprotectedReason, volumeFacts } from "../volumes.js";
 
 /** @param {import("../../api/kinds.js").KubeObject} object @returns {import("../summary.js").Summary} */
 export function volumeSummary({ kind, metadata, spec, status = {} }) {
@@ -13,6 +13,8 @@ export function volumeSummary({ kind, metadata, spec, status = {} }) {
   const found = claim?.namespace ? useVolumes(claim.namespace)(claim) : undefined;
   // A released volume still names its claim, whose successor has another volume.
   const local = isClaim || found?.volume === metadata.name ? found : undefined;
+  const isInUse = isClaim || status.phase === "Bound";
+  const unprotected = isInUse ? unprotectedReason(claim?.namespace ?? "", `pvc/${claim?.name}`) : unprotectedReason("", `pv/${metadata.name}`);
   return {
     facts: [
       ["Phase", status.phase],
@@ -23,6 +25,7 @@ export function volumeSummary({ kind, metadata, spec, status = {} }) {
       ["Claim", claimRef && objectLink({ ...claimRef, kind: "PersistentVolumeClaim" }, `${claimRef.namespace}/${claimRef.name}`)],
       ["Node", local ? undefined : nodeAffinity?.required?.nodeSelectorTerms?.[0]?.matchExpressions?.[0]?.values?.join(", ")],
       ...(local ? volumeFacts(local) : []),
+      ["Not protected", unprotected],
       ["Path", (spec.local ?? spec.hostPath)?.path],
       ["Reclaim policy", spec.persistentVolumeReclaimPolicy],
     ],

@@ -1,4 +1,4 @@
-//! Starts a restore: selects the backup, and creates the claims that are missing.
+//! Starts a restore: selects the backup, and creates the claims that are missing as the backup has recorded them.
 //!
 //! Invariant: a new claim passes the write pipeline as its user's own, and is stored held and in the
 //! transaction of its operation, so no pod starts on it before it has its data.
@@ -19,20 +19,24 @@ use quorate_proto::{
         txn::{Document, Txn, Write},
     },
     rpc::{
-        volume::{BackedUpVolume, BackupSnapshot, OperationStatus},
-        write::{WriteOperation, WriteRequest},
+        Reference,
+        volume::{BackedUpVolume, BackupSnapshot, ClaimMetadata, OperationStatus},
+        write::{Patch, PatchType, WriteOperation, WriteRequest},
     },
 };
 use quorate_storage::{
     persistent_volume, replicated_volume,
+    volume_backup::{
+        claim_metadata,
+        selection::{self, SelectError, WantedClaim},
+    },
     volume_operation::create::{CreateError, Hold, RestoredClaim},
 };
 use serde_json::json;
 
-use super::{Planned, earlier_attempt, internal, plan_operation};
+use super::{NOT_VERIFIED, Planned, batch::Batch, check_backup_id, earlier_attempt, internal, plan_operation};
 use crate::{
     backend::Caller,
-    errors::truncate,
     handlers::{Shared, write::IdOrigin},
 };
 
@@ -58,41 +62,26 @@ impl RestoreRequest<'_> {
             CreateError::NoClaims.to_string()
         } else if self.from.is_some() && self.claims.len() > 1 {
             "only one claim can be restored under another name".to_owned()
-        } else if self.backup.is_some_and(|id| id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit())) {
-            "the ID of a backup consists of hexadecimal digits".to_owned()
         } else {
-            return Ok(());
+            return self.backup.map_or(Ok(()), |id| check_backup_id(NOT_RESTORED, id));
         };
         Err(ApiError::new(Reason::Invalid, NOT_RESTORED, because))
     }
+}
 
-    /// Returns the volume of a backup from which a claim is restored.
-    fn source<'b>(&self, backup: &'b BackupSnapshot, claim: &str) -> Result<&'b BackedUpVolume, ApiError> {
-        let name = self.from.unwrap_or(claim);
-        let found = backup.volumes.iter().find(|volume| volume.claim == name);
-        found.ok_or_else(|| not_found(format!("backup {:.8} does not contain claim {}", backup.id, truncate(name))))
-    }
+/// Returns the claims with these names in a backup, each with the volume that it has now.
+fn wanted_claims<'a>(snapshot: &'a Snapshot, namespace: &str, names: &[&'a str]) -> Vec<WantedClaim<'a>> {
+    let volume = |name| snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name)?.object.as_claim().bound_volume();
+    names.iter().map(|name| WantedClaim { name, volume: volume(name) }).collect()
+}
 
-    /// Selects the requested backup among those of the namespace, which are ordered oldest first.
-    fn select<'b>(&self, backups: &'b [BackupSnapshot]) -> Result<&'b BackupSnapshot, ApiError> {
-        let check =
-            |backup: &BackupSnapshot| self.claims.iter().try_for_each(|claim| self.source(backup, claim).map(drop));
-        let Some(start) = self.backup.map(str::to_ascii_lowercase) else {
-            return backups.iter().rfind(|backup| check(backup).is_ok()).ok_or_else(|| {
-                let names = self.from.map_or_else(|| self.claims.join(" and "), str::to_owned);
-                not_found(format!("no backup in namespace {} contains {}", self.namespace, truncate(&names)))
-            });
-        };
-        let matching: Vec<_> = backups.iter().filter(|backup| backup.id.starts_with(&start)).collect();
-        match matching[..] {
-            [backup] => check(backup).map(|()| backup),
-            [] => Err(not_found(format!("namespace {} has no backup {}", self.namespace, truncate(&start)))),
-            _ => {
-                let because = format!("the IDs of {} backups start with {start}", matching.len());
-                Err(ApiError::new(Reason::Invalid, NOT_RESTORED, because).hint("give more digits of the ID"))
-            }
-        }
-    }
+fn selection_error(what: &str, error: &SelectError) -> ApiError {
+    let reason = match error {
+        SelectError::AmbiguousId(_) => Reason::Invalid,
+        SelectError::MustChoose { .. } => Reason::Conflict,
+        SelectError::NoBackup(_) | SelectError::UnknownId(_) | SelectError::MissingClaim { .. } => Reason::NotFound,
+    };
+    ApiError::new(reason, what, error.to_string()).hint(LIST_HINT)
 }
 
 impl Shared {
@@ -106,12 +95,38 @@ impl Shared {
         if let Some(earlier) = earlier_attempt(NOT_RESTORED, &snapshot, restore.request, Some(restore.namespace))? {
             return Ok(earlier);
         }
-        drop(snapshot);
         let backups = self.list_backups(caller, restore.namespace).await;
         let backups = backups.map_err(|error| ApiError { what: NOT_RESTORED.to_owned(), ..error })?;
-        let backup = restore.select(&backups)?;
+        let names: Vec<&str> = restore.claims.iter().map(|claim| restore.from.unwrap_or(claim)).collect();
+        let wanted = wanted_claims(&snapshot, restore.namespace, &names);
+        let backup = selection::select(&backups, &wanted, restore.backup, self.clock.wall().as_second());
+        let backup = backup.map_err(|error| selection_error(NOT_RESTORED, &error))?;
+        drop(snapshot);
         let plan = |snapshot| self.plan_restore(caller, restore, backup, snapshot);
         self.commit_with(NOT_RESTORED, restore.request, plan).await
+    }
+
+    /// Returns the full ID of the backup that a test restores: the named one, or the latest of the claims' volumes.
+    pub(super) async fn select_own_backup(
+        &self,
+        caller: &Caller,
+        namespace: &str,
+        claims: &[String],
+        id: Option<&str>,
+    ) -> Result<String, ApiError> {
+        id.map(|id| check_backup_id(NOT_VERIFIED, id)).transpose()?;
+        let mut backups = self.list_backups(caller, namespace).await?;
+        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+        let wanted = wanted_claims(&snapshot, namespace, &claims.iter().map(String::as_str).collect::<Vec<_>>());
+        // A test replaces nothing, so it need not ask which origin is meant.
+        let is_own = |backup: &BackupSnapshot| selection::has_current_volumes(backup, &wanted);
+        if id.is_none()
+            && let Some(latest) = backups.iter().rposition(is_own)
+        {
+            return Ok(backups.swap_remove(latest).id);
+        }
+        let selected = selection::select(&backups, &wanted, id, self.clock.wall().as_second());
+        selected.map(|backup| backup.id.clone()).map_err(|error| selection_error(NOT_VERIFIED, &error))
     }
 
     async fn plan_restore(
@@ -126,44 +141,47 @@ impl Shared {
             return Ok((Txn::new(), earlier));
         }
         // Each new claim is planned on top of the previous ones, so that quotas count them all.
-        let mut planned = Snapshot::clone(&snapshot);
-        let mut creations = Txn::new();
+        let mut batch = Batch::new(&snapshot);
         let mut claims = Vec::new();
         let names: BTreeSet<&String> = restore.claims.iter().collect();
         for name in names {
-            if let Some(stored) = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name) {
-                claims.push(stored.object.clone());
-                continue;
-            }
-            let source = restore.source(backup, name)?;
-            let class = restored_class(&snapshot, source);
-            let manifest = claim_manifest(namespace, name, &backup.id, class, source.requested_bytes);
-            let (txn, claim) = Box::pin(self.plan_held_claim(caller, request, manifest, &planned)).await?;
-            planned.commit(&txn).map_err(|key| {
-                ApiError::new(Reason::Internal, NOT_RESTORED, format!("the plan conflicts with itself at {key}"))
-            })?;
-            append(&mut creations, txn);
+            let Some(source) = selection::volume_of(backup, from.unwrap_or(name)) else { continue };
+            // Under another name, its labels could make the claim part of the original's application.
+            let metadata = source.metadata.as_ref().filter(|_| source.claim == *name);
+            let (txn, claim) = if let Some(stored) = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name) {
+                // A claim that still has the volume has its current metadata too.
+                let is_created_again = stored.object.as_claim().volume_name() != Some(source.directory.as_str());
+                let missing = metadata.filter(|_| is_created_again);
+                let Some(patch) = missing.and_then(|metadata| missing_metadata(&stored.object, metadata)) else {
+                    claims.push(stored.object.clone());
+                    continue;
+                };
+                let write = WriteRequest::new(request, patch, false);
+                let plan = Box::pin(self.plan_admitted(caller, &write, &batch.snapshot, IdOrigin::Client)).await?;
+                (plan.txn, plan.object)
+            } else {
+                let manifest = claim_manifest(&snapshot, namespace, name, &backup.id, source, metadata);
+                let write = WriteRequest::new(request, WriteOperation::Create(manifest), false);
+                Box::pin(self.plan_held_claim(caller, &write, &batch.snapshot)).await?
+            };
+            batch.push(txn).map_err(|error| internal(NOT_RESTORED, &error))?;
             claims.push(claim);
         }
         let restored: Vec<_> = claims.iter().map(|claim| RestoredClaim { claim, from }).collect();
-        let operation =
-            self.new_operation(request).restore(&snapshot, namespace, &restored, Some(backup.id.clone()), force);
+        let operation = self.new_operation(request).restore(&snapshot, namespace, &restored, backup.id.clone(), force);
         let (txn, status) = plan_operation(NOT_RESTORED, &snapshot, operation)?;
-        append(&mut creations, txn);
-        Ok((creations, status))
+        batch.push(txn).map_err(|error| internal(NOT_RESTORED, &error))?;
+        Ok((batch.txn, status))
     }
 
     /// Plans the creation of a claim, and adds the hold, which the pipeline would discard.
-    async fn plan_held_claim(
+    pub(super) async fn plan_held_claim(
         &self,
         caller: &Caller,
-        request: RequestId,
-        manifest: Document,
+        write: &WriteRequest,
         snapshot: &Snapshot,
     ) -> Planned<Object> {
-        let write = WriteRequest::new(request, WriteOperation::Create(manifest), false);
-        let plan =
-            self.plan_admitted(caller, &write, snapshot, IdOrigin::Client).await.map_err(|failure| failure.error)?;
+        let plan = self.plan_admitted(caller, write, snapshot, IdOrigin::Client).await?;
         let (mut txn, mut claim) = (plan.txn, plan.object);
         Hold::Unrestored.set(&mut claim);
         let key = PERSISTENTVOLUMECLAIMS.key(claim.namespace(), claim.name());
@@ -174,25 +192,67 @@ impl Shared {
     }
 }
 
-/// Returns the class of a new claim, which is replicated if the volume in the backup was.
+/// Returns the class of a new claim: the one that it had if that is still of the same type, or else the built-in one.
 fn restored_class<'a>(snapshot: &Snapshot, source: &'a BackedUpVolume) -> &'a str {
-    let Some(name) = source.class.as_deref() else { return persistent_volume::CLASS };
-    let class = snapshot.find(&STORAGECLASSES, None, name);
-    let is_usable = class.is_some_and(|class| persistent_volume::is_replicated_class(&class.object));
-    if is_usable { name } else { replicated_volume::CLASS }
+    let is_replicated = source.class.is_some();
+    let is_usable = |name: &&str| {
+        let Some(class) = snapshot.find(&STORAGECLASSES, None, name) else { return false };
+        let provisioner = if is_replicated { replicated_volume::PROVISIONER } else { persistent_volume::PROVISIONER };
+        class.object.text(&["provisioner"]) == Some(provisioner)
+    };
+    let recorded = source.class.as_deref().or_else(|| source.metadata.as_ref()?.class.as_deref());
+    recorded.filter(is_usable).unwrap_or(if is_replicated {
+        replicated_volume::CLASS
+    } else {
+        persistent_volume::CLASS
+    })
 }
 
-fn claim_manifest(namespace: &str, name: &str, backup: &str, class: &str, bytes: u64) -> Document {
-    let claim = json!({
+fn claim_manifest(
+    snapshot: &Snapshot,
+    namespace: &str,
+    name: &str,
+    backup: &str,
+    source: &BackedUpVolume,
+    metadata: Option<&ClaimMetadata>,
+) -> Document {
+    let ClaimMetadata { labels, mut annotations, mut access_modes, .. } = metadata.cloned().unwrap_or_default();
+    // A node wrote them, and could have added any.
+    annotations.retain(|key, _| claim_metadata::is_portable(key));
+    annotations.insert(RESTORED_FROM.to_owned(), backup.to_owned());
+    if access_modes.is_empty() {
+        access_modes.push("ReadWriteOnce".to_owned());
+    }
+    let mut claim = json!({
         "apiVersion": "v1", "kind": PERSISTENTVOLUMECLAIMS.kind,
-        "metadata": {"namespace": namespace, "name": name, "annotations": {RESTORED_FROM: backup}},
+        "metadata": {"namespace": namespace, "name": name, "annotations": annotations},
         "spec": {
-            "storageClassName": class,
-            "accessModes": ["ReadWriteOnce"],
-            "resources": {"requests": {"storage": quantity(bytes.max(1))}},
+            "storageClassName": restored_class(snapshot, source),
+            "accessModes": access_modes,
+            "resources": {"requests": {"storage": quantity(source.requested_bytes.max(1))}},
         },
     });
+    if !labels.is_empty() {
+        claim["metadata"]["labels"] = json!(labels);
+    }
     Document(claim.to_string().into())
+}
+
+/// Returns the patch that gives a claim the recorded labels and annotations that it lacks.
+fn missing_metadata(claim: &Object, recorded: &ClaimMetadata) -> Option<WriteOperation> {
+    let ClaimMetadata { mut labels, mut annotations, .. } = recorded.clone();
+    labels.retain(|key, _| claim.label(key).is_none());
+    annotations.retain(|key, _| claim.annotation(key).is_none() && claim_metadata::is_portable(key));
+    if labels.is_empty() && annotations.is_empty() {
+        return None;
+    }
+    let body = json!({"metadata": {"labels": labels, "annotations": annotations}});
+    let reference = Reference {
+        kind: "persistentvolumeclaims".to_owned(),
+        namespace: claim.namespace().map(str::to_owned),
+        name: claim.name().to_owned(),
+    };
+    Some(WriteOperation::Patch(reference, Patch::new(PatchType::Merge, Document(body.to_string().into()))))
 }
 
 /// Formats a size with the largest binary suffix that keeps it exact.
@@ -200,24 +260,4 @@ fn quantity(bytes: u64) -> String {
     let mut suffixes = [(40, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")].into_iter();
     let (shift, suffix) = suffixes.find(|(shift, _)| bytes.trailing_zeros() >= *shift).unwrap_or((0, ""));
     format!("{}{suffix}", bytes >> shift)
-}
-
-/// Appends a transaction that was planned on the result of `combined`.
-fn append(combined: &mut Txn, next: Txn) {
-    for compare in next.compares {
-        // A compare of a key that `combined` writes names a revision that the store never has.
-        let is_covered = combined.compares.iter().any(|earlier| earlier.key == compare.key)
-            || combined.writes.iter().any(|earlier| *earlier.key() == compare.key);
-        if !is_covered {
-            combined.compares.push(compare);
-        }
-    }
-    for write in next.writes {
-        combined.writes.retain(|earlier| earlier.key() != write.key());
-        combined.writes.push(write);
-    }
-}
-
-fn not_found(because: String) -> ApiError {
-    ApiError::new(Reason::NotFound, NOT_RESTORED, because).hint(LIST_HINT)
 }

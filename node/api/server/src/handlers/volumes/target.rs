@@ -1,19 +1,25 @@
 //! Sets the backup target and the site's schedule, and lists the backups in the target.
 
+use std::sync::Arc;
+
 use quorate_objects::{record::Record, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
     kv::{query::ReadConsistency, txn::Txn},
+    limits::fair_share::Permit,
     rpc::volume::{BackupSnapshot, Schedule, TargetCredentials, TargetSettings, TargetStatus},
 };
 use quorate_storage::{
-    backup_target::{self, BackupTarget, credentials, location::Location},
+    backup_target::{self, BackupTarget, credentials, location::Location, repository::BackupRepository},
     volume_backup::{MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS},
-    volume_operation::Operation,
+    volume_operation::{
+        Operation,
+        create::{self, CreateError},
+    },
 };
 
-use super::{Planned, check_release, internal, short_id, uses_target};
+use super::{check_release, internal, short_id};
 use crate::{backend::Caller, budgets::Party, handlers::Shared};
 
 /// Maximum number of restic processes that requests run on one member. Each takes about 100 MiB.
@@ -22,6 +28,7 @@ pub(super) const MAX_REPOSITORY_READS: usize = 4;
 pub(super) const MAX_REPOSITORY_READS_PER_USER: usize = 2;
 
 const NOT_SET: &str = "failed to set the backup target";
+const NOT_RESET: &str = "failed to reset the backup target";
 const NOT_REMOVED: &str = "failed to remove the backup target";
 const NOT_SCHEDULED: &str = "failed to set the backup schedule";
 const NOT_LISTED: &str = "failed to list the backups";
@@ -35,14 +42,64 @@ impl Shared {
     ) -> Result<TargetStatus, ApiError> {
         let (location, credentials) = parse_settings(settings)?;
         self.check_real_volumes(NOT_SET)?;
-        let plan = |snapshot: &Snapshot| {
-            let fresh = BackupTarget::new(short_id(request), location.clone(), self.clock.wall().as_second());
-            plan_target(snapshot, fresh, &credentials)
+        let fresh = BackupTarget::new(short_id(request), location, self.clock.wall().as_second());
+        let next = |snapshot: &Snapshot| next_target(snapshot, fresh.clone(), &credentials);
+        self.store_target(NOT_SET, request, &credentials, next).await
+    }
+
+    /// Gives the target a new ID, to which the records of its repositories do not apply.
+    pub(super) async fn reset_target(&self, request: RequestId) -> Result<TargetStatus, ApiError> {
+        self.check_real_volumes(NOT_RESET)?;
+        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+        let credentials = require_credentials(NOT_RESET, &snapshot)?;
+        drop(snapshot);
+        let now = self.clock.wall().as_second();
+        let next = |snapshot: &Snapshot| {
+            let old = require(NOT_RESET, snapshot)?;
+            if backup_target::read_credentials(snapshot).as_ref() != Some(&credentials) {
+                return Err(changed_meanwhile(NOT_RESET));
+            }
+            if old.id == short_id(request) {
+                return Ok(old); // An earlier attempt of the request has reset it.
+            }
+            check_unused(NOT_RESET, snapshot)?;
+            let fresh = BackupTarget::new(short_id(request), old.location, now);
+            Ok(BackupTarget { schedule: old.schedule, is_suspended: old.is_suspended, ..fresh })
         };
-        // Refuse before the check, which may initialise the target.
-        plan(&*self.objects.snapshot(ReadConsistency::Linearizable).await?)?;
-        self.cluster.volumes().check_target(&location, &credentials).await?;
-        self.commit_planned(NOT_SET, request, plan).await
+        self.store_target(NOT_RESET, request, &credentials, next).await
+    }
+
+    /// Opens the target that `next` returns, and stores it with the record of the site's repository.
+    async fn store_target(
+        &self,
+        what: &str,
+        request: RequestId,
+        credentials: &TargetCredentials,
+        next: impl Fn(&Snapshot) -> Result<BackupTarget, ApiError>,
+    ) -> Result<TargetStatus, ApiError> {
+        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+        // A refusal comes before the check, which may initialise the target.
+        let site = self.cluster.volumes().check_target(&snapshot, &next(&snapshot)?, credentials).await?;
+        drop(snapshot);
+        let plan = |snapshot: &Snapshot| {
+            let target = next(snapshot)?;
+            if target.id != site.target {
+                return Err(changed_meanwhile(what));
+            }
+            let mut txn = Txn::new();
+            let is_unchanged = BackupTarget::read(snapshot)?.as_ref() == Some(&target)
+                && backup_target::read_credentials(snapshot).as_ref() == Some(credentials);
+            if !is_unchanged {
+                txn = target
+                    .write_with_credentials(credentials, snapshot, txn)
+                    .map_err(|error| internal(what, &error))?;
+            }
+            if BackupRepository::read(snapshot, &target.id, None)?.is_none() {
+                txn = Record::write(&site, snapshot, txn).map_err(|error| internal(what, &error))?;
+            }
+            Ok((txn, target.status(site.verification.clone())))
+        };
+        self.commit_planned(what, request, plan).await
     }
 
     /// Removes the target, and leaves its contents alone.
@@ -58,48 +115,84 @@ impl Shared {
         self.commit_planned(NOT_REMOVED, request, plan).await
     }
 
+    /// Sets the schedule that `change` makes of the current one.
     pub(super) async fn set_schedule(
         &self,
         request: RequestId,
-        schedule: Option<Schedule>,
+        change: impl Fn(Option<Schedule>) -> Option<Schedule>,
     ) -> Result<TargetStatus, ApiError> {
-        schedule.map(check_schedule).transpose()?;
+        change(None).map(check_schedule).transpose()?;
         let plan = |snapshot: &Snapshot| {
             check_release(NOT_SCHEDULED, snapshot)?;
-            let configured = self.clock.wall().as_second();
-            let target =
-                BackupTarget { schedule, configured, is_suspended: false, ..require(NOT_SCHEDULED, snapshot)? };
+            let old = require(NOT_SCHEDULED, snapshot)?;
+            let mut target = BackupTarget { schedule: change(old.schedule), is_suspended: false, ..old.clone() };
+            if target == old {
+                return Ok((Txn::new(), status(snapshot, &target)?));
+            }
+            // A member of release 0.3 would drop the other settings from the record.
+            if target.schedule.is_some_and(|new| new != Schedule::new(new.every_seconds, new.keep)) {
+                let refused = |error: CreateError| ApiError::new(error.reason(), NOT_SCHEDULED, error.to_string());
+                create::check_verified_backups(snapshot, None).map_err(refused)?;
+            }
+            let interval = |target: &BackupTarget| target.schedule.map(|schedule| schedule.every_seconds);
+            if old.is_suspended || interval(&target) != interval(&old) {
+                target.configured = self.clock.wall().as_second();
+            }
             let txn = target.write(snapshot, Txn::new()).map_err(|error| internal(NOT_SCHEDULED, &error))?;
-            Ok((txn, target.status()))
+            Ok((txn, status(snapshot, &target)?))
         };
         self.commit_planned(NOT_SCHEDULED, request, plan).await
     }
 
     /// Lists a namespace's complete backups, oldest first.
     pub(super) async fn list_backups(&self, caller: &Caller, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
-        self.check_real_volumes(NOT_LISTED)?;
+        let (snapshot, _permit) = self.begin_repository_read(NOT_LISTED, caller).await?;
+        self.cluster.volumes().snapshots(&snapshot, namespace).await
+    }
+
+    /// Returns the latest state, which has a usable target, and the permit to read one of its repositories.
+    pub(super) async fn begin_repository_read(
+        &self,
+        what: &str,
+        caller: &Caller,
+    ) -> Result<(Arc<Snapshot>, Permit<Party>), ApiError> {
+        self.check_real_volumes(what)?;
         let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-        require(NOT_LISTED, &snapshot)?;
-        if backup_target::read_credentials(&snapshot).is_none() {
-            let because = "the credentials of the backup target cannot be decrypted";
-            return Err(ApiError::new(Reason::Conflict, NOT_LISTED, because).hint("an administrator must set it again"));
-        }
-        let _permit = self.repository_reads.try_acquire_many(&Party::from_caller(caller), 1).ok_or_else(|| {
+        require_credentials(what, &snapshot)?;
+        let permit = self.repository_reads.try_acquire_many(&Party::from_caller(caller), 1).ok_or_else(|| {
             let because = format!(
                 "this node reads at most {MAX_REPOSITORY_READS} backup repositories at a time, and \
                  {MAX_REPOSITORY_READS_PER_USER} for one user"
             );
-            ApiError::new(Reason::TooManyRequests, NOT_LISTED, because).hint("try again in a few seconds")
+            ApiError::new(Reason::TooManyRequests, what, because).hint("try again in a few seconds")
         })?;
-        self.cluster.volumes().snapshots(&snapshot, namespace).await
+        Ok((snapshot, permit))
     }
+}
+
+/// Returns a target as users see it.
+pub(super) fn status(snapshot: &Snapshot, target: &BackupTarget) -> Result<TargetStatus, ApiError> {
+    let site = BackupRepository::read(snapshot, &target.id, None)?;
+    Ok(target.status(site.unwrap_or_default().verification))
+}
+
+fn require_credentials(what: &str, snapshot: &Snapshot) -> Result<TargetCredentials, ApiError> {
+    require(what, snapshot)?;
+    backup_target::read_credentials(snapshot).ok_or_else(|| {
+        let because = "the credentials of the backup target cannot be decrypted";
+        ApiError::new(Reason::Conflict, what, because).hint("an administrator must set it again")
+    })
+}
+
+fn changed_meanwhile(what: &str) -> ApiError {
+    ApiError::new(Reason::Conflict, what, "another request has changed the target meanwhile").hint("try again")
 }
 
 /// Returns the target, or the error of a request that needs one.
 fn require(what: &str, snapshot: &Snapshot) -> Result<BackupTarget, ApiError> {
     BackupTarget::read(snapshot)?.ok_or_else(|| {
         ApiError::new(Reason::Conflict, what, "the cluster has no backup target")
-            .hint("an administrator sets one with `quorate volume target set`")
+            .hint("an administrator sets one with `quorate backup setup`")
     })
 }
 
@@ -115,28 +208,30 @@ fn parse_settings(settings: &TargetSettings) -> Result<(Location, TargetCredenti
     Ok((location, credentials))
 }
 
-fn plan_target(snapshot: &Snapshot, fresh: BackupTarget, credentials: &TargetCredentials) -> Planned<TargetStatus> {
+/// Returns the target that results from setting `fresh`.
+fn next_target(
+    snapshot: &Snapshot,
+    fresh: BackupTarget,
+    credentials: &TargetCredentials,
+) -> Result<BackupTarget, ApiError> {
     check_release(NOT_SET, snapshot)?;
-    let has_same_password =
-        backup_target::read_credentials(snapshot).is_none_or(|old| old.password == credentials.password);
-    let target = match BackupTarget::read(snapshot)? {
-        // Only the keys of the server change, which a running operation may be waiting for.
-        Some(old) if old.location == fresh.location && has_same_password => {
-            BackupTarget { configured: fresh.configured, is_suspended: false, ..old }
-        }
-        Some(old) => {
-            check_unused(NOT_SET, snapshot)?;
-            BackupTarget { schedule: old.schedule, ..fresh }
-        }
-        None => fresh,
-    };
-    let txn = target.write_with_credentials(credentials, snapshot, Txn::new());
-    Ok((txn.map_err(|error| internal(NOT_SET, &error))?, target.status()))
+    let Some(old) = BackupTarget::read(snapshot)? else { return Ok(fresh) };
+    let old_credentials = backup_target::read_credentials(snapshot);
+    let has_same_password = old_credentials.as_ref().is_none_or(|old| old.password == credentials.password);
+    if old.location != fresh.location || !has_same_password {
+        check_unused(NOT_SET, snapshot)?;
+        return Ok(BackupTarget { schedule: old.schedule, ..fresh });
+    }
+    if old_credentials.as_ref() == Some(credentials) && !old.is_suspended {
+        return Ok(old);
+    }
+    // The keys of the server change, which a running operation or a failed backup may be waiting for.
+    Ok(BackupTarget { configured: fresh.configured, is_suspended: false, ..old })
 }
 
 fn check_unused(what: &str, snapshot: &Snapshot) -> Result<(), ApiError> {
     let operations: Vec<_> = Record::<Operation>::list(snapshot).collect::<Result<_, _>>()?;
-    let user = operations.iter().find(|(_, operation)| !operation.phase.is_final() && uses_target(operation));
+    let user = operations.iter().find(|(_, operation)| !operation.phase.is_final() && operation.uses_repository());
     let Some((_, user)) = user else { return Ok(()) };
     let because = format!("operation {} ({}) still uses the current target", user.id, user.action.name());
     Err(ApiError::new(Reason::Conflict, what, because).hint("wait until it has ended, or cancel it"))
@@ -147,6 +242,8 @@ fn check_schedule(schedule: Schedule) -> Result<(), ApiError> {
         format!("the interval must be between {MIN_INTERVAL_SECONDS} s and {} days", MAX_INTERVAL_SECONDS / 86_400)
     } else if !(1..=MAX_KEEP).contains(&schedule.keep) {
         format!("the number of backups to keep must be between 1 and {MAX_KEEP}")
+    } else if schedule.keep_daily.max(schedule.keep_weekly).max(schedule.keep_monthly) > MAX_KEEP {
+        format!("the number of days, weeks or months to keep must be at most {MAX_KEEP}")
     } else {
         return Ok(());
     };

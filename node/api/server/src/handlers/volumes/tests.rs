@@ -1,27 +1,35 @@
 //! Tests of volume requests, with the default roles.
 
-use quorate_objects::kinds::{CLUSTERS, PERSISTENTVOLUMECLAIMS};
+mod objects;
+
+use quorate_objects::{
+    kinds::{CLUSTERS, Kind, PERSISTENTVOLUMECLAIMS},
+    object::Object,
+};
 use quorate_proto::{
+    kv::txn::Revision,
     random::Random as _,
     rpc::{
         Request,
-        volume::{Schedule, SecretDocument, TargetSettings},
+        volume::{BasicSchedule, Schedule, SecretDocument, TargetSettings},
     },
 };
 use quorate_storage::{
+    backup_target::repository::BackupRepository,
     persistent_volume,
     replicated_volume::{
         self, Health, ReplicatedVolume, Report, Slot,
         record::{self, Record, Replica},
     },
+    volume_backup::{EVERY, History},
     volume_operation::create::Hold,
 };
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    access::tests::Fixture,
-    testing::{CLUSTER, document, user},
+    access::tests::{Fixture, role},
+    testing::{CLUSTER, document, user, wall},
 };
 
 const PASSWORD: &str = "correct horse";
@@ -53,6 +61,35 @@ fn promote(fixture: &Fixture, node: &str, dry_run: bool) -> VolumeRequest {
     VolumeRequest::Promote { request, namespace: "shop".into(), claim: "db".into(), node: node.into(), dry_run }
 }
 
+fn restore_objects(fixture: &Fixture, namespace: &str, dry_run: bool) -> VolumeRequest {
+    let request = fixture.random.request_id();
+    VolumeRequest::RestoreObjects { request, namespace: namespace.to_owned(), snapshot: None, dry_run }
+}
+
+fn set_schedule(fixture: &Fixture, every_seconds: u64, keep: u32) -> VolumeRequest {
+    let schedule = Some(BasicSchedule { every_seconds, keep });
+    VolumeRequest::SetSchedule { request: fixture.random.request_id(), schedule }
+}
+
+fn set_release(fixture: &Fixture, version: &str) {
+    fixture.put(json!({
+        "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
+        "status": {"nodeInfo": {"kubeletVersion": version}},
+    }));
+}
+
+fn revision(fixture: &Fixture) -> Revision {
+    fixture.store.current().revision()
+}
+
+fn stored_target(fixture: &Fixture) -> BackupTarget {
+    BackupTarget::read(&fixture.store.current()).unwrap().unwrap()
+}
+
+fn stored_claim(fixture: &Fixture, name: &str) -> Object {
+    fixture.store.current().find(&PERSISTENTVOLUMECLAIMS, Some("shop"), name).unwrap().object.clone()
+}
+
 /// Returns a cluster whose target has the backups `aa01` and `aa02`, each of the claims `db` and `wal`.
 async fn with_target() -> Fixture {
     let fixture = Fixture::new();
@@ -61,10 +98,7 @@ async fn with_target() -> Fixture {
         "apiVersion": CLUSTERS.api_version(), "kind": CLUSTERS.kind, "metadata": {"name": "cluster"},
         "spec": {"clusterId": CLUSTER},
     }));
-    fixture.put(json!({
-        "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
-        "status": {"nodeInfo": {"kubeletVersion": "v0.3.0"}},
-    }));
+    set_release(&fixture, "v0.4.0");
     send(&fixture, &user(), set_target(&fixture, "/backups")).await.unwrap();
     fixture
 }
@@ -76,6 +110,15 @@ async fn roles_allow_volume_requests_only_in_their_namespace() {
     let editor = fixture.caller_with_role("editor", "edit", Some("shop")).await;
     let snapshots = |namespace: &str| VolumeRequest::Snapshots { namespace: namespace.to_owned(), claim: None };
     let move_to = |node: Option<&str>| Intent::Move { node: node.map(str::to_owned), force: false };
+    let verify = |namespace: Option<&str>| {
+        let namespace = namespace.map(str::to_owned);
+        VolumeRequest::Verify { request: RequestId(3), namespace }
+    };
+    let delete = |namespace: Option<&str>| {
+        let namespace = namespace.map(str::to_owned);
+        VolumeRequest::DeleteBackup { request: RequestId(4), namespace, id: "aa01".to_owned(), force: false }
+    };
+    let undo = Intent::Undo { operation: "a1".to_owned(), force: false };
     for (request, expected) in [
         (snapshots("shop"), [true, true]),
         (snapshots("default"), [false, false]),
@@ -92,6 +135,18 @@ async fn roles_allow_volume_requests_only_in_their_namespace() {
         (set_target(&fixture, "/other"), [false, false]),
         (VolumeRequest::SetSchedule { request: RequestId(1), schedule: None }, [false, false]),
         (VolumeRequest::BackUpSite { request: RequestId(2) }, [false, false]),
+        (VolumeRequest::SetFullSchedule { request: RequestId(1), schedule: Schedule::new(60, 1) }, [false, false]),
+        (VolumeRequest::ResetTarget { request: RequestId(1) }, [false, false]),
+        (verify(Some("shop")), [false, true]),
+        (verify(Some("default")), [false, false]),
+        (verify(None), [false, false]),
+        (start(&fixture, "shop", &["db"], Intent::TestRestore { snapshot: None }), [false, true]),
+        (start(&fixture, "shop", &["db"], undo.clone()), [false, true]),
+        (start(&fixture, "default", &["db"], undo), [false, false]),
+        (delete(Some("shop")), [false, false]),
+        (delete(None), [false, false]),
+        (restore_objects(&fixture, "shop", true), [false, false]),
+        (restore_objects(&fixture, "shop", false), [false, false]),
     ] {
         for (caller, is_allowed) in [&viewer, &editor].into_iter().zip(expected) {
             let reason = send(&fixture, caller, request.clone()).await.err().map(|error| error.reason);
@@ -99,6 +154,31 @@ async fn roles_allow_volume_requests_only_in_their_namespace() {
         }
     }
     assert!(!format!("{:?}", fixture.audit.lock()).contains(PASSWORD));
+}
+
+#[tokio::test]
+async fn destructive_requests_need_more_than_their_harmless_neighbours() {
+    let fixture = with_target().await;
+    let rules = json!([
+        {"apiGroups": [""], "resources": ["persistentvolumeclaims"], "verbs": ["update"]},
+        {"apiGroups": ["quorate.dev"], "resources": ["backups", "backuptargets"], "verbs": ["create", "update"]},
+    ]);
+    fixture.put(role("ClusterRole", "operator", &rules));
+    let operator = fixture.caller_with_role("operator", "operator", None).await;
+    let request = RequestId(1);
+    for (request, is_allowed) in [
+        (VolumeRequest::Verify { request, namespace: None }, true),
+        (start(&fixture, "shop", &["db"], Intent::TestRestore { snapshot: None }), true),
+        (set_schedule(&fixture, 3600, 7), true),
+        (start(&fixture, "shop", &["db"], Intent::Undo { operation: "a1".to_owned(), force: false }), false),
+        (VolumeRequest::DeleteBackup { request, namespace: None, id: "cc01".to_owned(), force: false }, false),
+        (VolumeRequest::ResetTarget { request }, false),
+    ] {
+        for (caller, is_allowed) in [(&operator, is_allowed), (&user(), true)] {
+            let reason = send(&fixture, caller, request.clone()).await.err().map(|error| error.reason);
+            assert_eq!(reason != Some(Reason::Forbidden), is_allowed, "{request:?} as {}", caller.user().username);
+        }
+    }
 }
 
 #[tokio::test]
@@ -114,7 +194,56 @@ async fn restore_creates_held_claims_once() {
         let claim = &snapshot.find(&PERSISTENTVOLUMECLAIMS, Some("shop"), name).unwrap().object;
         assert!(Hold::awaits_data(claim));
         assert_eq!(claim.text(&["spec", "resources", "requests", "storage"]), Some("1Gi"));
+        assert_eq!((claim.label("app"), claim.annotation(EVERY)), (Some("shop"), Some("6h")));
     }
+}
+
+#[tokio::test]
+async fn restore_adds_missing_metadata_only_to_a_claim_that_was_created_again() {
+    let fixture = with_target().await;
+    for (name, labels, volume) in [("db", json!({"app": "mine"}), None), ("wal", json!({}), Some("wal"))] {
+        let object = document(&json!({
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"namespace": "shop", "name": name, "labels": labels},
+            "spec": {
+                "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "volumeName": volume,
+            },
+        }));
+        let create = Request::Create { request: fixture.random.request_id(), object, dry_run: false };
+        fixture.send(&user(), create).await.unwrap();
+    }
+    let kept = stored_claim(&fixture, "wal");
+    fixture.put(json!({
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": "wal", "annotations": {(persistent_volume::NODE_UID): "deleted"}},
+        "spec": {"claimRef": {"uid": kept.uid()}},
+    }));
+    send(&fixture, &user(), start(&fixture, "shop", &["db", "wal"], restore(None))).await.unwrap();
+    let patched = stored_claim(&fixture, "db");
+    assert_eq!((patched.label("app"), patched.annotation(EVERY)), (Some("mine"), Some("6h")));
+    assert_eq!(stored_claim(&fixture, "wal"), kept);
+}
+
+#[tokio::test]
+async fn claim_that_is_restored_under_another_name_gets_no_metadata() {
+    let fixture = with_target().await;
+    let intent = Intent::Restore { snapshot: None, from: Some("db".to_owned()), force: false };
+    send(&fixture, &user(), start(&fixture, "shop", &["copy"], intent)).await.unwrap();
+    let claim = stored_claim(&fixture, "copy");
+    assert!(Hold::awaits_data(&claim));
+    assert_eq!((claim.label("app"), claim.annotation(EVERY)), (None, None));
+}
+
+#[tokio::test]
+async fn backups_of_different_origins_need_an_id() {
+    let fixture = with_target().await;
+    fixture.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "reused", "uid": "reused"}}));
+    let before = revision(&fixture);
+    let error = send(&fixture, &user(), start(&fixture, "reused", &["db"], restore(None))).await.unwrap_err();
+    assert!(error.reason == Reason::Conflict && error.because.contains("different volumes"), "{error}");
+    assert_eq!(revision(&fixture), before);
+    let started = send(&fixture, &user(), start(&fixture, "reused", &["db"], restore(Some("aa01")))).await.unwrap();
+    assert_eq!(started["snapshot"], "aa01");
 }
 
 #[tokio::test]
@@ -127,11 +256,11 @@ async fn refused_restore_creates_nothing() {
     for (claims, backup, expected) in [
         (&["db", "wal"][..], None, "quota"),
         (&["db"; MAX_VOLUMES + 1][..], None, "the limit of 16"),
-        (&["db"][..], Some("aa"), "the IDs of 2 backups"),
+        (&["db"][..], Some("aa"), "the IDs of several backups"),
         (&["db"][..], Some("bb"), "has no backup bb"),
         (&["db"][..], Some("--help"), "hexadecimal"),
         (&["other"][..], Some("aa01"), "does not contain claim other"),
-        (&["other"][..], None, "no backup in namespace shop"),
+        (&["other"][..], None, "no backup in this namespace contains other"),
     ] {
         let error = send(&fixture, &user(), start(&fixture, "shop", claims, restore(backup))).await.unwrap_err();
         assert!(error.because.contains(expected), "{error}");
@@ -173,14 +302,66 @@ async fn target_in_use_can_be_set_again_but_not_replaced() {
 async fn schedule_must_be_within_its_limits() {
     let fixture = with_target().await;
     for (every_seconds, keep, is_valid) in [(0, 7, false), (u64::MAX, 7, false), (3600, 0, false), (3600, 7, true)] {
-        let schedule = Some(Schedule { every_seconds, keep });
-        let response = send(&fixture, &user(), VolumeRequest::SetSchedule { request: RequestId(1), schedule }).await;
-        assert_eq!(response.is_ok(), is_valid, "{schedule:?}");
-        assert_eq!(
-            BackupTarget::read(&fixture.store.current()).unwrap().unwrap().schedule,
-            schedule.filter(|_| is_valid)
-        );
+        let response = send(&fixture, &user(), set_schedule(&fixture, every_seconds, keep)).await;
+        assert_eq!(response.is_ok(), is_valid, "{every_seconds} {keep}");
+        assert_eq!(stored_target(&fixture).schedule, is_valid.then_some(Schedule::new(every_seconds, keep)));
     }
+    let schedule = Schedule { keep_weekly: 1001, ..Schedule::new(3600, 7) };
+    let response = send(&fixture, &user(), VolumeRequest::SetFullSchedule { request: RequestId(1), schedule }).await;
+    assert!(response.unwrap_err().because.ends_with("at most 1000"));
+}
+
+#[tokio::test]
+async fn only_a_new_interval_makes_backups_due() {
+    let fixture = with_target().await;
+    send(&fixture, &user(), set_schedule(&fixture, 3600, 7)).await.unwrap();
+    let now = wall().as_second();
+    let backed_up = BackupTarget { configured: now - 120, last_site_backup: Some(now - 60), ..stored_target(&fixture) };
+    fixture.store.commit(&backed_up.write(&fixture.store.current(), Txn::new()).unwrap());
+    let is_due = || History::of_site(&stored_target(&fixture), now).next_due(3600, now) <= now;
+
+    let before = revision(&fixture);
+    let full = VolumeRequest::SetFullSchedule { request: RequestId(1), schedule: Schedule::new(3600, 7) };
+    for unchanged in [set_schedule(&fixture, 3600, 7), full, set_target(&fixture, "/backups")] {
+        send(&fixture, &user(), unchanged.clone()).await.unwrap();
+        assert_eq!(revision(&fixture), before, "{unchanged:?}");
+    }
+    send(&fixture, &user(), set_schedule(&fixture, 3600, 30)).await.unwrap();
+    assert_eq!((stored_target(&fixture).schedule, is_due()), (Some(Schedule::new(3600, 30)), false));
+    send(&fixture, &user(), set_schedule(&fixture, 7200, 30)).await.unwrap();
+    assert!(is_due());
+}
+
+#[tokio::test]
+async fn calendar_counts_need_upgraded_members_and_survive_an_old_client() {
+    let fixture = with_target().await;
+    let schedule = Schedule { keep_daily: 14, keep_monthly: 6, verify_bytes: 0, ..Schedule::new(3600, 7) };
+    for (version, is_accepted) in [("v0.3.0", false), ("v0.4.0", true)] {
+        set_release(&fixture, version);
+        let request = VolumeRequest::SetFullSchedule { request: fixture.random.request_id(), schedule };
+        assert_eq!(send(&fixture, &user(), request).await.is_ok(), is_accepted, "{version}");
+    }
+    send(&fixture, &user(), set_schedule(&fixture, 7200, 3)).await.unwrap();
+    assert_eq!(stored_target(&fixture).schedule, Some(Schedule { every_seconds: 7200, keep: 3, ..schedule }));
+}
+
+#[tokio::test]
+async fn reset_replaces_the_records_of_an_idle_target_once() {
+    let fixture = with_target().await;
+    send(&fixture, &user(), set_schedule(&fixture, 3600, 7)).await.unwrap();
+    let old = stored_target(&fixture);
+    let reset = VolumeRequest::ResetTarget { request: RequestId(1) };
+    send(&fixture, &user(), reset.clone()).await.unwrap();
+    let new = stored_target(&fixture);
+    assert_eq!((&new.location, new.schedule), (&old.location, old.schedule));
+    let is_recorded = |id: &str| BackupRepository::read(&fixture.store.current(), id, None).unwrap().is_some();
+    assert_eq!((is_recorded(&old.id), is_recorded(&new.id)), (false, true));
+
+    send(&fixture, &user(), VolumeRequest::BackUpSite { request: RequestId(2) }).await.unwrap();
+    send(&fixture, &user(), reset).await.unwrap();
+    let busy = send(&fixture, &user(), VolumeRequest::ResetTarget { request: RequestId(3) }).await;
+    assert_eq!(busy.unwrap_err().reason, Reason::Conflict);
+    assert_eq!(stored_target(&fixture), new);
 }
 
 #[tokio::test]

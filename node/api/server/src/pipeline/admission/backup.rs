@@ -8,7 +8,9 @@ use quorate_objects::{
 };
 use quorate_storage::{
     backup_target::BackupTarget,
-    volume_backup::{COMMAND, CONTAINER, EVERY, FREEZE_LIMIT, Interval, KEEP, ScheduleSettings, TIMEOUT},
+    volume_backup::{
+        COMMAND, CONTAINER, EVERY, FREEZE_LIMIT, Interval, SCHEDULE_ANNOTATIONS, ScheduleSettings, TIMEOUT,
+    },
 };
 use serde_json::Value;
 
@@ -55,7 +57,7 @@ fn inspect(object: &Object, snapshot: &Snapshot) -> Vec<String> {
 
 /// Warns about a schedule that no backup will follow. `claim` is a claim's spec, or `None` for a namespace.
 fn unserved_schedule(path: &str, annotations: &Value, claim: Option<&Value>, snapshot: &Snapshot) -> Option<String> {
-    let settings = ScheduleSettings::parse(annotations[EVERY].as_str(), None);
+    let settings = ScheduleSettings::parse(|key| annotations[key].as_str());
     let Some(Interval::Seconds(_)) = settings.every else { return None };
     let because = if claim.is_some_and(|spec| storage::provisioner(spec, snapshot).is_none()) {
         "only the volumes of the built-in provisioners are backed up".to_owned()
@@ -68,7 +70,7 @@ fn unserved_schedule(path: &str, annotations: &Value, claim: Option<&Value>, sna
 }
 
 fn misplaced_schedule(path: &str, annotations: &Value) -> Option<String> {
-    let key = [EVERY, KEEP].into_iter().find(|key| annotations.get(*key).is_some())?;
+    let key = SCHEDULE_ANNOTATIONS.into_iter().find(|key| annotations.get(*key).is_some())?;
     Some(format!("`{path}.annotations[{key}]` has no effect: set it on a claim, a claim template or a namespace"))
 }
 
@@ -79,6 +81,7 @@ fn misplaced_pod_setting(path: &str, annotations: &Value) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_storage::volume_backup::KEEP;
     use serde_json::json;
 
     use super::*;

@@ -56,6 +56,21 @@ fn volume_allows_only_reclaim_policy_and_claim_changes() {
 }
 
 #[test]
+fn only_a_retained_volume_without_a_claim_can_be_reserved() {
+    for (policy, phase, is_allowed) in
+        [("Retain", "Released", true), ("Retain", "Bound", false), ("Delete", "Available", false)]
+    {
+        let mut world = TestCluster::new();
+        let mut stored = volume();
+        stored["spec"]["persistentVolumeReclaimPolicy"] = policy.into();
+        stored["status"] = json!({"phase": phase});
+        world.put(stored);
+        let reserved = world.patch("pv", "v", &json!({"spec": {"claimRef": {"name": "mine"}}}));
+        assert_eq!(reserved.is_ok(), is_allowed, "{policy} {phase}");
+    }
+}
+
+#[test]
 fn existing_claim_can_be_expanded() {
     let mut world = TestCluster::new();
     world.apply(&claim("data")).unwrap();

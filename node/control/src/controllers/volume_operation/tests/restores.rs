@@ -1,10 +1,11 @@
 //! Restores and clones: no pod starts before the data is there.
 
-use quorate_storage::volume_operation::{Action, Origin, create::Hold, markers};
+use quorate_storage::volume_operation::{Origin, create::Hold, markers};
 
 use super::*;
 use crate::{
     controllers::volume_operation::ending::RETRY_INTERVAL,
+    object::taint,
     testing::{claim, node, pod_with_claim},
 };
 
@@ -19,12 +20,6 @@ fn lost_database() -> Cluster {
 pub(super) fn plan_site_restore(cluster: &Cluster, claim: &str, minimum_nodes: u32) -> Result<Operation, CreateError> {
     let action = Action::Restore { force: false, minimum_nodes };
     Ok(Operation { action, origin: Origin::SiteRestore, ..cluster.plan_restore(claim)? })
-}
-
-fn clone_of(source: &str) -> Value {
-    let mut copy = claim("copy");
-    copy["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": source});
-    copy
 }
 
 #[test]
@@ -146,6 +141,28 @@ fn site_restore_waits_for_nodes_and_spreads_future_replicas() {
 }
 
 #[test]
+fn site_restore_waits_until_a_joined_node_has_lost_its_taint() {
+    let mut cluster = empty_cluster();
+    cluster.apply(statefulset("db", 2, "db:1"));
+    cluster.run();
+    for name in ["n1", "n2", "n3"] {
+        cluster.remove(&node_key(name));
+    }
+    cluster.apply(node("m1"));
+    cluster.advance(1);
+    let ids = ["data-db-0", "data-db-1"].map(|claim| cluster.start_operation(plan_site_restore(&cluster, claim, 2)));
+
+    // A node is registered before it is Ready, and so gets the taint.
+    cluster.apply(node("m2"));
+    cluster.set_node_ready("m2", "False");
+    cluster.advance(1);
+    cluster.set_node_ready("m2", "True");
+    assert!(taint::has_failure_taint(&cluster.get(&node_key("m2")).object));
+    cluster.run();
+    assert_eq!(ids.map(|id| cluster.operation(&id).node.unwrap().name), ["m1", "m2"]);
+}
+
+#[test]
 fn site_restore_keeps_data_that_a_node_has_adopted() {
     let mut cluster = lost_database();
     let id = cluster.start_operation(plan_site_restore(&cluster, DATA, 1));
@@ -162,7 +179,7 @@ fn site_restore_keeps_data_that_a_node_has_adopted() {
 fn clone_is_filled_on_the_node_of_its_source() {
     for succeeds in [true, false] {
         let mut cluster = database();
-        cluster.apply(clone_of(DATA));
+        cluster.apply(clone_of("copy", DATA));
         cluster.apply(pod_with_claim("user", "copy"));
         cluster.run();
         assert_eq!(cluster.show(), ["db n1 Ready", "user - Pending"]);
@@ -182,7 +199,7 @@ fn clone_is_filled_on_the_node_of_its_source() {
 #[test]
 fn clone_waits_for_its_source() {
     let mut cluster = empty_cluster();
-    let copy = cluster.apply(clone_of(DATA));
+    let copy = cluster.apply(clone_of("copy", DATA));
     assert_eq!(cluster.run().reasons[&copy], format!("waiting to copy claim {DATA}: claim {DATA} not found"));
     cluster.apply(statefulset("db", 1, "db:1"));
     cluster.run();

@@ -51,3 +51,17 @@ fn restore_without_a_pod_takes_the_most_free_space() {
     cluster.start_operation(cluster.plan_restore("data"));
     assert_eq!(cluster.volume_node("data"), "n2");
 }
+
+#[test]
+fn node_that_has_not_reported_its_space_gets_its_share_of_restores() {
+    // The first node has room for both requests, or for neither.
+    for free in [50_u64 << 30, 1 << 29] {
+        let mut cluster = with_target(Cluster::with_nodes(2));
+        cluster.patch(&node_key("n1"), &annotation(FREE_BYTES, &free.to_string()));
+        for name in ["a", "b"] {
+            cluster.apply(claim(name));
+            cluster.start_operation(cluster.plan_restore(name));
+        }
+        assert_eq!([cluster.volume_node("a"), cluster.volume_node("b")], ["n1", "n2"], "{free}");
+    }
+}

@@ -6,6 +6,8 @@
 //! Invariant: archives are streamed and never buffered completely. Files that are written to the
 //! mounts of a stopped container are on disk when the upload ends.
 
+mod volume;
+
 use std::{io, os::fd::OwnedFd, path::Path, time::Duration};
 
 use bollard::{
@@ -26,6 +28,7 @@ use quorate_runtime::{
     },
 };
 
+use self::volume::BindMounts;
 use crate::docker::{Docker, convert_error};
 
 /// Timeout for an upload. It is long because the sender may be slow, and a disconnect ends the
@@ -50,6 +53,14 @@ impl Docker {
                  its user has; wait until it runs, or read its volume with `quorate volume export`"
                     .to_owned(),
             ));
+        }
+        // Only the engine translates remapped owners.
+        let is_remapped = self.root.lock().is_remapped();
+        if rights == CopyRights::Node
+            && !is_remapped
+            && let Some(archive) = BindMounts::of(&container).download(&path).await?
+        {
+            return Ok(archive);
         }
         self.download_with_engine(id, &path).await
     }
@@ -81,6 +92,8 @@ impl Docker {
         if rights == CopyRights::User {
             return Err(stopped_upload_error());
         }
+        let is_remapped = self.root.lock().is_remapped();
+        let archive = BindMounts::of(&container).restrict_upload(&path, archive, is_remapped);
         let options = UploadToContainerOptionsBuilder::new().path(&path).build();
         let client = self.client().await?.with_timeout(UPLOAD_TIMEOUT);
         let written = client.upload_to_container(id, Some(options), bollard::body_try_stream(archive)).await;

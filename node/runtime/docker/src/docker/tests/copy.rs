@@ -26,7 +26,7 @@ async fn copy_to_relative_path_inspects_container_once() {
             respond(&mut stream, "200 OK", if path.contains("/version") { VERSION } else { container }).await;
         }
     };
-    let files = stream::once(ready(Ok(Bytes::from("an archive")))).boxed();
+    let files = stream::once(ready(archive::scratch(&[("note", b"text")]))).boxed();
     let requests = tokio::select! {
         requests = engine => requests,
         done = runtime.write_files("1f", "notes", CopyRights::Node, files) => panic!("copy finished without an engine response: {done:?}"),

@@ -44,6 +44,11 @@ impl RemappedRoot {
         Self { user, group }
     }
 
+    /// Returns whether containers have other IDs than the host.
+    pub const fn is_remapped(self) -> bool {
+        self.user != 0 || self.group != 0
+    }
+
     /// Returns the volume with its `fsGroup` translated to a host GID.
     pub fn remap_volume(self, volume: &Volume) -> Volume {
         let group = volume.group.map(|group| FsGroup { id: group.id.saturating_add(self.group), ..group });

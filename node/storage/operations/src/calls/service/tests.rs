@@ -43,12 +43,12 @@ fn backup_in(phase: Phase) -> Snapshot {
 }
 
 #[test]
-fn only_the_leader_gets_the_administrators_password() {
-    let access = |party, phase| begin(&backup_in(phase), party, "op", phase).unwrap().repository.unwrap();
-    assert_eq!(access(Party::Leader, Phase::Opening).credentials.password, "master");
-    let of_node = access(ACTOR, Phase::Copying);
+fn node_gets_only_the_password_of_its_namespace() {
+    let of_node = begin(&backup_in(Phase::Copying), ACTOR, "op", Phase::Copying).unwrap().repository.unwrap();
     assert_eq!(of_node.location.as_str(), "/backups/namespaces/shop");
-    assert_eq!(of_node.credentials.password, namespace_password("master", "shop"));
+    assert_eq!(of_node.credentials.password, own_password("master", Some("shop")));
+    let for_unlocking = begin(&backup_in(Phase::Aborting), ACTOR, "op", Phase::Aborting).unwrap().repository;
+    assert_eq!(for_unlocking, Some(of_node));
 }
 
 #[test]

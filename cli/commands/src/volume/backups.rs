@@ -1,0 +1,170 @@
+//! The backups of a namespace as users see them, and what the commands that restore or delete one share.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, BufReader, Read, Write},
+};
+
+use quorate_client::{
+    confirmation::ask,
+    error::CliError,
+    output::{self, progress::Progress, short_backup_id},
+    session::{Filter, Session},
+    volumes,
+};
+use quorate_objects::{capability::Capability, kinds::NODES, object::Object};
+use quorate_proto::{
+    clock::Timestamp,
+    error::{ApiError, Reason},
+    rpc::volume::{BackedUpVolume, BackupSnapshot, VolumeRequest},
+};
+use quorate_storage::volume_backup::selection::SelectError;
+
+use super::{claims, format};
+
+/// Maximum number of backups of one origin that are shown to a user who must choose.
+const MAX_CANDIDATES_PER_ORIGIN: usize = 3;
+
+/// Lists the backups of the session's namespace, oldest first. `claim` selects those that contain it.
+pub(super) async fn list(session: &Session<'_>, claim: Option<&str>) -> Result<Vec<BackupSnapshot>, ApiError> {
+    let claim = claim.map(str::to_owned);
+    let request = VolumeRequest::Snapshots { namespace: session.namespace().to_owned(), claim: claim.clone() };
+    let progress = Progress::spinner("Reading the backup target");
+    let listed = volumes::request(&session.client, request, "failed to list backups").await;
+    drop(progress);
+    match listed {
+        Err(error) if claim.is_some() => Err(Box::pin(claims::with_suggestion(session, error, claim.as_slice())).await),
+        listed => listed,
+    }
+}
+
+/// The view from which the origin of a backup is described.
+pub(super) struct Origins<'a> {
+    /// The names of the claims' volumes, by claim.
+    volumes: BTreeMap<&'a str, &'a str>,
+    /// The claims that the user has named. If there are none, all claims of a backup count.
+    named: &'a [String],
+}
+
+impl<'a> Origins<'a> {
+    /// Compares backups with the volumes that the `stored` claims have now.
+    pub(super) fn new(stored: &'a [Object], named: &'a [String]) -> Self {
+        let volumes = stored.iter().filter_map(|claim| Some((claim.name(), claim.as_claim().bound_volume()?)));
+        Self { volumes: volumes.collect(), named }
+    }
+
+    /// Compares backups with these volumes, by claim.
+    pub(super) const fn with_volumes(volumes: BTreeMap<&'a str, &'a str>, named: &'a [String]) -> Self {
+        Self { volumes, named }
+    }
+
+    pub(super) fn volume(&self, claim: &str) -> Option<&'a str> {
+        self.volumes.get(claim).copied()
+    }
+
+    /// Names the volumes and the cluster that a backup is of.
+    pub(super) fn origin(&self, backup: &BackupSnapshot) -> String {
+        let is_named = |volume: &&BackedUpVolume| self.named.is_empty() || self.named.contains(&volume.claim);
+        let named: Vec<&BackedUpVolume> = backup.volumes.iter().filter(is_named).collect();
+        let others = named.iter().filter(|volume| self.volume(&volume.claim) != Some(volume.directory.as_str()));
+        let others: Vec<&str> = others.map(|volume| short_volume_id(&volume.directory)).collect();
+        let volumes = match (others.as_slice(), named.len()) {
+            ([], 1) => "this volume".to_owned(),
+            ([], _) => "these volumes".to_owned(),
+            ([other], _) => format!("volume {other}"),
+            _ => format!("volumes {}", others.join(",")),
+        };
+        match &backup.cluster {
+            Some(cluster) if backup.is_foreign => format!("{volumes} in cluster {cluster:.8}"),
+            _ if others.is_empty() => volumes,
+            Some(_) => format!("earlier {volumes}"),
+            // Release 0.3 recorded no cluster, so it may be another site's.
+            None => format!("other {volumes}"),
+        }
+    }
+
+    /// Names a backup in a sentence, with its size, age and origin.
+    pub(super) fn describe(&self, backup: &BackupSnapshot, now: Timestamp) -> String {
+        let size_and_age = format::size_and_age(backup.bytes, backup.time, now);
+        format!("backup {} ({size_and_age}, of {})", short_backup_id(&backup.id), self.origin(backup))
+    }
+
+    pub(super) fn print_table(
+        &self,
+        backups: &[BackupSnapshot],
+        now: Timestamp,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
+        let rows = backups.iter().map(|backup| {
+            let claims: Vec<&str> = backup.volumes.iter().map(|volume| volume.claim.as_str()).collect();
+            let trigger = if backup.is_scheduled { "schedule" } else { "manual" };
+            vec![
+                short_backup_id(&backup.id).to_owned(),
+                format::timestamp(backup.time),
+                format::age(backup.time, now),
+                trigger.to_owned(),
+                claims.join(","),
+                format::backup_size(backup.bytes),
+                self.origin(backup),
+            ]
+        });
+        output::table(&["ID", "TIME", "AGE", "TRIGGER", "CLAIMS", "SIZE", "ORIGIN"], rows, out)
+    }
+
+    /// Returns the newest few backups of each origin among those with these IDs, oldest first.
+    pub(super) fn newest_candidates(&self, backups: &[BackupSnapshot], ids: &[String]) -> Vec<BackupSnapshot> {
+        let mut counts: BTreeMap<(String, bool), usize> = BTreeMap::new();
+        let mut newest = Vec::new();
+        for backup in backups.iter().rev().filter(|backup| ids.contains(&backup.id)) {
+            // Those of release 0.3 count apart, because their place in the order may be what is in doubt.
+            let count = counts.entry((self.origin(backup), backup.sequence.is_some())).or_default();
+            *count += 1;
+            if *count <= MAX_CANDIDATES_PER_ORIGIN {
+                newest.push(backup.clone());
+            }
+        }
+        newest.reverse();
+        newest
+    }
+}
+
+/// Abbreviates the name of a provisioned volume to the start of its claim's UID.
+fn short_volume_id(name: &str) -> &str {
+    short_backup_id(name.strip_prefix("pvc-").unwrap_or(name))
+}
+
+/// Builds the error for a backup that could not be selected in `namespace`.
+pub(super) fn selection_error(what: &str, error: &SelectError, namespace: &str) -> ApiError {
+    let list = format!("`quorate volume snapshots -n {namespace}` lists all backups");
+    match error {
+        SelectError::MustChoose { doubt, .. } => ApiError::new(Reason::Conflict, what, doubt.to_string())
+            .hint(format!("choose one with `--snapshot ID`; {list}")),
+        SelectError::AmbiguousId(_) => ApiError::new(Reason::Conflict, what, error.to_string()).hint(list),
+        SelectError::NoBackup(_) | SelectError::UnknownId(_) | SelectError::MissingClaim { .. } => {
+            ApiError::new(Reason::NotFound, what, error.to_string()).hint(list)
+        }
+    }
+}
+
+/// Asks a question, and fails under `what` unless the answer is yes.
+pub(super) fn confirm(
+    session: &mut Session<'_>,
+    question: &str,
+    what: &str,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    if ask(question, &mut BufReader::new(stdin), &mut session.console)? {
+        return Ok(());
+    }
+    let error = ApiError::new(Reason::BadRequest, what, "it was not confirmed; nothing was changed");
+    Err(error.hint("answer y, or use --yes").into())
+}
+
+/// Returns whether all nodes have [`Capability::VerifiedBackups`], or `None` if the user may not list them.
+pub(super) async fn are_nodes_upgraded(session: &Session<'_>) -> Result<Option<bool>, ApiError> {
+    match session.list(&NODES, &Filter::default()).await {
+        Ok(nodes) => Ok(Some(nodes.iter().all(|node| node.supports(Capability::VerifiedBackups)))),
+        Err(error) if error.reason == Reason::Forbidden => Ok(None),
+        Err(error) => Err(error),
+    }
+}

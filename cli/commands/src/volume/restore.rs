@@ -1,0 +1,227 @@
+//! `quorate volume restore` and `quorate restore claim`: replace the data of claims with a backup, or undo that.
+//!
+//! Invariant: the request names the backup or the restore in full, so the cluster uses the one that the user saw.
+
+use std::io::Read;
+
+use quorate_args::volume::{OperationWaitArgs, RestoreArgs};
+use quorate_client::{
+    error::CliError,
+    output::progress::Progress,
+    session::{Filter, Session},
+};
+use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES},
+};
+use quorate_storage::{
+    volume_backup::{
+        restores::{self, PastRestore, UNDO_DAYS},
+        selection::{self, SelectError, WantedClaim},
+    },
+    volume_operation::create::Hold,
+};
+
+use super::{
+    backups::{self, Origins},
+    claims,
+    follow::{Goal, OperationFollower, Wait},
+    format,
+    start::{self, ClaimGroup},
+};
+
+pub(crate) async fn run(
+    session: &mut Session<'_>,
+    mut arguments: RestoreArgs,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    let what = "failed to restore";
+    arguments.claims.sort();
+    arguments.claims.dedup();
+    let count = arguments.claims.len();
+    if count > MAX_VOLUMES {
+        let because = format!("{count} claims exceed the limit of {MAX_VOLUMES} per restore");
+        return Err(CliError::usage(what, because, "restore them with several commands"));
+    }
+    if arguments.from.is_some() && count > 1 {
+        return Err(CliError::usage(what, "--from applies to one claim", "restore each with a command of its own"));
+    }
+    match &arguments.undo {
+        Some(operation) => Box::pin(undo(session, &arguments, operation.as_deref(), stdin)).await,
+        None => Box::pin(restore(session, &arguments, stdin)).await,
+    }
+}
+
+/// Returns whether a claim has data that a restore would replace.
+pub(super) fn has_data(claim: &Object) -> bool {
+    let is_lost = claim.as_storage().phase() == Some("Lost");
+    claim.as_claim().bound_volume().is_some() && !is_lost && !Hold::awaits_data(claim)
+}
+
+async fn restore(session: &mut Session<'_>, arguments: &RestoreArgs, stdin: &mut dyn Read) -> Result<(), CliError> {
+    let RestoreArgs { claims: names, snapshot, from, force, yes, wait, .. } = arguments;
+    let subject = name_claims(names);
+    let what = format!("failed to restore {subject}");
+    let sources = if from.is_some() { from.as_slice() } else { names.as_slice() };
+    let listed = backups::list(session, sources.first().map(String::as_str)).await?;
+    let stored = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+    let origins = Origins::new(&stored, sources);
+    let wanted: Vec<_> = sources.iter().map(|name| WantedClaim { name, volume: origins.volume(name) }).collect();
+    let now = session.clock.wall();
+    let backup = match selection::select(&listed, &wanted, snapshot.as_deref(), now.as_second()) {
+        Ok(backup) => backup,
+        Err(error) => return Err(refusal(session, &what, &error, &listed, &origins, sources).await?.into()),
+    };
+
+    let mut source = origins.describe(backup, now);
+    if let Some(from) = from {
+        source = format!("{source} of pvc/{from}");
+    }
+    let existing: Vec<&Object> = stored.iter().filter(|claim| names.iter().any(|name| name == claim.name())).collect();
+    let mut undoable: Vec<String> =
+        existing.iter().filter(|claim| has_data(claim)).map(|claim| claim.name().to_owned()).collect();
+    let mut fate = String::new();
+    if !undoable.is_empty() {
+        if keeps_replaced_data(session).await? {
+            fate = format!(" The replaced data is kept for {UNDO_DAYS} days while there is room.");
+        } else {
+            fate = " Not all nodes run release 0.4, so expect the replaced data to be deleted.".to_owned();
+            undoable.clear();
+        }
+    }
+    // The machine of a lost volume may still return with newer data, so that needs a confirmation too.
+    if !*yes && existing.iter().any(|claim| claim.as_claim().bound_volume().is_some()) {
+        let namespace = session.namespace();
+        let question =
+            format!("Stop the pods of {subject} in namespace {namespace}, and replace all data with {source}?{fate}");
+        backups::confirm(session, &question, &what, stdin)?;
+    } else {
+        writeln!(session.console.err, "Restoring {subject} from {source}.{fate}")?;
+    }
+    let intent = Intent::Restore { snapshot: Some(backup.id.clone()), from: from.clone(), force: *force };
+    replace(session, names, &intent, &undoable, *wait).await
+}
+
+/// Explains why no backup was selected, and shows the candidates if the user must choose. `listed` has only the
+/// backups of the first of `sources`.
+async fn refusal(
+    session: &mut Session<'_>,
+    what: &str,
+    error: &SelectError,
+    listed: &[BackupSnapshot],
+    origins: &Origins<'_>,
+    sources: &[String],
+) -> Result<ApiError, CliError> {
+    let mut refused = backups::selection_error(what, error, session.namespace());
+    match error {
+        SelectError::MustChoose { candidates, .. } => {
+            let newest = origins.newest_candidates(listed, candidates);
+            origins.print_table(&newest, session.clock.wall(), session.console.err)?;
+        }
+        SelectError::UnknownId(id) => {
+            refused.because = format!("no backup of {} has an ID that starts with {id:.64}", name_claims(sources));
+        }
+        SelectError::NoBackup(_) | SelectError::AmbiguousId(_) | SelectError::MissingClaim { .. } => {}
+    }
+    Ok(Box::pin(claims::with_suggestion(session, refused, sources)).await)
+}
+
+/// Returns whether the cluster keeps the data that a restore replaces.
+async fn keeps_replaced_data(session: &Session<'_>) -> Result<bool, ApiError> {
+    match backups::are_nodes_upgraded(session).await? {
+        Some(are_upgraded) => Ok(are_upgraded),
+        // A tenant can tell only the release of the node that answers.
+        None => Ok(claims::list(session, false).await?.unprotected.is_some()),
+    }
+}
+
+async fn undo(
+    session: &mut Session<'_>,
+    arguments: &RestoreArgs,
+    operation: Option<&str>,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    let names = &arguments.claims;
+    let subject = name_claims(names);
+    let what = format!("failed to undo the restore of {subject}");
+    let mut past = Vec::new();
+    for name in names {
+        let claim = claims::get(session, name).await?;
+        past.push(restore_to_undo(&claim, operation, &what)?);
+    }
+    past.dedup_by(|next, previous| next.operation == previous.operation);
+    let [undone] = past.as_slice() else {
+        let error = ApiError::new(Reason::Conflict, what, "the claims were last restored by different operations");
+        return Err(error.hint("undo each with a command of its own").into());
+    };
+
+    let ago = format::ago(Some(undone.time), session.clock.wall());
+    let time = format::timestamp(undone.time);
+    let data = format!("the data from before restore {} of {time} ({ago})", undone.operation);
+    let fate = format!(
+        "The current data is kept for {UNDO_DAYS} days while there is room, and `--undo=ID` with the ID of this undo \
+         brings it back."
+    );
+    if arguments.yes {
+        writeln!(session.console.err, "Reverting {subject} to {data}. {fate}")?;
+    } else {
+        let namespace = session.namespace();
+        let question = format!("Stop the pods of {subject} in namespace {namespace}, and bring back {data}? {fate}");
+        backups::confirm(session, &question, &what, stdin)?;
+    }
+    let intent = Intent::Undo { operation: undone.operation.clone(), force: arguments.force };
+    replace(session, names, &intent, names, arguments.wait).await
+}
+
+/// Returns the claim's restore with the ID `operation`, or else its last restore of a backup. An undo is never the
+/// default, so that repeating the command does not switch back and forth.
+fn restore_to_undo(claim: &Object, operation: Option<&str>, what: &str) -> Result<PastRestore, ApiError> {
+    let name = claim.name();
+    let past = restores::read(claim).map_err(|error| ApiError::new(Reason::Invalid, what, error.to_string()))?;
+    let found = match operation {
+        Some(id) => past.iter().find(|restore| restore.operation == id),
+        None => past.iter().rfind(|restore| restore.snapshot.is_some()),
+    };
+    let because = match (found, operation) {
+        (Some(restore), _) if restore.replaced_on.is_some() => return Ok(restore.clone()),
+        (Some(restore), _) => format!("restore {} has replaced no data of pvc/{name}", restore.operation),
+        (None, Some(id)) => format!("pvc/{name} has no restore {id:.64}, or it has already been undone"),
+        (None, None) => format!("pvc/{name} has no restore of a backup that is left to undo"),
+    };
+    let undoable = past.iter().filter(|restore| restore.replaced_on.is_some());
+    let ids: Vec<&str> = undoable.map(|restore| restore.operation.as_str()).collect();
+    let hint = if ids.is_empty() {
+        "only a restore that has replaced data under release 0.4 or later can be undone".to_owned()
+    } else {
+        format!("`--undo=ID` takes one of these, oldest first: {}", ids.join(", "))
+    };
+    Err(ApiError::new(Reason::NotFound, what, because).hint(hint))
+}
+
+/// Runs the operation, and then prints the command that brings back the data of the `undoable` claims.
+async fn replace(
+    session: &mut Session<'_>,
+    names: &[String],
+    intent: &Intent,
+    undoable: &[String],
+    wait: OperationWaitArgs,
+) -> Result<(), CliError> {
+    let group = ClaimGroup { namespace: session.namespace().to_owned(), claims: names.to_vec() };
+    let progress = Progress::spinner("Starting the restore");
+    let operation = start::start(session, &group, intent).await?;
+    drop(progress);
+    let command =
+        format!("quorate volume restore {} --undo={} -n {}", undoable.join(" "), operation.id, group.namespace);
+    let mut follower = OperationFollower::new(Goal::Success, Wait::start(wait));
+    follower.add(operation);
+    follower.finish(session).await?;
+    if !undoable.is_empty() {
+        writeln!(session.console.err, "note: to bring the replaced data back, run `{command}`")?;
+    }
+    Ok(())
+}
+
+fn name_claims(names: &[String]) -> String {
+    format!("pvc/{}", names.join(", pvc/"))
+}

@@ -1,0 +1,141 @@
+//! `quorate site backup`: back up all volumes, and the objects and loaded images.
+//!
+//! The volumes are requested first, so that a restore as of the site's backup finds those of the same run. The
+//! objects do not wait for them, because tenants decide how long their backup commands take. Release 0.3 orders
+//! backups by their time instead, so there the objects come last.
+//!
+//! Invariant: the command says that the site is backed up only if the cluster knows of no data without a backup.
+
+use quorate_args::{site::SiteBackupArgs, volume::OperationWaitArgs};
+use quorate_client::{error::CliError, session::Session, volumes};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{Intent, OperationStatus, VolumeRequest},
+};
+
+use super::{
+    backups, claims,
+    follow::{Goal, OperationFollower, Wait},
+    format,
+    start::{self, ClaimGroup},
+    target,
+};
+
+const BACKUP_FAILED: &str = "failed to back up the site";
+
+/// The backups of the volumes, before they are followed.
+#[derive(Default)]
+struct VolumeBackups {
+    recorded: Vec<OperationStatus>,
+    refusals: Vec<ApiError>,
+    /// The claims that have yet to be requested.
+    remaining: Vec<ClaimGroup>,
+}
+
+pub(crate) async fn run(session: &mut Session<'_>, arguments: &SiteBackupArgs) -> Result<(), CliError> {
+    let Some(target) = target::current(session).await? else {
+        let error = ApiError::new(Reason::NotFound, BACKUP_FAILED, "the cluster has no backup target");
+        return Err(error.hint("set one with `quorate backup setup`").into());
+    };
+    let wait = OperationWaitArgs { no_wait: false, timeout: arguments.timeout };
+    let are_nodes_upgraded = backups::are_nodes_upgraded(session).await? == Some(true);
+    // One part's failure must not leave the rest of the site without a backup.
+    let mut volumes = match start::bound_claims(session, true).await {
+        Ok(remaining) => VolumeBackups { remaining, ..VolumeBackups::default() },
+        Err(error) => VolumeBackups { refusals: vec![error], ..VolumeBackups::default() },
+    };
+    let (volume_errors, object_errors) = if are_nodes_upgraded {
+        volumes.record(session).await;
+        let object_errors = api_errors(Box::pin(back_up_objects(session, wait, &mut volumes.recorded)).await)?;
+        (api_errors(Box::pin(volumes.finish(session, wait)).await)?, object_errors)
+    } else {
+        let volume_errors = api_errors(Box::pin(volumes.finish(session, wait)).await)?;
+        (volume_errors, api_errors(Box::pin(back_up_objects(session, wait, &mut [])).await)?)
+    };
+
+    let state = |errors: &[ApiError]| if errors.is_empty() { "complete" } else { "incomplete" };
+    let (volume_state, object_state) = (state(&volume_errors), state(&object_errors));
+    let mut errors = [volume_errors, object_errors].concat();
+    let warnings: Vec<String> = match claims::list(session, true).await.map(|list| list.unprotected) {
+        Ok(Some(unprotected)) => unprotected.iter().map(format::unprotected).collect(),
+        Ok(None) => vec![format::UNKNOWN_COVERAGE.to_owned()],
+        Err(error) => {
+            errors.push(error);
+            Vec::new()
+        }
+    };
+    if errors.is_empty() && warnings.is_empty() {
+        return Ok(writeln!(session.console.out, "The site is backed up in {}.", target.location)?);
+    }
+    if errors.is_empty() {
+        let written = "the objects, the loaded images and the volumes of the built-in classes";
+        writeln!(session.console.out, "Wrote {written} to {}. The warnings name what is left out.", target.location)?;
+    } else {
+        writeln!(session.console.out, "Volumes:             {volume_state}")?;
+        writeln!(session.console.out, "Objects and images:  {object_state}")?;
+    }
+    session.warn(&warnings)?;
+    CliError::if_any(errors)
+}
+
+impl VolumeBackups {
+    /// Requests the backups without waiting. Those beyond a namespace's limit of unfinished operations remain.
+    async fn record(&mut self, session: &Session<'_>) {
+        let mut refused = Vec::new();
+        for group in std::mem::take(&mut self.remaining) {
+            if self.includes(&group) {
+                continue;
+            }
+            let started = Box::pin(start::start(session, &group, &Intent::Backup)).await;
+            match started {
+                Ok(operation) => self.recorded.push(operation),
+                Err(error) if error.reason == Reason::TooManyRequests => refused.push(group),
+                Err(error) => self.refusals.push(error),
+            }
+        }
+        refused.retain(|group| !self.includes(group));
+        self.remaining = refused;
+    }
+
+    /// Returns whether a recorded backup has these claims. It also takes those that share a pod with its own.
+    fn includes(&self, group: &ClaimGroup) -> bool {
+        self.recorded.iter().any(|operation| {
+            let has_claims = group.claims.iter().all(|claim| operation.claims.contains(claim));
+            operation.namespace.as_ref() == Some(&group.namespace) && has_claims
+        })
+    }
+
+    /// Requests the remaining backups, and follows all.
+    async fn finish(self, session: &mut Session<'_>, wait: OperationWaitArgs) -> Result<(), CliError> {
+        let mut follower = OperationFollower::new(Goal::CleanSuccess, Wait::start(wait));
+        for operation in self.recorded {
+            follower.add(operation);
+        }
+        for error in self.refusals {
+            follower.add_error(error);
+        }
+        start::start_all(session, self.remaining, &Intent::Backup, follower).await
+    }
+}
+
+/// Backs up the objects and images. `later` are the backups of volumes that run meanwhile.
+async fn back_up_objects(
+    session: &mut Session<'_>,
+    wait: OperationWaitArgs,
+    later: &mut [OperationStatus],
+) -> Result<(), CliError> {
+    let request = VolumeRequest::BackUpSite { request: session.client.request_id() };
+    let started: OperationStatus = volumes::request(&session.client, request, BACKUP_FAILED).await?;
+    let mut follower = OperationFollower::new(Goal::CleanSuccess, Wait::start(wait));
+    follower.add(started);
+    follower.finish_before(session, later).await
+}
+
+/// Returns the failures of a part, unless they end the whole command.
+fn api_errors(outcome: Result<(), CliError>) -> Result<Vec<ApiError>, CliError> {
+    match outcome {
+        Ok(()) => Ok(Vec::new()),
+        Err(CliError::Api(errors)) => Ok(errors),
+        Err(error) => Err(error),
+    }
+}

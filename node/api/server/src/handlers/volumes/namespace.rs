@@ -1,0 +1,217 @@
+//! Creates the objects of a namespace from a backup of the site.
+//!
+//! Invariant: each object is authorized, admitted and audited like a create that the user has sent, and no existing
+//! object is changed. A repeated request therefore continues an interrupted one.
+
+mod plan;
+
+use std::sync::Arc;
+
+use quorate_objects::{quoting::one_line, snapshot::Snapshot};
+use quorate_offload::offload;
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
+    rpc::{
+        Request,
+        volume::RestoredObjects,
+        write::{WriteOperation, WriteRequest},
+    },
+};
+use serde_json::json;
+
+use self::plan::{Creation, NamespacePlan, Stage};
+use super::{MAX_RESPONSE, Planned, batch::Batch, check_backup_id, internal};
+use crate::{
+    backend::{Caller, SiteObjects},
+    handlers::{Shared, write::IdOrigin},
+};
+
+const NOT_RESTORED: &str = "failed to restore the objects";
+
+/// Maximum length of the reason for which an object was refused.
+const MAX_REASON_CHARS: usize = 500;
+
+/// A user's request for the objects of a namespace.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ObjectsRequest<'a> {
+    pub namespace: &'a str,
+    /// The ID of a site backup, or its start.
+    pub backup: Option<&'a str>,
+    pub dry_run: bool,
+}
+
+/// The create of one object.
+struct AuthorizedWrite {
+    caller: Caller,
+    write: WriteRequest,
+    is_held: bool,
+}
+
+/// The progress of one request.
+struct Restorer<'a> {
+    shared: &'a Shared,
+    caller: &'a Caller,
+    dry_run: bool,
+    /// The cluster with the objects that were created, or that a dry run would have created.
+    state: Arc<Snapshot>,
+    report: RestoredObjects,
+}
+
+impl Shared {
+    pub(super) async fn restore_objects(
+        &self,
+        caller: &Caller,
+        restore: ObjectsRequest<'_>,
+    ) -> Result<RestoredObjects, ApiError> {
+        let ObjectsRequest { namespace, backup, dry_run } = restore;
+        backup.map(|id| check_backup_id(NOT_RESTORED, id)).transpose()?;
+        let (snapshot, permit) = self.begin_repository_read(NOT_RESTORED, caller).await?;
+        let now = self.clock.wall().as_second();
+        let SiteObjects { id, time, cluster, revision, objects } =
+            self.cluster.volumes().site_objects(&snapshot, namespace, backup, now).await?;
+        // The permit also bounds the number of backups in memory.
+        let NamespacePlan { creations, claims } = offload(move || plan::plan(&objects, namespace));
+        drop((snapshot, permit));
+
+        let state = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+        let report = RestoredObjects { snapshot: id, time, cluster, revision, claims, ..RestoredObjects::default() };
+        let mut restorer = Restorer { shared: self, caller, dry_run, state, report };
+        Box::pin(restorer.restore_all(&creations)).await?;
+        Ok(offload(|| shorten(restorer.report, MAX_RESPONSE)))
+    }
+
+    /// Plans creates on top of each other. The result is the state that follows them.
+    async fn plan_creates(&self, writes: &[AuthorizedWrite], snapshot: Arc<Snapshot>) -> Planned<Snapshot> {
+        let mut batch = Batch::new(&snapshot);
+        for AuthorizedWrite { caller, write, is_held } in writes {
+            let txn = if *is_held {
+                Box::pin(self.plan_held_claim(caller, write, &batch.snapshot)).await?.0
+            } else {
+                Box::pin(self.plan_admitted(caller, write, &batch.snapshot, IdOrigin::Server)).await?.txn
+            };
+            batch.push(txn).map_err(|error| internal(NOT_RESTORED, &error))?;
+        }
+        Ok((batch.txn, batch.snapshot))
+    }
+}
+
+impl Restorer<'_> {
+    async fn restore_all(&mut self, mut creations: &[Creation]) -> Result<(), ApiError> {
+        // The cluster gives a new namespace a `default` account at once, which would lack the backup's pull secrets.
+        // If the pair is refused, each is tried alone and gets its own error.
+        if let [namespace, account, others @ ..] = creations
+            && account.stage == Stage::DefaultAccount
+            && self.state.get(&namespace.key).is_none()
+            && Box::pin(self.create(&creations[..2])).await.is_ok()
+        {
+            creations = others;
+        }
+        for creation in creations {
+            let Some(refusal) = Box::pin(self.restore(creation)).await? else { continue };
+            if creation.stage == Stage::Namespace {
+                return Err(refusal);
+            }
+            self.report.refused.insert(creation.name.clone(), one_line(&refusal.because, MAX_REASON_CHARS));
+        }
+        Ok(())
+    }
+
+    /// Creates an object unless it exists. Returns its refusal, and fails only if the cluster is unavailable.
+    async fn restore(&mut self, creation: &Creation) -> Result<Option<ApiError>, ApiError> {
+        let conflict = |because: String| Some(ApiError::new(Reason::Conflict, NOT_RESTORED, because));
+        if self.state.get(&creation.key).is_none() {
+            if let Some(claim) = creation.own_claims.iter().find(|claim| self.report.refused.contains_key(*claim)) {
+                return Ok(conflict(format!("it would create an empty volume in place of {claim}, which was refused")));
+            }
+            let Err(refusal) = Box::pin(self.create(std::slice::from_ref(creation))).await else { return Ok(None) };
+            // A controller, or another attempt of the request, may have created it meanwhile.
+            if self.shared.objects.snapshot(ReadConsistency::Linearizable).await?.get(&creation.key).is_none() {
+                return Ok(Some(refusal));
+            }
+        } else if self.state.get(&creation.key).is_some_and(|stored| stored.object.is_terminating()) {
+            return Ok(conflict(format!("{} is being deleted; restore it when it is gone", creation.name)));
+        }
+        self.report.existing += 1;
+        Ok(None)
+    }
+
+    /// Creates one object, or several built-in ones in one transaction.
+    async fn create(&mut self, creations: &[Creation]) -> Result<(), ApiError> {
+        let mut writes = Vec::new();
+        let mut audits = Vec::new();
+        for creation in creations {
+            // An ID derived from the request's would replay the outcome of an attempt that saw another state.
+            let id = self.shared.random.request_id();
+            let write = WriteRequest::new(id, WriteOperation::Create(creation.manifest.clone()), self.dry_run);
+            let request = Request::Write(write.clone());
+            let (caller, audit) = Box::pin(self.shared.authorize(self.caller.unauthorized(), &request)).await?;
+            writes.push(AuthorizedWrite { caller, write, is_held: creation.is_held });
+            audits.push(audit);
+        }
+        let committed = Box::pin(self.commit(&writes)).await;
+        for audit in audits {
+            audit.complete(committed.as_ref().err());
+        }
+        committed?;
+        self.report.created.extend(creations.iter().map(|creation| creation.name.clone()));
+        Ok(())
+    }
+
+    async fn commit(&mut self, writes: &[AuthorizedWrite]) -> Result<(), ApiError> {
+        let Some(first) = writes.first() else { return Ok(()) };
+        let custom = self.shared.for_custom_write(&first.caller, &first.write).await?;
+        let writer = custom.as_deref().unwrap_or(self.shared);
+        let next = if self.dry_run {
+            writer.plan_creates(writes, Arc::clone(&self.state)).await?.1
+        } else {
+            let plan = |snapshot| writer.plan_creates(writes, snapshot);
+            writer.commit_with(NOT_RESTORED, first.write.request, plan).await?
+        };
+        self.state = Arc::new(next);
+        Ok(())
+    }
+}
+
+/// Cuts the lists of a report until its JSON fits in `limit` bytes. Each then counts what it leaves out.
+fn shorten(mut report: RestoredObjects, limit: usize) -> RestoredObjects {
+    const COUNTS_BYTES: usize = 200;
+    let created = report.created.len();
+    let refused = report.refused.len();
+    let mut listed = created.max(refused);
+    while listed > 0 && json!(report).to_string().len() + COUNTS_BYTES > limit {
+        listed /= 2;
+        report.created.truncate(listed);
+        report.refused = std::mem::take(&mut report.refused).into_iter().take(listed).collect();
+    }
+    if created > listed {
+        report.created.push(format!("{} more objects", created - listed));
+    }
+    if refused > listed {
+        let reason = "the response has no room for their reasons".to_owned();
+        report.refused.insert(format!("{} more objects", refused - listed), reason);
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_report_is_cut_and_counts_the_rest() {
+        let names = |count: usize| (0..count).map(|number| format!("configmap/{number:0>253}"));
+        let report = RestoredObjects {
+            created: names(8000).collect(),
+            refused: names(3000).map(|name| (name, "\"".repeat(MAX_REASON_CHARS))).collect(),
+            claims: [("db".to_owned(), "pvc-1".to_owned())].into(),
+            ..RestoredObjects::default()
+        };
+        assert_eq!(shorten(report.clone(), usize::MAX), report);
+        let short = shorten(report, MAX_RESPONSE);
+        assert!(json!(short).to_string().len() <= MAX_RESPONSE);
+        assert_eq!(short.created.last(), Some(&format!("{} more objects", 8001 - short.created.len())));
+        assert!(short.refused.contains_key(&format!("{} more objects", 3001 - short.refused.len())));
+        assert_eq!(short.claims.len(), 1);
+    }
+}

@@ -1,0 +1,306 @@
+//! The objects of a backed-up namespace that a restore creates, their order and their manifests (pure).
+//!
+//! As in Velero, whatever a controller makes is left to that controller. That includes the ReplicaSets and
+//! ControllerRevisions with image pins, so the first pod of each template pins its image again.
+//!
+//! Invariant: no claim that had data can bind to an empty volume. It is held, or still names its volume.
+
+use std::collections::BTreeMap;
+
+use quorate_objects::{
+    compose,
+    identity::{DEFAULT_SERVICE_ACCOUNT, ROOT_CA_CONFIG_MAP},
+    kinds::{
+        CONFIGMAPS, CSISTORAGECAPACITIES, EVENTS, JOBS, Kind, LEASES, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS,
+        RESOURCEQUOTAS, SECRETS, SERVICEACCOUNTS, SERVICES, STATEFULSETS,
+    },
+    object::Object,
+    pod::container_options::PodDefinition,
+    snapshot::Snapshot,
+};
+use quorate_policy::{
+    inventory,
+    workload::job::{CONTROLLER_UID, JOB_NAME, OLD_LABELS},
+};
+use quorate_proto::kv::{key::Key, txn::Document};
+use quorate_storage::{persistent_volume, volume_backup::claim_metadata, volume_operation::create::Hold};
+use serde_json::Value;
+
+/// The kinds whose objects describe only the moment of the backup.
+const TRANSIENT_KINDS: [&Kind; 3] = [&CSISTORAGECAPACITIES, &EVENTS, &LEASES];
+
+/// The fields of `metadata` that are restored. Controllers add their finalizers again.
+const KEPT_METADATA: [&str; 4] = ["annotations", "labels", "name", "namespace"];
+
+/// The fields of a pod's `spec` that the scheduler, admission or a debugger has set.
+const ASSIGNED_POD_FIELDS: [&str; 5] = ["ephemeralContainers", "nodeName", "overhead", "preemptionPolicy", "priority"];
+
+/// The annotation of a claim with the node on which its volume is provisioned.
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// The order of creation. Within a stage it is that of the kinds, in which a Role precedes its bindings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Namespace,
+    DefaultAccount,
+    /// Claims, and everything else that a pod needs or that restricts it.
+    Configuration,
+    Workload,
+    /// The webhook of a custom resource can be one of the workloads.
+    Custom,
+    /// A quota may have been lowered below its use, and would then refuse objects that the namespace had.
+    Quota,
+}
+
+/// An object to create.
+#[derive(Debug)]
+pub(super) struct Creation {
+    pub key: Key,
+    /// `KIND/NAME`.
+    pub name: String,
+    pub stage: Stage,
+    pub manifest: Document,
+    /// Whether it is a claim that must wait for a restore of its data.
+    pub is_held: bool,
+    /// The [names](Self::name) of the claims that its controller would create empty if they were missing.
+    pub own_claims: Vec<String>,
+}
+
+/// The restore of a namespace's objects.
+#[derive(Debug)]
+pub(super) struct NamespacePlan {
+    /// In order, starting with the Namespace.
+    pub creations: Vec<Creation>,
+    /// The held claims, each with the volume that it had. That is empty if the claim was waiting for its data.
+    pub claims: BTreeMap<String, String>,
+}
+
+/// Plans the restore of a namespace from the objects of a backup.
+pub(super) fn plan(backup: &Snapshot, namespace: &str) -> NamespacePlan {
+    let all_claims: Vec<&Object> =
+        backup.list_in(&PERSISTENTVOLUMECLAIMS, namespace).map(|stored| &stored.object).collect();
+    let mut creations = Vec::new();
+    let mut claims = BTreeMap::new();
+    for kind in backup.kinds().served().filter(|kind| kind.namespaced || *kind == &NAMESPACES) {
+        let of_namespace = backup.list_in(kind, namespace).filter(|it| kind.namespaced || it.key.name() == namespace);
+        for stored in of_namespace.filter(|stored| is_restored(kind, &stored.object)) {
+            let object = &stored.object;
+            let mut manifest = clean(kind, object);
+            let is_held = kind == &PERSISTENTVOLUMECLAIMS && detach_claim(backup, object, &mut manifest);
+            if is_held {
+                claims.insert(object.name().to_owned(), object.as_claim().volume_name().unwrap_or_default().to_owned());
+            }
+            creations.push(Creation {
+                key: stored.key.clone(),
+                name: display_name(kind, object),
+                stage: stage(kind, object),
+                manifest: manifest.to_document(),
+                is_held,
+                own_claims: own_claims(backup, object, &all_claims),
+            });
+        }
+    }
+    creations.sort_by_key(|creation| creation.stage);
+    NamespacePlan { creations, claims }
+}
+
+fn display_name(kind: &Kind, object: &Object) -> String {
+    format!("{}/{}", kind.qualified(), object.name())
+}
+
+fn is_restored(kind: &Kind, object: &Object) -> bool {
+    if object.is_terminating() || TRANSIENT_KINDS.contains(&kind) {
+        false
+    } else if kind == &PERSISTENTVOLUMECLAIMS {
+        // A controller would create the claim without its data. Only that of a pod was to end with its owner.
+        !object.owners().iter().any(|owner| owner.kind == PODS.kind)
+    } else if object.has_controller() {
+        // Everything else needs the namespace. The Endpoints and EndpointSlices of a Service are left out here.
+        kind == &NAMESPACES
+    } else if kind == &PODS {
+        // These belong to a command, which must not run a second time.
+        let is_one_off =
+            object.label(compose::ONE_OFF_LABEL).is_some() || object.annotation(compose::FILL_SOURCE).is_some();
+        !is_one_off && !object.as_pod().is_finished()
+    } else if kind == &JOBS {
+        !object.is_true("Complete") && !object.is_true("Failed")
+    } else if kind == &SECRETS {
+        // The token names the UID of the old account.
+        object.text(&["type"]) != Some("kubernetes.io/service-account-token")
+    } else {
+        kind != &CONFIGMAPS || object.name() != ROOT_CA_CONFIG_MAP
+    }
+}
+
+fn stage(kind: &Kind, object: &Object) -> Stage {
+    if kind == &NAMESPACES {
+        Stage::Namespace
+    } else if kind == &SERVICEACCOUNTS && object.name() == DEFAULT_SERVICE_ACCOUNT {
+        Stage::DefaultAccount
+    } else if kind == &RESOURCEQUOTAS {
+        Stage::Quota
+    } else if !kind.is_builtin() {
+        Stage::Custom
+    } else if PodDefinition::find(object).is_some() {
+        Stage::Workload
+    } else {
+        Stage::Configuration
+    }
+}
+
+/// Returns an object without what the cluster has assigned to it.
+fn clean(kind: &Kind, object: &Object) -> Object {
+    let mut manifest = object.clone();
+    manifest.unset(&["status"]);
+    let mut metadata = object.at(&["metadata"]).and_then(Value::as_object).cloned().unwrap_or_default();
+    metadata.retain(|field, _| KEPT_METADATA.contains(&field.as_str()));
+    manifest.set(&["metadata"], metadata);
+    inventory::remove_protected(kind, &mut manifest);
+
+    if kind == &PODS {
+        for field in ASSIGNED_POD_FIELDS {
+            manifest.unset(&["spec", field]);
+        }
+    } else if kind == &SERVICES && !object.as_service().is_headless() {
+        // Node ports stay, because clients outside the cluster know them.
+        manifest.unset(&["spec", "clusterIP"]);
+        manifest.unset(&["spec", "clusterIPs"]);
+    } else if kind == &JOBS && !object.as_job().manual_selector() {
+        manifest.unset(&["spec", "selector"]);
+        for label in [CONTROLLER_UID, JOB_NAME].into_iter().chain(OLD_LABELS) {
+            manifest.unset(&["metadata", "labels", label]);
+            manifest.unset(&["spec", "template", "metadata", "labels", label]);
+        }
+    }
+    manifest
+}
+
+/// Removes the state of a claim's old volume from its manifest. Returns whether the claim must be held.
+fn detach_claim(backup: &Snapshot, claim: &Object, manifest: &mut Object) -> bool {
+    for key in claim.strings(&["metadata", "annotations"]).into_keys().filter(|key| !claim_metadata::is_portable(key)) {
+        manifest.unset(&["metadata", "annotations", key]);
+    }
+    if claim.as_claim().bound_volume().is_none() && !Hold::awaits_data(claim) {
+        return false; // It never had data, and still needs its source if it has one.
+    }
+    manifest.unset(&["spec", "dataSource"]);
+    manifest.unset(&["spec", "dataSourceRef"]);
+    let volume = backup.named_volume(claim).map(|stored| &stored.object);
+    let is_builtin = match volume {
+        Some(volume) => persistent_volume::is_provisioned(volume),
+        None => Hold::awaits_data(claim) || persistent_volume::builtin_class(backup, claim).is_some(),
+    };
+    if !is_builtin {
+        return false; // It waits for the volume that it names.
+    }
+    manifest.unset(&["spec", "volumeName"]);
+    if !compose::is_pin_claim(claim) {
+        return true;
+    }
+    // A pin claim has no data. It keeps its project on the node that has the project's directories.
+    if let Some(node) = volume.and_then(persistent_volume::node_name) {
+        manifest.set(&["metadata", "annotations", SELECTED_NODE], node);
+    }
+    false
+}
+
+/// Returns the names of the claims that an object owns, or that come from its templates or those of its StatefulSets.
+fn own_claims(backup: &Snapshot, object: &Object, claims: &[&Object]) -> Vec<String> {
+    let sets = backup.controlled_by(&STATEFULSETS, object).into_iter().map(|stored| &stored.object);
+    let mut prefixes = Vec::new();
+    for set in sets.chain([object]) {
+        let templates = set.as_workload().volume_claim_templates().iter();
+        let names = templates.filter_map(|template| template["metadata"]["name"].as_str());
+        prefixes.extend(names.map(|template| format!("{template}-{}-", set.name())));
+    }
+    let is_own = |claim: &Object| {
+        let mut ordinals = prefixes.iter().filter_map(|prefix| claim.name().strip_prefix(prefix.as_str()));
+        claim.is_owned_by(object) || ordinals.any(|ordinal| ordinal.parse::<u32>().is_ok())
+    };
+    claims.iter().filter(|claim| is_own(claim)).map(|claim| display_name(&PERSISTENTVOLUMECLAIMS, claim)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::site_backup::{self, RESTORED};
+
+    fn planned() -> NamespacePlan {
+        plan(&site_backup::objects(), "lab")
+    }
+
+    fn manifest(plan: &NamespacePlan, name: &str) -> Value {
+        let creation = plan.creations.iter().find(|creation| creation.name == name).unwrap();
+        serde_json::from_slice(&creation.manifest.0).unwrap()
+    }
+
+    #[test]
+    fn only_what_users_made_is_created_with_configuration_first() {
+        let plan = planned();
+        assert_eq!(plan.creations.iter().map(|creation| creation.name.as_str()).collect::<Vec<_>>(), RESTORED);
+    }
+
+    #[test]
+    fn manifests_lack_what_the_cluster_has_assigned() {
+        let plan = planned();
+        for name in RESTORED {
+            let manifest = manifest(&plan, name);
+            let mut fields = manifest["metadata"].as_object().unwrap().keys();
+            assert!(fields.all(|field| KEPT_METADATA.contains(&field.as_str())), "{manifest}");
+            assert_eq!(manifest.get("status"), None, "{name}");
+        }
+        for (name, path, expected) in [
+            ("namespace/lab", "/metadata/labels/team", Some(json!("research"))),
+            ("service/web", "/spec/clusterIP", None),
+            ("service/web", "/spec/clusterIPs", None),
+            ("service/web", "/spec/ports/0/nodePort", Some(json!(30080))),
+            ("service/db", "/spec/clusterIP", Some(json!("None"))),
+            ("pod/shell", "/spec/nodeName", None),
+            ("pod/shell", "/spec/priority", None),
+            ("pod/shell", "/metadata/annotations/quorate.dev~1forced", None),
+            ("job.batch/migrate", "/spec/selector", None),
+            ("job.batch/migrate", "/spec/template/metadata/labels", Some(json!({}))),
+            ("cronjob.batch/nightly", "/spec/schedule", Some(json!("30 2 * * *"))),
+        ] {
+            assert_eq!(manifest(&plan, name).pointer(path), expected.as_ref(), "{name} {path}");
+        }
+    }
+
+    #[test]
+    fn no_claim_that_had_data_can_get_an_empty_volume() {
+        let plan = planned();
+        for (claim, is_held, volume, has_source) in [
+            ("data-db-0", true, None, false),
+            ("cloned", true, None, false),
+            ("lost", true, None, false),
+            ("unrestored", true, None, false),
+            ("nas", false, Some("nas"), false),
+            ("unused", false, None, true),
+            ("compose-node", false, None, false),
+        ] {
+            let name = format!("persistentvolumeclaim/{claim}");
+            let spec = manifest(&plan, &name)["spec"].take();
+            let creation = plan.creations.iter().find(|creation| creation.name == name).unwrap();
+            let found = (creation.is_held, spec["volumeName"].as_str(), spec.get("dataSource").is_some());
+            assert_eq!(found, (is_held, volume, has_source), "{claim}");
+        }
+        assert_eq!(json!(plan.claims), json!({"data-db-0": "v1", "cloned": "v2", "lost": "deleted", "unrestored": ""}));
+        let annotations = |name: &str| manifest(&plan, name)["metadata"]["annotations"].take();
+        assert_eq!(annotations("persistentvolumeclaim/data-db-0"), json!({"quorate.dev/backup-every": "6h"}));
+        assert_eq!(annotations("persistentvolumeclaim/compose-node"), json!({SELECTED_NODE: "n1"}));
+    }
+
+    #[test]
+    fn objects_depend_on_the_claims_that_their_controllers_would_create() {
+        let plan = planned();
+        let dependent = plan.creations.iter().filter(|creation| !creation.own_claims.is_empty());
+        let found: BTreeMap<_, _> = dependent.map(|creation| (&creation.name, &creation.own_claims)).collect();
+        let expected = json!({
+            "statefulset.apps/db": ["persistentvolumeclaim/data-db-0"],
+            "widget.example.com/queue": ["persistentvolumeclaim/cloned", "persistentvolumeclaim/data-queue-0"],
+        });
+        assert_eq!(json!(found), expected);
+    }
+}

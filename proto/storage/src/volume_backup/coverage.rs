@@ -1,0 +1,230 @@
+//! The data in a cluster that its backups leave out, and how far those of a claim are proven.
+
+use std::{collections::BTreeSet, path::Path};
+
+use quorate_objects::{
+    compose,
+    json_list::items,
+    kinds::{
+        CRONJOBS, DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS,
+        STATEFULSETS,
+    },
+    object::Object,
+    pod::container_options::PodDefinition,
+    snapshot::Snapshot,
+};
+use quorate_proto::rpc::volume::UnprotectedData;
+use serde_json::Value;
+
+use super::{
+    history::last_backup,
+    schedule::local_volume,
+    verification::{Fault, Verification},
+};
+use crate::{
+    backup_target::{BackupTarget, repository::BackupRepository},
+    persistent_volume,
+};
+
+/// The kinds whose pods can write to a host path, also while they have none.
+const WORKLOADS: [&Kind; 7] = [&CRONJOBS, &DAEMONSETS, &DEPLOYMENTS, &JOBS, &PODS, &REPLICASETS, &STATEFULSETS];
+
+/// The host paths that hold no lasting data.
+const TRANSIENT_PATHS: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
+
+/// The types of a pod's volumes that refer to storage outside the cluster.
+const EXTERNAL_TYPES: [&str; 4] = ["fc", "flexVolume", "iscsi", "nfs"];
+
+/// Returns the claims of the built-in classes that have no sound backup in the current target, with everything that
+/// [`never_backed_up`] returns. `None` selects all namespaces.
+#[must_use]
+pub fn unprotected(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<UnprotectedData> {
+    // `quorate problems` reports an unreadable target, and no backup in it can be restored meanwhile.
+    let target = BackupTarget::read(snapshot).unwrap_or_default();
+    let mut found = never_backed_up(snapshot, namespace);
+    for claim in list(snapshot, &PERSISTENTVOLUMECLAIMS, namespace) {
+        // The directories for which a pin claim stands are listed as host paths.
+        if local_volume(snapshot, &claim).is_none() || compose::is_pin_claim(&claim) {
+            continue;
+        }
+        let has_backup = |target: &&BackupTarget| last_backup(&claim).is_some_and(|time| time >= target.created);
+        let reason = match target.as_ref().filter(has_backup) {
+            None => "it has no backup in the backup target",
+            Some(target) if verification(snapshot, target, &claim).damage().is_some() => {
+                "its backups may not restore; see `quorate problems`"
+            }
+            Some(_) => continue,
+        };
+        found.push(entry(&claim, reason.to_owned()));
+    }
+    found.sort();
+    found
+}
+
+/// Returns the data that backups cannot include: claims of other classes, retained volumes, and the host paths
+/// and external storage that workloads write to. `None` selects all namespaces.
+#[must_use]
+pub fn never_backed_up(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<UnprotectedData> {
+    let mut found = BTreeSet::new();
+    for claim in list(snapshot, &PERSISTENTVOLUMECLAIMS, namespace) {
+        let Some(volume) = snapshot.named_volume(&claim) else { continue };
+        if !persistent_volume::is_provisioned(&volume.object) && persistent_volume::is_bound_to(&volume.object, &claim)
+        {
+            found.insert(entry(&claim, format!("its volume {} is not of a built-in class", volume.object.name())));
+        }
+    }
+    // A volume has no namespace, so only the list of the whole cluster has these.
+    if namespace.is_none() {
+        for volume in list(snapshot, &PERSISTENTVOLUMES, None).iter().filter(|volume| is_retained(snapshot, volume)) {
+            found.insert(entry(volume, "it is retained without a claim".to_owned()));
+        }
+    }
+    for workload in WORKLOADS.into_iter().flat_map(|kind| list(snapshot, kind, namespace)) {
+        if is_template_of_listed_owner(&workload) {
+            continue;
+        }
+        let Some(pod) = PodDefinition::find(&workload) else { continue };
+        found.extend(written_storage(pod.spec).map(|reason| entry(&workload, reason)));
+    }
+    found.into_iter().collect()
+}
+
+/// Combines the test restores of a claim with the checks of its repository: the later one that has passed, and the
+/// graver fault.
+#[must_use]
+pub fn verification(snapshot: &Snapshot, target: &BackupTarget, claim: &Object) -> Verification {
+    let mut combined = Verification::of_claim(claim, &target.id);
+    let repository = match BackupRepository::read(snapshot, &target.id, claim.namespace()) {
+        Ok(Some(repository)) => repository,
+        Ok(None) => return combined,
+        Err(error) => {
+            combined.fault.get_or_insert(Fault { is_damage: false, error: error.to_string() });
+            return combined;
+        }
+    };
+    let checks = repository.verification;
+    let was_checked = claim.as_claim().volume_name().is_some_and(|name| repository.verified_volumes.contains(name));
+    if was_checked && checks.passed >= combined.passed {
+        combined.passed = checks.passed;
+        combined.is_partial = checks.is_partial;
+    }
+    if checks.damage().is_some() || combined.fault.is_none() {
+        combined.fault = checks.fault;
+    }
+    combined
+}
+
+/// Lists copies, so that their parsed trees stay out of the snapshot.
+fn list(snapshot: &Snapshot, kind: &Kind, namespace: Option<&str>) -> Vec<Object> {
+    match namespace {
+        Some(namespace) => snapshot.list_in(kind, namespace).map(|stored| stored.object.unparsed()).collect(),
+        None => snapshot.list(kind).map(|stored| stored.object.unparsed()).collect(),
+    }
+}
+
+fn is_template_of_listed_owner(workload: &Object) -> bool {
+    workload.controller().is_some_and(|owner| WORKLOADS.iter().any(|kind| kind.kind == owner.kind))
+}
+
+fn is_retained(snapshot: &Snapshot, volume: &Object) -> bool {
+    let reference = volume.as_volume().claim_ref();
+    let claim = reference.name().and_then(|name| snapshot.find(&PERSISTENTVOLUMECLAIMS, reference.namespace(), name));
+    let has_claim = claim.is_some_and(|claim| persistent_volume::is_bound_to(volume, &claim.object));
+    let is_kept = volume.as_volume().reclaim_policy() == Some("Retain");
+    persistent_volume::is_provisioned(volume) && is_kept && !has_claim
+}
+
+/// Describes the volumes of a pod's spec that are neither claims nor scratch space, and that it can write to.
+fn written_storage(spec: &Value) -> impl Iterator<Item = String> {
+    let is_written = move |volume: &&Value| {
+        let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
+        let mut mounts = containers.flat_map(|container| items(&container["volumeMounts"]));
+        mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
+    };
+    items(&spec["volumes"]).iter().filter(is_written).filter_map(|volume| {
+        if let Some(path) = volume["hostPath"]["path"].as_str() {
+            let is_special = matches!(volume["hostPath"]["type"].as_str(), Some("Socket" | "CharDevice"));
+            let is_transient = TRANSIENT_PATHS.iter().any(|transient| Path::new(path).starts_with(transient));
+            return (!is_special && !is_transient).then(|| format!("it writes to the host path {path:.200}"));
+        }
+        let kind = EXTERNAL_TYPES.into_iter().find(|kind| volume[kind].is_object())?;
+        let name = volume["name"].as_str()?;
+        (volume[kind]["readOnly"] != true).then(|| format!("it writes to the {kind} volume {name}"))
+    })
+}
+
+fn entry(object: &Object, reason: String) -> UnprotectedData {
+    let kind = match object.kind() {
+        kind if kind == PERSISTENTVOLUMECLAIMS.kind => "pvc".to_owned(),
+        kind if kind == PERSISTENTVOLUMES.kind => "pv".to_owned(),
+        kind => kind.to_lowercase(),
+    };
+    let namespace = object.namespace().map(str::to_owned);
+    UnprotectedData { namespace, object: format!("{kind}/{}", object.name()), reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::kv::txn::Txn;
+    use serde_json::json;
+
+    use super::*;
+    use crate::{backup_target::location::Location, persistent_volume::NODE_UID, volume_backup::LAST_BACKUP};
+
+    fn cluster() -> Snapshot {
+        let mut values = Vec::new();
+        for (name, last_backup) in [("saved", "2027-01-02T00:00:00Z"), ("elsewhere", "2026-01-01T00:00:00Z")] {
+            values.push(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {"volumeName": name},
+                "metadata": {"namespace": "shop", "name": name, "uid": name, "annotations": {LAST_BACKUP: last_backup}}}));
+        }
+        values.push(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {"volumeName": "nas"},
+            "metadata": {"namespace": "shop", "name": "nas", "uid": "nas"}}));
+        for name in ["saved", "elsewhere", "nas", "retained"] {
+            let annotations = if name == "nas" { json!({}) } else { json!({NODE_UID: "n1"}) };
+            values.push(json!({"apiVersion": "v1", "kind": "PersistentVolume",
+                "metadata": {"name": name, "annotations": annotations},
+                "spec": {"persistentVolumeReclaimPolicy": "Retain",
+                    "claimRef": {"namespace": "shop", "name": name, "uid": name}}}));
+        }
+        let mounts =
+            json!([{"name": "uploads"}, {"name": "config", "readOnly": true}, {"name": "socket"}, {"name": "media"}]);
+        let spec = json!({"containers": [{"name": "web", "volumeMounts": mounts}], "volumes": [
+            {"name": "uploads", "hostPath": {"path": "/srv/uploads"}},
+            {"name": "config", "hostPath": {"path": "/etc/web"}},
+            {"name": "socket", "hostPath": {"path": "/var/run/docker.sock"}},
+            {"name": "media", "nfs": {"server": "nas", "path": "/media"}},
+        ]});
+        values.push(json!({"apiVersion": "apps/v1", "kind": "Deployment",
+            "metadata": {"namespace": "shop", "name": "web"}, "spec": {"replicas": 0, "template": {"spec": spec}}}));
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "1", "controller": true});
+        values.push(json!({"apiVersion": "v1", "kind": "Pod", "spec": spec,
+            "metadata": {"namespace": "shop", "name": "web-1", "ownerReferences": [owner]}}));
+
+        let mut snapshot = Snapshot::default();
+        for value in values {
+            let object = Object::from_value(value).unwrap();
+            let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
+            let key = kind.key(object.namespace(), object.name()).unwrap();
+            snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
+        }
+        let target = BackupTarget::new("t".to_owned(), Location::parse("/mnt/backups").unwrap(), 1_798_761_600);
+        snapshot.commit(&target.write(&snapshot, Txn::new()).unwrap()).unwrap();
+        snapshot
+    }
+
+    #[test]
+    fn everything_without_a_backup_is_named_once() {
+        let named = |namespace| unprotected(&cluster(), namespace).iter().map(ToString::to_string).collect::<Vec<_>>();
+        let expected = [
+            "pv/retained: it is retained without a claim",
+            "deployment/web in namespace shop: it writes to the host path /srv/uploads",
+            "deployment/web in namespace shop: it writes to the nfs volume media",
+            "pvc/elsewhere in namespace shop: it has no backup in the backup target",
+            "pvc/nas in namespace shop: its volume nas is not of a built-in class",
+        ];
+        assert_eq!(named(None), expected);
+        assert_eq!(named(Some("shop")), expected[1..]);
+        assert_eq!(named(Some("other")), [""; 0]);
+    }
+}
