@@ -172,8 +172,8 @@ build: install ## Build the release binary
 hot-functions: install ## Record which functions a node runs, for the layout of the release binary; needs root
 	@tools/hot-functions/record
 
-package: ## Build a .deb and a tarball for x86-64 and arm64, or for ARCH=x86_64 or aarch64
-	@tools/package $(addsuffix -unknown-linux-gnu,$(ARCH))
+package: ## Build a .deb and a tarball for x86-64 and arm64, or for ARCH=x86_64 or aarch64; QUICK=1 for a trial with thin LTO
+	@$(if $(QUICK),CARGO_PROFILE_RELEASE_LTO=thin OUT="$$(tools/target)/packages/quick") tools/package $(addsuffix -unknown-linux-gnu,$(ARCH))
 
 docs: ## Build the manual as a website with search
 	@tools/docs
