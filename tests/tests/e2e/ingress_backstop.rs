@@ -3,6 +3,7 @@
 use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
+    time::Duration,
 };
 
 use quorate_tests::e2e::{
@@ -24,6 +25,10 @@ fn ingress(name: &str, host: &str, path: &str, labels: &Value) -> String {
 }
 
 fn wait_for_status(host: &str, status: u16) {
+    wait_for_status_within(WAIT_TIMEOUT, host, status);
+}
+
+fn wait_for_status_within(timeout: Duration, host: &str, status: u16) {
     let request = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect("10.99.0.1:80")?;
         stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
@@ -32,7 +37,7 @@ fn wait_for_status(host: &str, status: u16) {
         stream.read_to_string(&mut response)?;
         Ok(response)
     };
-    wait_for(&format!("status {status} from {host}"), WAIT_TIMEOUT, || {
+    wait_for(&format!("status {status} from {host}"), timeout, || {
         let response = request().map_err(|error| error.to_string())?;
         ensure(response.starts_with(&format!("HTTP/1.1 {status}")), response)
     });
@@ -66,11 +71,13 @@ fn proxy_skips_an_ingress_that_crashes_it_or_waits_in_safe_mode() {
         wait_for_status("lab.test", 503);
     }
 
-    for fault in ["unnamed-panic", "unnamed-allocation"] {
+    // Each safe mode of a streak lasts twice as long as the one before, whatever is deleted meanwhile.
+    for (fault, seconds) in [("unnamed-panic", 30), ("unnamed-allocation", 60)] {
         cluster.apply(&ingress("poison", "lab.test", "/admin", &json!({"fault.test/IngressTable": fault})));
-        wait_for_problems(&cluster, "safe mode", |problems| problems.contains("these wait for"));
+        let notice = format!("these wait for {seconds} s");
+        wait_for_problems(&cluster, &notice, |problems| problems.contains(&notice));
         let _ = cluster.run_ok("delete ingress poison");
-        wait_for_status("lab.test", 200);
+        wait_for_status_within(Duration::from_secs(seconds) + WAIT_TIMEOUT, "lab.test", 200);
         wait_for_problems(&cluster, "the end of safe mode", |problems| !problems.contains("IngressDegraded"));
     }
     assert_eq!(cluster.daemon_pid("n1"), daemon);
